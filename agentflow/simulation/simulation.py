@@ -56,8 +56,8 @@ class Simulation(ByHand, Breaking, OtherClasses):
     disk_ms : float or (float, float)
         How long a write takes to become durable.
     compact_after : int, optional
-        Entries after which a master saves its tables and drops the log before them; who is further behind
-        gets a snapshot.
+        Entries after which a master saves its tables and drops the log before them, or fewer if they have 16 MB; a master
+        that is further behind gets a snapshot.
     codec_check : bool
         Send every message of masters, workers, clients and agents through its bytes and back.
     nodes : mapping, sequence or class, optional

@@ -18,6 +18,7 @@ from agentflow.core.control.commands import AttemptState, ClientOp, Report, deco
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import save
+from agentflow.core.nodes import compaction
 from agentflow.core.raft import EntriesApplied
 
 TASKS = 200
@@ -231,3 +232,17 @@ def test_a_log_is_compacted_and_a_master_that_was_away_gets_the_snapshot():
         sim.restart(node)
     assert sim.run_until(lambda s: s.leader, limit=60)
     assert bytes(sim.plane().runs[run.id].state) == bytes([StateCode.COMPLETED] * TASKS)
+
+
+def test_a_log_of_few_large_entries_is_compacted_too(monkeypatch):
+    monkeypatch.setattr(compaction, "COMPACT_AFTER_BYTES", 100_000)
+    with af.Simulation(masters=3, seed=5) as sim:
+        client = sim.client("me")
+        for number in range(95):
+            client.set("model", bytes([number]) * 10_000)
+        sim.run_for(1)
+        for node in sim.masters:
+            log = sim._deployment.master(node).raft.log
+            assert sum(len(entry.data) for entry in log.entries(log.first)) < 120_000
+        assert client.get("model") == bytes([94]) * 10_000
+        assert sim.check()

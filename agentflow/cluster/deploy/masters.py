@@ -13,7 +13,8 @@ import msgspec
 
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.client import Client
-from agentflow.core.nodes.master import COMPACT_AFTER, Master, MasterConfig
+from agentflow.core.nodes.compaction import COMPACT_AFTER
+from agentflow.core.nodes.master import Master, MasterConfig
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import ConfigChange, RaftConfig, RaftMachine, Stored, Transfer
 from agentflow.core.raft.messages import ConfState

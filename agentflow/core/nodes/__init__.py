@@ -13,7 +13,7 @@ A client's command:
 5. `Client._resolve` answers the user. Without an answer the client asks again under the same number, which takes
    effect once; at the deadline `Client._give_up` raises `NoQuorum` (nothing happened) or `TimedOut` (it may have).
 
-Reading a key takes a shorter way, without a log entry: see `key_reads.py`.
+Reading a key takes a shorter way, without a log entry: see `key_reads.py`. `compaction.py` says when the log is cut short.
 
 An order to a worker, and the way back:
 

@@ -39,6 +39,7 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.nodes.backlog import AT_ONCE, Backlog, batches_of
+from agentflow.core.nodes.compaction import COMPACT_AFTER, Compaction
 from agentflow.core.nodes.key_reads import KeyReads
 from agentflow.core.nodes.leadership import Departed, Leadership
 from agentflow.core.nodes.messages import (
@@ -70,15 +71,11 @@ from agentflow.core.raft import (
     Transfer,
     UnreachableReported,
 )
-from agentflow.core.raft.log import payload_size
 from agentflow.errors import Refused
 from agentflow.ids import NodeId
 
 UNFIT = (TypeError, ValueError, OverflowError, RecursionError)
 """What the encoder raises for what cannot be written: a lone surrogate, a number past 64 bits, an object."""
-
-COMPACT_AFTER = 5_000
-"""Applied entries after which a master saves its tables, unless it is told otherwise."""
 
 MAX_BATCHES = 2
 """Batches proposed and not yet applied. What arrives meanwhile waits and goes out together."""
@@ -302,21 +299,17 @@ class Master:
         """Give the plane that a snapshot holds; an empty one holds a new plane."""
         plane = load(snapshot.data) if snapshot.data else Plane()
         plane.directing = False
-        self._entries_kept, self._bytes_kept, self._image_bytes = 0, 0, len(snapshot.data)
+        self.compaction = Compaction(len(snapshot.data))
         return plane
 
     def _compact(self, entries: tuple[Entry, ...]) -> None:
-        """Save the plane when the log behind it has grown long, and longer than twice the last image.
-
-        The second bound keeps the cost of saving a large plane in proportion to what it saves.
-        """
-        self._entries_kept += len(entries)
-        self._bytes_kept += payload_size(entries)
-        if self._entries_kept >= self.config.compact_after and self._bytes_kept >= 2 * self._image_bytes:
+        """Save the plane, and drop the log behind it, when that has grown long."""
+        since, after = self.compaction, self.config.compact_after
+        since.add(entries)
+        if since.is_due(after):
             image = save(self.plane)
-            keep = self.config.compact_after // 10
-            self.raft.handle(Compact(entries[-1].index, image, keep), self._now)
-            self._entries_kept, self._bytes_kept, self._image_bytes = 0, 0, len(image)
+            self.raft.handle(Compact(entries[-1].index, image, since.keep(after)), self._now)
+            self.compaction = Compaction(len(image))
             self._effects.append(Note("compact", (entries[-1].index, len(image))))
 
     def catch_up(self, most: int | None = None) -> None:
