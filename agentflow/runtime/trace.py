@@ -152,9 +152,13 @@ class Trace:
 
     def _trim(self) -> None:
         assert self.limit is not None
+        self.forget(keep=self.limit)
+
+    def forget(self, keep: int = 0) -> None:
+        """Drop all but the newest so many records; to be called by whoever appends."""
         if self.on_trim is not None:
             self.on_trim()
-        surplus = len(self._records) - self.limit
+        surplus = max(0, len(self._records) - keep)
         # Readers compare `_first` before and after; it must never name a record that is still there.
         self._first += surplus
         del self._records[:surplus]
@@ -190,7 +194,7 @@ class Trace:
     @property
     def dropped(self) -> int:
         """How many of the oldest records are no longer kept."""
-        return 0 if self.limit is None else max(0, self._next - self.limit)
+        return self._first if self.limit is None else max(self._first, self._next - self.limit)
 
     @property
     def next(self) -> int:

@@ -110,6 +110,7 @@ class MasterProcess(NodeProcess):
 
         A new leader also learns here which workers had left before.
         """
+        super().tend()
         machine = self.machine
         if machine is not None:
             here = {peer.id for peer in self.links.peers()}

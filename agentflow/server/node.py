@@ -7,12 +7,11 @@ failed, or when nobody has needed it for a long time. Nothing that comes from ou
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 import time
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -31,13 +30,13 @@ from agentflow.cluster.processes.operations import (
     pack,
     unpack_operation,
 )
-from agentflow.cluster.processes.record_codec import pack_records
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, Refused
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
+from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics_samples import pack_reading
 from agentflow.runtime.host import Host
 from agentflow.runtime.hosted_node import Seat
@@ -45,18 +44,15 @@ from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import Notice
+from agentflow.server.packed_trace import PackedTrace
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role
 
 if TYPE_CHECKING:
-    from agentflow.monitoring.meter import Meter
     from agentflow.web_server import WebServer
 
 __all__ = ["NodeProcess"]
-
-RECORDS_AT_ONCE: Final = 20_000
-"""How many records of the trace one answer holds at most."""
 
 _log = logging.getLogger("agentflow")
 
@@ -105,6 +101,7 @@ class NodeProcess:
         self._loops = LoopThread.acquire()
         self.network = Network()
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
+        self._packed = PackedTrace(self.host.trace)
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)
         self.links = self.driver.call(
             Links,
@@ -138,7 +135,6 @@ class NodeProcess:
         """Serve the node's pages at `PORT` or `HOST:PORT`; return their URL."""
         from agentflow.server.node_pages import serve_pages
 
-        self.driver.call(lambda: self.meter)
         self._pages = serve_pages(self, listen)
         return self._pages.url
 
@@ -166,9 +162,7 @@ class NodeProcess:
 
     @cached_property
     def meter(self) -> Meter:
-        """What reads its metrics; from its making on it misses nothing."""
-        from agentflow.monitoring.meter import Meter
-
+        """What reads its metrics."""
         roles = {self.id: str(self.links.me.role)}
         tally, refused = self.lock_tally, self.links.refused.tallies
         return Meter(
@@ -213,8 +207,6 @@ class NodeProcess:
         if isinstance(operation, Introduce):
             return pack(self.introduce())
         if isinstance(operation, Measure):
-            # The first time this takes a tenth of a second, in which a node must not stand still.
-            await asyncio.to_thread(importlib.import_module, "agentflow.monitoring.meter")
             return pack(Measures(pack_reading(self.meter.read())))
         try:
             self._perform(peer, operation)
@@ -265,6 +257,11 @@ class NodeProcess:
 
     def tend(self) -> None:
         """Look after the node; called every few seconds."""
+        self._pack_trace()
+
+    def _pack_trace(self) -> None:
+        self.meter.catch_up()
+        self._packed.pack()
 
     def change(self, operation: Change) -> None:
         """Change the membership, or hand leadership on."""
@@ -276,17 +273,16 @@ class NodeProcess:
 
     def look(self, asked: Look) -> Sight:
         """Tell what the node is, and what happened since the asker looked last."""
-        trace = self.host.trace
-        news = trace.since(asked.seen if asked.seen >= 0 else max(0, trace.next - RECORDS_AT_ONCE))
-        news = news[:RECORDS_AT_ONCE]
+        self._pack_trace()
+        news = self._packed.since(asked.seen)
         facts: dict[str, Any] = self.host.network.describe()
         return Sight(
             now=self.driver.now,
             life=self._life,
             faults=facts,
-            records=pack_records(news),
-            next_record=news[-1].seq + 1 if news else trace.next,
-            page=RECORDS_AT_ONCE,
+            records=news.records,
+            next_record=news.next,
+            page=news.size if news.has_more else news.size + 1,
             refused=self.links.refused.tallies(),
             expires=self.links.expires,
         )

@@ -2,6 +2,9 @@
 
 Law: a record of an event in `agentflow.core` comes back equal; a payload of any other class comes back as its `repr`. Only
 classes of these rooms are made from the bytes.
+
+Snapshots and long entries of the log come back without their data. A master's trace names each entry up to four times, and
+its mirror has the log whole.
 """
 
 from __future__ import annotations
@@ -9,17 +12,22 @@ from __future__ import annotations
 import functools
 import importlib
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from agentflow.core.nodes.master import UNFIT
+from agentflow.core.raft import EntriesApplied, Message, Write
 from agentflow.core.record import Record
 
-__all__ = ["count_records", "pack_records", "unpack_records"]
+__all__ = ["count_records", "join_records", "pack_records", "unpack_records"]
 
 _ROOMS: Final = ("agentflow.core.", "agentflow.check.")
+
+LONG_ENTRY_BYTES: Final = 4096
+
+_WITH_ENTRIES: Final = frozenset({Message, Write, EntriesApplied})
 
 
 class _Packed(msgspec.Struct, array_like=True, gc=False):
@@ -80,9 +88,12 @@ def _fit(packed: _Packed) -> _Packed:
 
 def _pack(record: Record) -> _Packed:
     payload = record.payload
-    name = _kind_of(payload)
-    if name is None:
-        name, payload = "", repr(payload)
+    kind = type(payload)
+    name = _kind_of_many(payload) if kind is tuple or kind is list else _names[kind]
+    if kind in _WITH_ENTRIES:
+        payload = _without_bulk(payload)
+    elif name is None:
+        payload = repr(payload)
     return _Packed(
         record.seq,
         record.time,
@@ -94,9 +105,41 @@ def _pack(record: Record) -> _Packed:
         record.source,
         record.destination,
         record.type,
-        name,
+        name or "",
         payload,
     )
+
+
+def _without_bulk(payload: Any) -> Any:
+    """Return a message, a write or a note of Raft without the data of its snapshot and of its long entries."""
+    replace = msgspec.structs.replace
+    for entry in payload.entries:
+        if len(entry.data) > LONG_ENTRY_BYTES:
+            entries = [
+                replace(each, data=b"") if len(each.data) > LONG_ENTRY_BYTES else each
+                for each in payload.entries
+            ]
+            payload = replace(payload, entries=tuple(entries))
+            break
+    snapshot = getattr(payload, "snapshot", None)
+    return payload if snapshot is None else replace(payload, snapshot=replace(snapshot, data=b""))
+
+
+def join_records(parts: Sequence[bytes]) -> bytes:
+    """Return records that were packed in parts as if they had been packed at once.
+
+    Examples
+    --------
+    >>> records = [Record(seq, 0.5, "n1", "note") for seq in range(20)]
+    >>> unpack_records(join_records([pack_records(records[:3]), pack_records(records[3:])])) == records
+    True
+    """
+    head = bytes((_ARRAY_16 + 1,)) + sum(map(count_records, parts)).to_bytes(4, "big")
+    return b"".join((head, *(memoryview(each)[_head_bytes(each) :] for each in parts)))
+
+
+def _head_bytes(data: bytes) -> int:
+    return 1 if data[0] < _ARRAY_16 else 3 if data[0] == _ARRAY_16 else 5
 
 
 def count_records(data: bytes) -> int:
@@ -107,10 +150,7 @@ def count_records(data: bytes) -> int:
     >>> count_records(pack_records([Record(3, 0.5, "n1", "note", 1, -1, -1, "", "", "", None)] * 70))
     70
     """
-    first = data[0]
-    if first < _ARRAY_16:
-        return first & 0x0F
-    return int.from_bytes(data[1 : 3 if first == _ARRAY_16 else 5], "big")
+    return data[0] & 0x0F if data[0] < _ARRAY_16 else int.from_bytes(data[1 : _head_bytes(data)], "big")
 
 
 def unpack_records(data: bytes) -> list[Record]:
@@ -133,13 +173,10 @@ def unpack_records(data: bytes) -> list[Record]:
     ]
 
 
-def _kind_of(payload: Any) -> str | None:
-    """Name what a payload is made of; None for a class that is not of these rooms."""
-    kind = type(payload)
-    if kind is not tuple and kind is not list:
-        return _names[kind]
+def _kind_of_many(payload: Sequence[Any]) -> str | None:
+    """Name what a tuple or a list is made of; None for a class that is not of these rooms."""
     inner = _names[type(payload[0])] if payload else ""
-    many = "()" if kind is tuple else "[]" if inner else ""
+    many = "()" if type(payload) is tuple else "[]" if inner else ""
     return None if inner is None else inner + many
 
 

@@ -2,6 +2,7 @@
 
 import agentflow as af
 from agentflow.cluster.processes.record_codec import pack_records, unpack_records
+from agentflow.core.raft import EntriesApplied, Entry, Message, RaftMessageType, Snapshot, Write
 from agentflow.core.record import Record
 
 
@@ -17,6 +18,20 @@ def test_every_record_of_a_busy_cluster_comes_back_equal(sim):
         record.kind for record in records
     } | {"fault"}
     assert unpack_records(pack_records(records)) == records
+
+
+def test_snapshots_and_long_entries_come_back_without_their_data():
+    def records(data):
+        entries, snapshot = (Entry(7, 2, b"short"), Entry(8, 2, data)), Snapshot(6, 2, data=data)
+        payloads = [
+            Message(RaftMessageType.APP, "m2", "m1", entries=entries),
+            Message(RaftMessageType.SNAP, "m2", "m1", snapshot=snapshot),
+            Write(entries=entries, snapshot=snapshot),
+            EntriesApplied(entries),
+        ]
+        return [Record(seq, 0.0, "m1", "note", payload=each) for seq, each in enumerate(payloads)]
+
+    assert unpack_records(pack_records(records(b"x" * 100_000))) == records(b"")
 
 
 def test_what_is_not_the_cores_comes_back_as_text():
