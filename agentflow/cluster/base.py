@@ -95,6 +95,9 @@ class ClusterBase(Watchable):
     def _check_time_moves(self) -> None:
         """Refuse to wait where that would take for ever."""
 
+    def _check_sizes(self, commands: Sequence[ClientCommand]) -> None:
+        """Refuse what is too large for its masters."""
+
     def _retire(self, node_id: NodeId) -> None:
         """Let go of what runs the tasks of a worker that is gone."""
 
@@ -152,10 +155,7 @@ class ClusterBase(Watchable):
         news: News | None = None,
     ) -> Any:
         """Have a command take effect, through whoever leads; `news` gets those of the run that it starts."""
-        self._check_open()
-        self._deployment.check_led("nobody can carry this out")
-        self._check_time_moves()
-        limit = self._limit(timeout)
+        limit = self._check_commands((command,), timeout)
         answers: list[Any] = []
         gate = OneTimeGate()
 
@@ -183,10 +183,7 @@ class ClusterBase(Watchable):
         self, client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None
     ) -> list[Any]:
         """Have each of many commands take effect, and give the answers in their order."""
-        self._check_open()
-        self._deployment.check_led("nobody can carry this out")
-        self._check_time_moves()
-        limit = self._limit(timeout)
+        limit = self._check_commands(commands, timeout)
         if not commands:
             return []
         many = ManyCommands(self._ask, client, commands, sizes, limit)
@@ -200,6 +197,14 @@ class ClusterBase(Watchable):
         error = many.failure or self._no_answer(client)
         error.add_note(many.account())
         raise error
+
+    def _check_commands(self, commands: Sequence[ClientCommand], timeout: float | None) -> float:
+        """Refuse commands that cannot take effect; give the seconds that each may take."""
+        self._check_open()
+        self._deployment.check_led("nobody can carry this out")
+        self._check_time_moves()
+        self._check_sizes(commands)
+        return self._limit(timeout)
 
     def _no_answer(self, client: NodeId) -> TimedOut:
         return TimedOut(

@@ -14,6 +14,7 @@ import msgspec
 
 from agentflow.cluster.deploy.masters import master_config, nobody
 from agentflow.cluster.processes.operations import Change, Look, MasterSight, Sight
+from agentflow.cluster.processes.size_limits import MAKE_ROOM, TABLES_BYTES
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
@@ -36,6 +37,9 @@ _log = logging.getLogger("agentflow")
 REMIND_SECS: Final = 60.0
 """How often a master says that its disk fails."""
 
+MEASURE_SECS: Final = 20.0
+"""How often tables that are full are measured, if they have changed."""
+
 BYTES_AT_ONCE: Final = 4 << 20
 """About how many bytes of the log one answer holds."""
 
@@ -47,6 +51,10 @@ class MasterProcess(NodeProcess):
     """Masters are few, and nobody leads until they have found each other."""
     _told_at = -math.inf
     """When it said last that its disk failed."""
+    _measured = (-math.inf, 0)
+    """When it measured its tables last, and up to where it had applied the log then."""
+    _warned_of = 0
+    """The size of its tables when it said last that they are large."""
     _open_disk: Callable[[], Disk]
     _disk: Disk
 
@@ -113,6 +121,7 @@ class MasterProcess(NodeProcess):
         super().tend()
         machine = self.machine
         if machine is not None:
+            self._watch_tables(machine)
             here = {peer.id for peer in self.links.peers()}
             self._miss(
                 *[each.id for each in machine.plane.workers.values() if each.alive and each.id not in here]
@@ -131,6 +140,19 @@ class MasterProcess(NodeProcess):
             return
         self.host.replace_disk(self.id, self._disk)
         self.host.restart(self.id)
+
+    def _watch_tables(self, machine: Master) -> None:
+        """Say so when the tables grow large; measure those that are full again, for no image is due for long."""
+        since, now, (at, applied) = machine.compaction, time.monotonic(), self._measured
+        if since.image_bytes > TABLES_BYTES and applied != machine.raft.applied and now - at >= MEASURE_SECS:
+            self._measured = (now, machine.raft.applied)
+            since.image_bytes = len(save(machine.plane))
+        if since.image_bytes > TABLES_BYTES // 3 and since.image_bytes != self._warned_of:
+            self._warned_of = since.image_bytes
+            said = "the tables of %s have %.0f MB, and take nothing new past %.0f MB: %s"
+            _log.warning(
+                said, self.id, since.image_bytes / 1e6, TABLES_BYTES / 1e6, MAKE_ROOM, extra={"node": self.id}
+            )
 
     def change(self, operation: Change) -> None:
         """Ask the master for it; what comes of it is seen in who the members are."""
@@ -176,5 +198,6 @@ class MasterProcess(NodeProcess):
                 heard=dict(lead.heard) if lead is not None else {},
                 image=image,
                 image_at=log.applied if image else 0,
+                tables_bytes=machine.compaction.image_bytes,
             ),
         )

@@ -11,7 +11,7 @@ node there kills a process, and to read it shows a mirror of it.
    shows a master; `PlaneReplica` applies the masters' log, so that all tables are read here; `MergedTrace` puts together
    what happened in all processes.
 4. Functions, arguments and results are files that all processes reach: `values`. `shared_runs` finds the runs of other
-   programs there.
+   programs there. `size_limits` says how much the masters themselves take.
 5. Agents live in the processes of clients. `agent_bus` joins them: `agent_registry` knows who has which, `other_clients` who
    still answers.
 """

@@ -38,6 +38,9 @@ __all__ = ["MasterMirror", "Mirrors", "PlaneReplica"]
 LOOK_SECS: Final = 0.5
 """How long a reader waits for a node's answer; a node that is later is not waited for again until it has answered."""
 
+IMAGE_SECS: Final = 10.0
+"""The same for the masters' tables, without which a reader would find no runs."""
+
 ANSWER_SECS: Final = 60.0
 """How long the answer may take. Whoever asked anew after each `LOOK_SECS` would never learn what takes a busy node longer to tell."""
 
@@ -84,7 +87,7 @@ class MasterMirror(Master):
         if held and held[0].index <= base:
             held = held[base + 1 - held[0].index :]
         self._held, self.plane = held, plane
-        self.report = sight.raft
+        self.report, self.tables_bytes = sight.raft, sight.tables_bytes
         self.__dict__.pop("raft", None)
         self.lead = None
         if sight.heard or sight.serving:
@@ -147,8 +150,8 @@ class Mirrors:
         self.replica = PlaneReplica()
         self._running: asyncio.Task[None] | None = None
         self._queued: asyncio.Task[None] | None = None
-        self._source: NodeId = ""
-        """Whose log the replica follows."""
+        self.tables_bytes = 0
+        """How large the masters' tables were when they were last measured."""
 
     def sight(self, node_id: NodeId) -> Sight | None:
         """Return what a node told last; None if it has told nothing since it began."""
@@ -180,39 +183,40 @@ class Mirrors:
         for node in late:
             self._begin(node)
         await asyncio.gather(*(self._look(node) for node in nodes if node not in late))
-        while (behind := self._follow()) is not None:
-            await self._look(behind)
+        asked: set[NodeId] = set()
+        while donors := [node for node in self._follow() if node not in asked]:
+            asked.add(donors[0])
+            await self._look(donors[0], for_image=True)
         # What stands still or is down tells nothing more; what it did is put in its place when it goes on.
         seen = [self._seen.get(node) for node in nodes]
         answered = [each.sight.now for each in seen if each and each.sight and not each.is_late]
         self._trace.complete(min(answered, default=math.inf))
 
-    async def _look(self, node: NodeId) -> None:
+    async def _look(self, node: NodeId, *, for_image: bool = False) -> None:
         """Ask one node, and wait until it has told all that is new or is late."""
-        seen = self._begin(node)
+        seen = self._begin(node, for_image=for_image)
         asking, heard = seen.asking, -1
         assert asking is not None
         while not asking.done() and heard != seen.answers:
             heard = seen.answers
-            await asyncio.wait([asking], timeout=LOOK_SECS)
+            await asyncio.wait([asking], timeout=IMAGE_SECS if for_image else LOOK_SECS)
         if asking.done():
             asking.result()
         else:
             seen.is_late = True  # whoever reads sees its last mirror, and its state says how it is
 
-    def _begin(self, node: NodeId) -> _Seen:
+    def _begin(self, node: NodeId, *, for_image: bool = False) -> _Seen:
         """Ask one node, unless it is being asked."""
         seen = self._seen.setdefault(node, _Seen())
         if seen.asking is None or seen.asking.done():
-            seen.asking = asyncio.ensure_future(self._ask(node, seen))
+            seen.asking = asyncio.ensure_future(self._ask(node, seen, for_image))
         return seen
 
-    async def _ask(self, node: NodeId, seen: _Seen) -> None:
+    async def _ask(self, node: NodeId, seen: _Seen, for_image: bool) -> None:
         """Ask one node until it has told all that is new."""
         for _ in range(PAGES):
             last = Entry(0, 0) if seen.mirror is None else seen.mirror.last
-            applied = self.replica.applied if node == self._source or not self._source else -1
-            asked = Look(last.index, last.term, applied, seen.next_record)
+            asked = Look(last.index, last.term, self.replica.applied if for_image else -1, seen.next_record)
             try:
                 answer = unpack_answer(await self._links.request(node, pack(asked), ANSWER_SECS))
             except AgentflowError:
@@ -244,19 +248,25 @@ class Mirrors:
             more = seen.mirror.take(sight.master, self.replica.plane) or more
         return more
 
-    def _follow(self) -> NodeId | None:
-        """Bring the replica up to the master that has applied most; name that one if more of its state is needed."""
-        there = [each for each in self._seen.values() if each.mirror is not None and not each.is_late]
+    def _follow(self) -> list[NodeId]:
+        """Bring the replica up to the master that has applied most.
+
+        If its log begins too late for that, name the masters whose image would do. Followers come first: to make an image
+        keeps a master from all else.
+        """
+        there = [each.mirror for each in self._seen.values() if each.mirror is not None and not each.is_late]
         if not there:
-            return None
-        best = max((each.mirror for each in there if each.mirror), key=lambda each: each.report.applied)
-        self.replica.follow(best)
-        is_behind = self.replica.applied < best.report.applied and self._source != best.id
-        self._source = best.id
-        for each in there:
-            assert each.mirror is not None
-            each.mirror.plane = self.replica.plane
-        return best.id if is_behind else None
+            return []
+        there.sort(key=lambda each: each.report.applied)
+        for mirror in there:
+            self.replica.follow(mirror)
+            mirror.plane = self.replica.plane
+        self.tables_bytes = there[-1].tables_bytes
+        begins = there[-1].report.base
+        if self.replica.applied >= begins:
+            return []
+        donors = [each for each in there if each.report.applied >= begins]
+        return [each.id for each in sorted(donors, key=lambda each: each.lead is not None)]
 
 
 async def ask(links: Asking, node: NodeId, operation: Operation, timeout_s: float) -> Any:

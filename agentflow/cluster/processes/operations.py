@@ -103,6 +103,8 @@ class MasterSight(msgspec.Struct, frozen=True, array_like=True):
     heard: dict[NodeId, float]
     image: bytes = b""
     image_at: Index = 0
+    tables_bytes: int = 0
+    """The size of its last image."""
 
 
 class WorkerSight(msgspec.Struct, frozen=True, array_like=True):

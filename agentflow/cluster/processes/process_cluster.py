@@ -28,9 +28,11 @@ from agentflow.cluster.processes.process_deployment import ProcessDeployment
 from agentflow.cluster.processes.process_host import ProcessHost
 from agentflow.cluster.processes.relayed_bus import RelayedBus
 from agentflow.cluster.processes.shared_runs import SharedRuns
+from agentflow.cluster.processes.size_limits import check_sizes
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.cluster.work_here import WorkHere
+from agentflow.core.control.commands import ClientCommand
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig, Refused, Unpicklable
@@ -298,6 +300,9 @@ class ProcessCluster(SharedRuns):
 
     def _retire(self, node_id: NodeId) -> None:
         """Nothing of a worker runs here."""
+
+    def _check_sizes(self, commands: Sequence[ClientCommand]) -> None:
+        check_sizes(commands, self._mirrors.tables_bytes)
 
     def _check_executor(self, executor: Any) -> None:
         if executor not in ("threads", "processes"):

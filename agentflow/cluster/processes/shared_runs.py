@@ -62,8 +62,8 @@ class SharedRuns(Cluster):
             new = self.read(
                 lambda: {each: run.done for each, run in self.plane().runs.items() if each not in self._shelf}
             )
-            for run_id in new:
-                self._take_up(run_id)
+            if new:
+                self._take_up(*new)
             ended = [run for run_id, is_done in new.items() if is_done and (run := self._runs.get(run_id))]
             if ended and not self._driver.here:
                 # How a run went is told a moment later, and one that has ended would look unfinished till then.
@@ -73,10 +73,10 @@ class SharedRuns(Cluster):
     def _count_runs(self) -> int:
         return len(self._runs) if self._closed else len({*self._runs, *self.plane().runs})
 
-    def _take_up(self, run_id: RunId) -> None:
-        """Have a run here that another process submitted."""
+    def _take_up(self, *run_ids: RunId) -> None:
+        """Have runs here that other processes submitted."""
         with self._adopting:
-            state = self.read(lambda: self.plane().runs.get(run_id))
-            if state is not None and run_id not in self._shelf:
-                self._keeper.leave_to_others(run_id)
-                self._adopt(read_run(self._bench.objects, state, self))
+            for state in self.read(lambda: list(map(self.plane().runs.get, run_ids))):
+                if state is not None and state.id not in self._shelf:
+                    self._keeper.leave_to_others(state.id)
+                    self._adopt(read_run(self._bench.objects, state, self))

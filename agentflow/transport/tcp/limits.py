@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from agentflow.transport.certificates import Role
+
 __all__ = ["Limits"]
 
 
@@ -13,9 +15,12 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     Parameters
     ----------
     frame_bytes : int
-        The greatest length of a frame. A snapshot of a master's log travels in one.
+        The greatest length of a frame that a worker or a client sends.
+    master_frame_bytes : int
+        The same of a master, whose tables travel in one: as much as SQLite stores in one value.
     queue_bytes : int
-        So much may wait for a peer that does not read; what comes then is not sent. An empty queue takes any frame.
+        So much may wait for a peer that does not read; what comes then is not sent. A queue that is nearly empty takes any
+        frame.
     hello_s : float
         Seconds in which a new connection must have said who it is.
     strangers : int
@@ -31,6 +36,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     frame_bytes: int = 64 * 2**20
+    master_frame_bytes: int = 10**9
     queue_bytes: int = 16 * 2**20
     hello_s: float = 5.0
     strangers: int = 200
@@ -38,3 +44,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 100
     age_s: float = 3600.0
     retry_s: tuple[float, float] = (0.05, 2.0)
+
+    def frame_bytes_of(self, sender: Role) -> int:
+        """Return the greatest length of a frame that a process of this role sends."""
+        return self.master_frame_bytes if sender is Role.MASTER else self.frame_bytes

@@ -145,7 +145,7 @@ class Link(asyncio.BufferedProtocol):
     def welcome(self, peer: Peer, life: str) -> None:
         """Let the other end say more than hello."""
         self.peer, self.life = peer, life
-        self._reader.limit = self._limits.frame_bytes
+        self._reader.limit = self._limits.frame_bytes_of(peer.role)
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
         self.settled.set()
 
@@ -162,10 +162,9 @@ class Link(asyncio.BufferedProtocol):
 
         The first of several leaves at once, because somebody may wait for it, and the others together.
         """
-        size = len(frame)
-        if self.closing or (self._waiting_bytes and self._waiting_bytes + size > self._limits.queue_bytes):
+        size, before = len(frame), self._waiting_bytes
+        if self.closing or (before > AT_ONCE and before + size > self._limits.queue_bytes):
             return False
-        before = self._waiting_bytes
         self._waiting.append(frame)
         self._waiting_bytes = before + size
         if self._paused:

@@ -92,11 +92,11 @@ class Links:
         self.refused = Refusals(node_id)
         """Who was refused, why and how often."""
         self._receive = receive
-        self._frame_bytes = limits.frame_bytes
+        self._frame_bytes = limits.frame_bytes_of(identity.role)
         self._codec = MessageCodec()
         self._letters = msgspec.msgpack.Decoder(Letter)
         self._write = msgspec.msgpack.Encoder().encode
-        self._requests = Requests(serve, at_once=limits.requests, frame_bytes=limits.frame_bytes)
+        self._requests = Requests(serve, at_once=limits.requests, frame_bytes=self._frame_bytes)
         self._connections = Connections(
             credentials,
             self.me,

@@ -41,7 +41,7 @@ class Requests:
     at_once : int
         So many requests of one link are answered at once.
     frame_bytes : int
-        The greatest length of a frame.
+        The greatest length of a frame that this process sends.
     """
 
     def __init__(self, serve: Serve | None, *, at_once: int, frame_bytes: int) -> None:

@@ -183,7 +183,9 @@ def vote(source):
         ("me", "client", 99, b"", Reason.BAD_FRAME),
         ("m2", "master", Kind.MESSAGE, b"\x91" * 50_000, Reason.UNREADABLE),
         ("m2", "master", Kind.MESSAGE, letter("x")[:-1], Reason.UNREADABLE),
-        ("m2", "master", Kind.MESSAGE, b"x" * 200_000, Reason.BAD_FRAME),
+        ("m2", "master", Kind.MESSAGE, b"x" * 400_000, Reason.BAD_FRAME),
+        ("w1", "worker", Kind.MESSAGE, b"x" * 200_000, Reason.BAD_FRAME),
+        ("me", "client", Kind.MESSAGE, b"x" * 200_000, Reason.BAD_FRAME),
     ],
 )
 def test_what_a_peer_may_not_say_ends_its_connection(
@@ -191,7 +193,7 @@ def test_what_a_peer_may_not_say_ends_its_connection(
 ):
     async def main():
         async with net() as start:
-            m1 = await start("m1", limits=Limits(frame_bytes=100_000))
+            m1 = await start("m1", limits=Limits(frame_bytes=100_000, master_frame_bytes=300_000))
             node_id = f"{name}.1" if role == "client" else name
             caller = await stranger.known(start.addresses["m1"], certs(name, role), node_id)
             caller.say(kind, body)

@@ -76,7 +76,7 @@ def test_a_master_passes_on_what_agents_say(net):
 def test_what_cannot_be_sent_is_said_at_once(net):
     async def main():
         async with net() as start:
-            m1, m2 = await start("m1", limits=Limits(frame_bytes=10_000)), await start("m2")
+            m1, m2 = await start("m1", limits=Limits(master_frame_bytes=10_000)), await start("m2")
             m1.links.keep("m2")
             await m1.change()
             assert not m1.send("m2", Tell(1))

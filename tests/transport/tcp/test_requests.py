@@ -63,7 +63,7 @@ def test_a_request_is_answered_and_answers_are_not_mixed_up(net):
 def test_each_way_to_fail_says_whether_it_happened(net):
     async def main():
         async with net() as start:
-            _, client, _ = await pair(start, limits=Limits(frame_bytes=100_000))
+            _, client, _ = await pair(start, limits=Limits(frame_bytes=100_000, master_frame_bytes=100_000))
             ask = client.links.request
             with pytest.raises(Refused, match="there are enough"):
                 await ask("m1", b"refuse", 20)
