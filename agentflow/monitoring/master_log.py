@@ -44,6 +44,9 @@ _WHY_NOT: Final = {
 
 _TROUBLES: Final = ("check-quorum", "disk")
 
+_TOLD: Final = frozenset({"role", "serve", "apply"})
+"""The kinds of notes that can lead to a line."""
+
 
 class _Known:
     """What was told of one master."""
@@ -66,7 +69,7 @@ class MasterLog:
 
     def __call__(self, node_id: NodeId, machine: Machine, note: Note, now: float) -> None:
         """Look at one note; see `agentflow.runtime.ports.Witness`."""
-        if type(machine) is not Master or not _log.isEnabledFor(logging.WARNING):
+        if note.kind not in _TOLD or type(machine) is not Master or not _log.isEnabledFor(logging.WARNING):
             return
         try:
             self._look(node_id, machine, note, now)

@@ -116,6 +116,8 @@ class RealtimeDriver:
         self._wires: list[tuple[float, int, Record]] = []
         self._soon: deque[Callable[[], None]] = deque()
         self._last: deque[Callable[[], None]] = deque()
+        self.taken = 0
+        """How often it has begun to take turns."""
         self._tie = 0
         self._planned = math.inf
         self._looked = 0.0
@@ -292,6 +294,7 @@ class RealtimeDriver:
         if self._speed == 0.0:
             self._signalled = False
             return
+        self.taken += 1
         try:
             idle, now = self._turns()
         except Exception:

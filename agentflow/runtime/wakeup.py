@@ -67,6 +67,5 @@ class Bell:
             self._loop.add_reader(self._counter, self._heard)
 
     def _heard(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._counter)
+        os.eventfd_read(self._counter)  # nobody else reads it, so there is something
         self._fn()

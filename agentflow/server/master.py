@@ -37,6 +37,9 @@ _log = logging.getLogger("agentflow")
 REMIND_SECS: Final = 60.0
 """How often a master says that its disk fails."""
 
+FOLLOWERS_WAIT_SECS: Final = 0.1
+"""How long a follower leaves commands unapplied while more come: its leader waits for it to store them, not to apply them."""
+
 MEASURE_SECS: Final = 20.0
 """How often tables that are full are measured, if they have changed."""
 
@@ -65,7 +68,7 @@ class MasterProcess(NodeProcess):
         self._open_disk = open_disk
         if self.id not in raft.peers:
             raft = dataclasses.replace(raft, join=True)
-        config = master_config(raft, health)
+        config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)

@@ -73,7 +73,7 @@ class ProcessHost(Host):
     """To be set before it is used."""
 
     def _is_process(self, node_id: NodeId) -> bool:
-        return node_id in self.fleet.nodes
+        return node_id not in self.seats and node_id in self.fleet.nodes
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:

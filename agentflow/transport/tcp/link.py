@@ -45,6 +45,9 @@ FAREWELL_S: Final = 5.0
 class Turns(Protocol):
     """Who hands messages to the nodes of this process, and takes from them what they say; see `RealtimeDriver`."""
 
+    taken: int
+    """How often it has begun to take turns."""
+
     def soon(self, fn: Callable[[], None]) -> None:
         """Call a function on the loop before long."""
         ...
@@ -128,6 +131,7 @@ class Link(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[bytes | memoryview] = deque()
         self._waiting_bytes = 0
+        self._sent_in = -1
         self._scheduled = False
         self._paused = False
 
@@ -160,7 +164,7 @@ class Link(asyncio.BufferedProtocol):
     def send(self, frame: bytes) -> bool:
         """Send a frame; False if the queue is full or the link is ending.
 
-        The first of several leaves at once, because somebody may wait for it, and the others together.
+        The first of a turn leaves at once, because somebody may wait for it, and the others together.
         """
         size, before = len(frame), self._waiting_bytes
         if self.closing or (before > AT_ONCE and before + size > self._limits.queue_bytes):
@@ -169,10 +173,11 @@ class Link(asyncio.BufferedProtocol):
         self._waiting_bytes = before + size
         if self._paused:
             return True
-        is_first = not self._scheduled
+        turn = self._turns.taken if self._turns else -1
+        is_first, self._sent_in = not before and turn != self._sent_in, turn
         if size < PIECE and (is_first or before <= AT_ONCE < before + size):
             self._write_out()
-        if is_first:
+        if self._waiting and not self._scheduled:
             self._scheduled = True
             self._soon(self._flush)
         return True

@@ -23,7 +23,7 @@ from agentflow.transport.tcp.frames import HEAD, Kind, frame
 from agentflow.transport.tcp.limits import Limits
 from agentflow.transport.tcp.link import Link, Turns
 from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
-from agentflow.transport.tcp.permissions import PASSED_ON, may_say, permitted
+from agentflow.transport.tcp.permissions import PASSED_ON, permitted, sayings
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests, Serve
 from agentflow.transport.tcp.wire import Letter
@@ -94,6 +94,7 @@ class Links:
         self._receive = receive
         self._frame_bytes = limits.frame_bytes_of(identity.role)
         self._codec = MessageCodec()
+        self._hears = {role: sayings(role, identity.role) for role in Role}
         self._letters = msgspec.msgpack.Decoder(Letter)
         self._write = msgspec.msgpack.Encoder().encode
         self._requests = Requests(serve, at_once=limits.requests, frame_bytes=self._frame_bytes)
@@ -210,11 +211,14 @@ class Links:
             letter = self._letters.decode(body)
             said = self._codec.type_of(letter.payload)
             # What the peer may not say is not even read.
-            payload = self._codec.decode(letter.payload) if may_say(peer.role, self.me.role, said) else None
+            payload = self._codec.decode(letter.payload) if said in self._hears[peer.role] else None
         except (msgspec.DecodeError, Undecodable, RecursionError) as error:
             link.refuse(Reason.UNREADABLE, str(error))
             return
-        if not permitted(peer, self.me.role, payload) or not self._may_name(peer, letter, payload):
+        has_names = letter.source or letter.destination
+        if not permitted(peer, self.me.role, payload) or (
+            has_names and not self._may_name(peer, letter, payload)
+        ):
             link.refuse(Reason.NOT_PERMITTED, said.__name__)
             return
         kind = _type_of(payload)

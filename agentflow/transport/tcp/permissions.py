@@ -15,7 +15,7 @@ from agentflow.core.raft.messages import Message
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.peer import Peer
 
-__all__ = ["PASSED_ON", "PERMITTED", "may_say", "permitted"]
+__all__ = ["PASSED_ON", "PERMITTED", "permitted", "sayings"]
 
 PASSED_ON: Final = frozenset({AgentMessage, Presence, Reset, relayed.Question, relayed.Answered})
 """What clients say to one another, and a master passes on."""
@@ -49,9 +49,9 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
 _NONE: Final[frozenset[type]] = frozenset()
 
 
-def may_say(sender: Role, receiver: Role, kind: type) -> bool:
-    """Whether one role may say messages of that type to the other."""
-    return kind in PERMITTED.get((sender, receiver), _NONE)
+def sayings(sender: Role, receiver: Role) -> frozenset[type]:
+    """Return the types of message that one role may say to the other."""
+    return PERMITTED.get((sender, receiver), _NONE)
 
 
 def permitted(sender: Peer, receiver: Role, message: Any) -> bool:
@@ -65,7 +65,7 @@ def permitted(sender: Peer, receiver: Role, message: Any) -> bool:
     False
     """
     kind = type(message)
-    if not may_say(sender.role, receiver, kind):
+    if kind not in PERMITTED.get((sender.role, receiver), _NONE):
         return False
     # A master's vote counts by the name in the message.
     return kind is not Message or message.source == sender.id

@@ -111,7 +111,7 @@ def test_the_first_of_several_messages_leaves_at_once_and_the_others_together(ne
     class Turns:
         """Calls what is to be called soon, until the two are connected; then the test does."""
 
-        later = None
+        later, taken = None, 0
 
         def soon(self, fn):
             asyncio.get_running_loop().call_soon(fn) if self.later is None else self.later.append(fn)
@@ -126,7 +126,7 @@ def test_the_first_of_several_messages_leaves_at_once_and_the_others_together(ne
             a.links.keep("m2")
             assert await a.change() == ("m2", True)
             await asyncio.sleep(0)
-            turns.later, waiting = [], a.links._connected["m2"]._waiting
+            turns.later, turns.taken, waiting = [], 1, a.links._connected["m2"]._waiting
             lengths = []
             for _ in range(200):
                 assert a.send("m2", vote("m1", "m2"))
