@@ -186,7 +186,13 @@ def commits_at(member: Any, window: int, seconds: float) -> Rate:
     while time.perf_counter() - began < seconds:
         if done.acquire(timeout=0.05):
             member.inc(callback=call)
-    return watch.rate(committed)
+    # What is still open would take the processors from whoever is measured next.
+    rate = watch.rate(committed)
+    for _ in range(window):
+        if not done.acquire(timeout=2.0):
+            break  # it loses commands now and then, and says nothing of them
+        rate = watch.rate(committed)
+    return rate
 
 
 def agentflow_elections(times: int) -> tuple[list[float], list[float]]:
