@@ -73,7 +73,7 @@ class KeyValueClient:
         for key, value in values.items():
             copy, size = _copy_and_size(value)
             commands.append(KeySet(checked_key(key), copy))
-            sizes.append(size)
+            sizes.append(len(key) + size)
         self._home._many_commands(self.id, commands, sizes, timeout)
 
     def get_many(self, keys: Iterable[str], *, timeout: float | None = None) -> dict[str, Any]:
@@ -82,7 +82,7 @@ class KeyValueClient:
             raise InvalidConfig(f"keys must be several keys, such as a list, not {keys!r}", field="keys")
         names = [checked_key(key) for key in keys]
         answers = self._home._many_commands(
-            self.id, [KeyGet(name) for name in names], [0] * len(names), timeout
+            self.id, [KeyGet(name) for name in names], list(map(len, names)), timeout
         )
         return {name: plain_value(value) for name, value in zip(names, answers, strict=True)}
 

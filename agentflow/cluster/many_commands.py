@@ -24,6 +24,9 @@ AT_ONCE: Final = 1000
 BYTES_AT_ONCE: Final = 4 * 2**20
 """Commands under way hold no more than this, or there is only one."""
 
+SMALL_BYTES: Final = 4096
+"""Commands up to this size share their messages."""
+
 _PENDING: Final = object()
 
 
@@ -118,4 +121,6 @@ class ManyCommands:
                     self._is_over = True
                     self.gate.open()
 
-        self._ask(self._client, Command(self._commands[at], self._limit), take)
+        self._ask(
+            self._client, Command(self._commands[at], self._limit, -1, self._sizes[at] <= SMALL_BYTES), take
+        )

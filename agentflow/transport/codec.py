@@ -45,6 +45,8 @@ TYPES: Final = (
     relayed.Neighbour,
     relayed.Question,
     relayed.Answered,
+    messages.Asks,
+    messages.Tells,
 )
 
 

@@ -5,6 +5,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster import many_commands
 from agentflow.cluster.many_commands import ManyCommands
+from agentflow.cluster.status.message_labels import saying
 from agentflow.core.control.commands import KeyGet
 
 
@@ -14,6 +15,18 @@ def test_many_keys_are_written_and_read_back(everywhere):
     client.set_many(values)
     assert client.get_many([*values, "never written"]) == values | {"never written": None}
     assert client.get("k7") == values["k7"]
+
+
+def test_many_small_keys_take_few_messages_and_large_ones_their_own(live):
+    client = live.client("bundling")
+    client.set("leader", "found")
+    began = live.now
+    client.set_many({f"k{number}": number for number in range(3000)} | {"a": "x" * 5000, "b": "y" * 5000})
+    sent = [each for each in live.records() if each.kind == "send" and each.time > began]
+    bundles = [each for each in sent if each.type == "Asks"]
+    assert "250 requests" in {saying(each).label for each in bundles}
+    assert not {"a", "b"} & {ask.command.key for each in bundles for ask in each.payload.asks}
+    assert sum(each.type in ("Ask", "Asks", "Tell", "Tells") for each in sent) < 3000
 
 
 def test_no_keys_are_no_commands(everywhere):

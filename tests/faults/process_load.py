@@ -82,9 +82,12 @@ class Load:
         seen, number = {}, 0
         while not self.is_ending.wait(rng.uniform(0, 0.04)):
             number += 1
-            key = f"k{rng.randrange(KEYS)}.{int(time.monotonic() / PERIOD_S)}"
-            function = rng.choice(("set", "get", "cas"))
+            keys = [f"k{each}.{int(time.monotonic() / PERIOD_S)}" for each in range(KEYS)]
+            key, function = rng.choice(keys), rng.choice(("set", "get", "cas"))
             value = f"{who}.{os.getpid()}.{number}"
+            if function == "set" and rng.random() < 0.25:
+                tell_many(notes, client, dict.fromkeys(keys, value), number, rng.choice(TIMEOUTS_S))
+                continue
             argument = {"set": value, "get": None, "cas": (seen.get(key), value)}[function]
             tell(notes, client, function, key, argument, number, seen, rng.choice(TIMEOUTS_S))
 
@@ -163,6 +166,23 @@ def tell(notes, client, function, key, argument, number, seen, timeout_s=1.0):
         notes.note("return", **about, result=result, at=time.monotonic())
         if function != "cas" or result:
             seen[key] = result if function == "get" else argument if function == "set" else argument[1]
+
+
+def tell_many(notes, client, values, number, timeout_s):
+    """Write several keys by one call; each is noted as a client of its own would note it."""
+    about = {
+        key: {"process": f"{client.id}.{os.getpid()}.{at}", "op": number} for at, key in enumerate(values)
+    }
+    for key, value in values.items():
+        notes.note("invoke", **about[key], function="set", key=key, argument=value, at=time.monotonic())
+    try:
+        client.set_many(values, timeout=timeout_s)
+    except (af.Refused, af.Unknown) as error:
+        what, told = "info", {"error": str(error)}  # the error is that of one; others may have been written
+    else:
+        what, told = "return", {"result": None}
+    for key in values:
+        notes.note(what, **about[key], **told, at=time.monotonic())
 
 
 def unfinished(notes):

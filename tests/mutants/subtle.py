@@ -271,8 +271,8 @@ mutant(
     "takes what one sending did not do for what none did",
     (
         "nodes.client",
-        "                pending.open.discard(event.message.sending)\n",
-        "                pending.open.clear()\n",
+        "            pending.open.discard(ask.sending)\n",
+        "            pending.open.clear()\n",
     ),
     killers=[
         "tests/core/nodes/test_client.py::test_a_sending_that_did_nothing_says_nothing_of_another_to_the_same_master"

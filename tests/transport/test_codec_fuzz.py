@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import KeySet
-from agentflow.core.nodes.messages import Ask, Tell
+from agentflow.core.nodes.messages import Ask, Asks, Tell, Tells
 from agentflow.core.raft.messages import Message
 from agentflow.transport.codec import TYPES, VERSION, MessageCodec, Undecodable
 
@@ -27,6 +27,8 @@ with_values = {
     AgentMessage: st.builds(AgentMessage, content=plain),
     Message: st.builds(Message),
 }
+with_values[Asks] = st.builds(Asks, st.lists(with_values[Ask], max_size=3).map(tuple))
+with_values[Tells] = st.builds(Tells, st.lists(with_values[Tell], max_size=3).map(tuple))
 messages = st.sampled_from(TYPES).flatmap(
     lambda kind: with_values[kind] if kind in with_values else st.from_type(kind)
 )

@@ -37,7 +37,9 @@ NAMES: Final[dict[str, str]] = {
     Raft.READ_INDEX: "read request",
     Raft.READ_INDEX_RESP: "read answer",
     "Ask": "request",
+    "Asks": "requests",
     "Tell": "answer",
+    "Tells": "answers",
     "Unsure": "unsure answer",
     "Redirect": "redirect",
     "Follow": "follow request",
@@ -64,7 +66,17 @@ _RAFT: Final = {
     Raft.HEARTBEAT: "heartbeat",
     Raft.HEARTBEAT_RESP: "heartbeat",
 }
-_CLIENT: Final = (talk.Ask, talk.Tell, talk.Unsure, talk.Follow, talk.Unfollow, talk.Progress, talk.Gone)
+_CLIENT: Final = (
+    talk.Ask,
+    talk.Asks,
+    talk.Tell,
+    talk.Tells,
+    talk.Unsure,
+    talk.Follow,
+    talk.Unfollow,
+    talk.Progress,
+    talk.Gone,
+)
 _ANSWERS: Final = frozenset({Raft.VOTE_RESP, Raft.PRE_VOTE_RESP, Raft.APP_RESP, Raft.HEARTBEAT_RESP})
 _WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Greet, talk.Stranger)
 _PLAIN: Final = (str, int, float, bool, bytes, tuple, list, set, frozenset, type(None))
@@ -200,6 +212,12 @@ def _client(message: Any) -> Saying:
         else:
             words = "done" if message.result is None else f"answer: {short(message.result)}"
         return Saying("client", brief(words), words, 0, True, weight=2)
+    if isinstance(message, talk.Asks):
+        words = f"{len(message.asks)} requests"
+        return Saying("client", words, words, weight=2)
+    if isinstance(message, talk.Tells):
+        words = f"{len(message.tells)} answers"
+        return Saying("client", words, words, 0, True, weight=2)
     if isinstance(message, talk.Progress):
         words = "run done" if message.done else f"{len(message.tasks)} settled" if message.tasks else ""
         return Saying("client", words, f"progress of {message.run}: {words or 'none'}", 0, True, weight=4)

@@ -5,7 +5,8 @@ listed in `messages.py`; read that first, then `worker.py`, then `master.py`.
 
 A client's command:
 
-1. `Client._local` numbers the command and sends an `Ask` to the master that it believes to lead.
+1. `Client._local` numbers the command and sends an `Ask` to the master that it believes to lead. Those of `set_many`
+   travel many in one `Asks`, and their answers in one `Tells`.
 2. `Master._ask` queues it as a `ClientOp`. A master that does not lead answers with a `Redirect`.
 3. At the end of the turn `Master.ready` calls `_propose`: everything queued becomes one entry of the Raft log.
 4. Once a majority has stored the entry, `Master._apply` hands it to `Plane.apply` and sends the answer as a `Tell`.

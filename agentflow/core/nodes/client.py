@@ -30,14 +30,17 @@ from agentflow.core.machine import (
 from agentflow.core.nodes.due_times import Due, DueTimes
 from agentflow.core.nodes.messages import (
     Ask,
+    Asks,
     Follow,
     Gone,
     Greet,
     Progress,
     Redirect,
     Tell,
+    Tells,
     Unfollow,
     Unsure,
+    bundled,
 )
 from agentflow.ids import NodeId, RunId
 
@@ -47,11 +50,14 @@ class Command(msgspec.Struct, frozen=True, gc=False):
 
     With `follow` from 0 up, the number of tasks that the user knows of, the run that it starts is watched
     under the same token: the first answer is the run's id, and final only if the run is watched already.
+
+    One that `is_small` shares a message with others of its turn.
     """
 
     command: ClientCommand
     timeout: float
     follow: int = -1
+    is_small: bool = False
 
 
 class Watch(msgspec.Struct, frozen=True):
@@ -69,6 +75,7 @@ class _Pending(Due):
     timeout: float
     target: NodeId
     follow: int = -1
+    is_small: bool = False
     in_doubt: bool = False
     """Whether a master has said that it may have appended it."""
     sendings: int = 0
@@ -108,10 +115,12 @@ class Client:
         self.retry = retry
         self.leader: NodeId = masters[0]
         self._term = 0
-        self._number = first
+        self._number = self._floor = first
         self._pending: dict[int, _Pending] = {}
         self._watching: dict[RunId, _Watching] = {}
         self._times = DueTimes()
+        self._small: dict[NodeId, list[Ask]] = {}
+        """What is to be sent together at the end of this turn, by master."""
         self._effects: list[Effect] = []
 
     @property
@@ -142,6 +151,10 @@ class Client:
     def ready(self) -> list[Effect]:
         """Hand out what must be done."""
         effects, self._effects = self._effects, []
+        if self._small:
+            for master, asks in self._small.items():
+                effects += [Send(master, each) for each in bundled(asks, Asks)]
+            self._small = {}
         return effects
 
     # --- requests -----------------------------------------------------------------------------------------
@@ -167,6 +180,7 @@ class Client:
                 request.timeout,
                 self.leader,
                 request.follow,
+                request.is_small,
             )
             self._send(number, pending, now)
 
@@ -175,8 +189,13 @@ class Client:
         pending.sendings = sending = pending.sendings + 1
         pending.open.add(sending)
         self._look_at(pending, now + self.retry)
-        floor = next(iter(self._pending))  # they are in the order of their numbers
-        self._effects.append(Send(self.leader, Ask(number, floor, pending.command, pending.follow, sending)))
+        while self._floor not in self._pending:
+            self._floor += 1
+        ask = Ask(number, self._floor, pending.command, pending.follow, sending)
+        if pending.is_small:
+            self._small.setdefault(self.leader, []).append(ask)
+        else:
+            self._effects.append(Send(self.leader, ask))
 
     def _look_at(self, pending: _Pending, when: float) -> None:
         """Send a command again then, unless its time is over before."""
@@ -195,6 +214,9 @@ class Client:
             self._progress(message)
         elif type(message) is Tell:
             self._resolve(message, now)
+        elif type(message) is Tells:
+            for each in message.tells:
+                self._resolve(each, now)
         elif type(message) is Redirect:
             self._redirected(source, message, now)
         elif type(message) is Greet:
@@ -246,13 +268,19 @@ class Client:
         if self.leader == event.peer:
             self._move_on(event.peer)
         if type(event.message) is Ask:
-            pending = self._pending.get(event.message.number)
-            if pending is not None:
-                pending.open.discard(event.message.sending)
-                if pending.target == event.peer:
-                    self._look_at(pending, now + self.retry / 4)
+            self._not_heard(event.peer, event.message, now)
+        elif type(event.message) is Asks:
+            for each in event.message.asks:
+                self._not_heard(event.peer, each, now)
         elif type(event.message) is Follow and event.message.run in self._watching:
             self._times.set(self._watching[event.message.run], now + self.retry / 4)
+
+    def _not_heard(self, master: NodeId, ask: Ask, now: float) -> None:
+        pending = self._pending.get(ask.number)
+        if pending is not None:
+            pending.open.discard(ask.sending)
+            if pending.target == master:
+                self._look_at(pending, now + self.retry / 4)
 
     def _resolve(self, message: Tell, now: float) -> None:
         pending = self._pending.pop(message.number, None)

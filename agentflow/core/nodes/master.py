@@ -44,13 +44,16 @@ from agentflow.core.nodes.key_reads import KeyReads
 from agentflow.core.nodes.leadership import Departed, Leadership
 from agentflow.core.nodes.messages import (
     Ask,
+    Asks,
     Enrol,
     Follow,
     Greet,
     Pulse,
     Redirect,
     Tell,
+    Tells,
     Unfollow,
+    bundled,
     sendable,
 )
 from agentflow.core.nodes.open_commands import OpenCommands
@@ -324,11 +327,8 @@ class Master:
                 if lead is not None and lead.serving:
                     self._note_losses(batch)
                 answers = plane.apply(batch)
-                for client, number, result in answers if self._commands else ():
-                    taken = self._commands.pop(client, number)
-                    if taken is not None:
-                        self._effects.append(Send(client, tell(number, result)))
-                        self._let_follow(client, result, taken.follow)
+                if answers and self._commands:
+                    self._answer(answers)
                 if lead is not None and lead.serving:
                     lead.acknowledge(batch, self._effects)
             if lead is not None and not lead.serving and entry.term == self.raft.term:
@@ -339,6 +339,21 @@ class Master:
         self._effects.append(Note("apply", EntriesApplied(entries)))
         self.raft.handle(Applied(last), self._now)
         self._compact(entries)
+
+    def _answer(self, answers: list[tuple[NodeId, int, Any]]) -> None:
+        """Tell clients what came of the commands that this master took."""
+        together: dict[NodeId, list[Tell]] = {}
+        for client, number, result in answers:
+            taken = self._commands.pop(client, number)
+            if taken is None:
+                continue
+            if taken.is_bundled:
+                together.setdefault(client, []).append(tell(number, result))
+            else:
+                self._effects.append(Send(client, tell(number, result)))
+                self._let_follow(client, result, taken.follow)
+        for client, tells in together.items():
+            self._effects += [Send(client, each) for each in bundled(tells, Tells)]
 
     def _note_losses(self, batch: Batch) -> None:
         """Tell the trace which workers this batch buries, and how much they ran."""
@@ -383,6 +398,9 @@ class Master:
         lead = self.lead
         if type(message) is Ask:
             self._ask(source, message)
+        elif type(message) is Asks:
+            for each in message.asks:
+                self._ask(source, each, is_bundled=True)
         elif type(message) is Follow:
             if lead is None or not lead.serving:
                 self._effects.append(Send(source, Redirect(-1, self.raft.leader)))
@@ -412,7 +430,7 @@ class Master:
             old = self._now - self.config.reorder_after
             lead.listen(self.plane, source, message, self._ops, self._effects, now=self._now, sent_before=old)
 
-    def _ask(self, source: NodeId, message: Ask) -> None:
+    def _ask(self, source: NodeId, message: Ask, is_bundled: bool = False) -> None:
         if self.lead is None or not self.raft.is_leader:
             self.catch_up()  # what took effect must not be denied
             answer = self._commands.elsewhere(source, message, self.raft.leader, self.plane.sessions)
@@ -429,7 +447,7 @@ class Master:
             self._let_follow(source, answer, message.follow)
             return
         limit = self._now + self.config.raft.replication_timeout_ms / 1000
-        self._commands.take(source, message, limit)
+        self._commands.take(source, message, limit, is_bundled)
         self._check_at = min(self._check_at, limit)
         self._ops.append(ClientOp(source, message.number, message.floor, message.command))
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -36,6 +37,37 @@ class Tell(msgspec.Struct, frozen=True, tag="tell", array_like=True, gc=False):
     number: int
     result: Any = None
     denied: Denied | None = None
+
+
+class Asks(msgspec.Struct, frozen=True, tag="asks", array_like=True, gc=False):
+    """Several small commands in one message; each is a command of its own."""
+
+    asks: tuple[Ask, ...]
+
+
+class Tells(msgspec.Struct, frozen=True, tag="tells", array_like=True, gc=False):
+    """The answers to several commands that came in `Asks`."""
+
+    tells: tuple[Tell, ...]
+
+
+TOGETHER: Final = 250
+"""So many commands or answers are in one message at most: the other end works on it while the next is made."""
+
+_One = TypeVar("_One", Ask, Tell)
+
+
+def bundled(messages: Sequence[_One], bundle: Callable[[tuple[_One, ...]], Any]) -> Iterator[Any]:
+    """Give few messages that say what these say.
+
+    Examples
+    --------
+    >>> [type(each).__name__ for each in bundled([Tell(number) for number in range(251)], Tells)]
+    ['Tells', 'Tell']
+    """
+    for at in range(0, len(messages), TOGETHER):
+        some = tuple(messages[at : at + TOGETHER])
+        yield bundle(some) if len(some) > 1 else some[0]
 
 
 class Redirect(msgspec.Struct, frozen=True, tag="redirect", array_like=True):

@@ -25,6 +25,8 @@ class Taken(msgspec.Struct, frozen=True, gc=False):
     until: float
     follow: int
     sending: int
+    is_bundled: bool
+    """Whether it came with others, and its answer may go with others."""
 
 
 class OpenCommands:
@@ -42,9 +44,9 @@ class OpenCommands:
     def __contains__(self, command: tuple[NodeId, int]) -> bool:
         return command in self._taken
 
-    def take(self, client: NodeId, message: Ask, until: float) -> None:
+    def take(self, client: NodeId, message: Ask, until: float, is_bundled: bool) -> None:
         """Wait for a command to be applied."""
-        self._taken[client, message.number] = Taken(until, message.follow, message.sending)
+        self._taken[client, message.number] = Taken(until, message.follow, message.sending, is_bundled)
 
     def pop(self, client: NodeId, number: int) -> Taken | None:
         """Wait for a command no more."""

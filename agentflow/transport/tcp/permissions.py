@@ -28,6 +28,7 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
     (Role.MASTER, Role.CLIENT): frozenset(
         {
             messages.Tell,
+            messages.Tells,
             messages.Unsure,
             messages.Progress,
             messages.Gone,
@@ -39,7 +40,7 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
     | PASSED_ON,
     (Role.WORKER, Role.MASTER): frozenset({messages.Enrol, messages.Pulse, Report}),
     (Role.CLIENT, Role.MASTER): frozenset(
-        {messages.Ask, messages.Follow, messages.Unfollow, relayed.Attending}
+        {messages.Ask, messages.Asks, messages.Follow, messages.Unfollow, relayed.Attending}
     )
     | PASSED_ON,
     (Role.CLIENT, Role.CLIENT): frozenset({AgentMessage, Presence, Reset}),

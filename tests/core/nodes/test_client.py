@@ -8,6 +8,7 @@ from agentflow.core.machine import Answer, Local, Note, Send, Stalled, Unreachab
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.core.nodes.messages import (
     Ask,
+    Asks,
     Follow,
     Gone,
     Greet,
@@ -15,6 +16,7 @@ from agentflow.core.nodes.messages import (
     Redirect,
     TaskFailure,
     Tell,
+    Tells,
     Unfollow,
     Unsure,
 )
@@ -189,6 +191,36 @@ def test_when_nobody_is_there_to_hear_it_it_is_refused(client):
         c.wake()
     assert isinstance(answer(c), errors.NoQuorum)
     assert {to for to, _ in asked(c)} == {"m1", "m2", "m3"}
+
+
+def small_commands(c, count):
+    """Give a client so many in one turn; return the messages that it sends."""
+    for token in range(1, count):
+        c.machine.handle(Local(token, Command(SET, 2.0, is_small=True)), c.now)
+    return [each.message for each in c.take(Local(count, Command(SET, 2.0, is_small=True)))]
+
+
+def test_small_commands_of_a_turn_share_messages_and_are_answered_each(client):
+    c = client()
+    sent = small_commands(c, 300)
+    assert [len(each.asks) for each in sent] == [250, 50]
+    assert [ask.number for each in sent for ask in each.asks] == list(range(1, 301))
+    c.hear("m1", Tells((Tell(1, "first"), Tell(3, "third"))))
+    assert [(each.token, each.result) for each in c.all(Answer)] == [(1, "first"), (3, "third")]
+    again = [ask for each in c.wake() for ask in each.message.asks]
+    assert [ask.number for ask in again] == [2, *range(4, 301)]
+    assert {ask.floor for ask in again} == {2}
+
+
+def test_commands_whose_shared_message_reached_nobody_surely_took_no_effect(client):
+    c = client()
+    small_commands(c, 3)
+    while not c.all(Answer):
+        last = c.all(Send)[-1]
+        assert type(last.message) is Asks
+        c.take(Unreachable(last.to, last.message))
+        c.wake()
+    assert [type(each.result) for each in c.all(Answer)] == [errors.NoQuorum] * 3
 
 
 def test_an_unsure_master_is_asked_again_under_the_same_number(client):
