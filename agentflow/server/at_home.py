@@ -83,6 +83,8 @@ def _start(home: Home, process: MasterProcess | WorkerProcess, settings: HomeSet
             # Nobody else is this node, as its lock says; but a client may be reading what it stored before.
             return SqliteDisk(home.disk_of(master.id), master.id, wait_secs=DISK_SECS)
 
+        if hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) > 1:
+            master.stay_awake()
         seed = settings.seed * 1_000_003 + life
         process.start(lambda: master.add(raft, health, open_disk, seed))
         return address

@@ -25,6 +25,7 @@ from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import Refused, StorageFailed
 from agentflow.ids import NodeId
+from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.agent_relay import AgentRelay
 from agentflow.server.node import NodeProcess
 from agentflow.storage.base import Disk
@@ -58,6 +59,7 @@ class MasterProcess(NodeProcess):
     """When it measured its tables last, and up to where it had applied the log then."""
     _warned_of = 0
     """The size of its tables when it said last that they are large."""
+    _polling: BusyPolling | None = None
     _open_disk: Callable[[], Disk]
     _disk: Disk
 
@@ -80,7 +82,18 @@ class MasterProcess(NodeProcess):
     def _relay(self) -> AgentRelay:
         return AgentRelay(self.links)
 
+    def stay_awake(self) -> None:
+        """Poll for messages that come in quick succession, while it leads and no task needs the machine's processors."""
+
+        def is_wanted() -> bool:
+            machine = self.machine if self.id in self.host.seats else None
+            return machine is not None and machine.lead is not None and not machine.plane.live
+
+        self._polling = BusyPolling(self.loop.call_soon, is_wanted)
+
     def _receive(self, sent: Record) -> None:
+        if self._polling is not None:
+            self._polling.heard()
         if not self._relay.took(sent):
             super()._receive(sent)
 
