@@ -98,6 +98,10 @@ class ClusterBase(Watchable):
     def _check_sizes(self, commands: Sequence[ClientCommand]) -> None:
         """Refuse what is too large for its masters."""
 
+    def _may_bundle(self) -> bool:
+        """Whether its masters read several commands in one message."""
+        return True
+
     def _retire(self, node_id: NodeId) -> None:
         """Let go of what runs the tasks of a worker that is gone."""
 
@@ -186,7 +190,7 @@ class ClusterBase(Watchable):
         limit = self._check_commands(commands, timeout)
         if not commands:
             return []
-        many = ManyCommands(self._ask, client, commands, sizes, limit)
+        many = ManyCommands(self._ask, client, commands, sizes, limit, may_bundle=self._may_bundle())
         many.go_on()
         try:
             self.wait(many.gate, lambda: many.is_done, None)

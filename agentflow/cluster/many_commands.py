@@ -45,6 +45,8 @@ class ManyCommands:
         About how many bytes each has.
     limit : float
         Seconds that each may take.
+    may_bundle : bool
+        Whether small ones share their messages.
 
     Attributes
     ----------
@@ -61,6 +63,8 @@ class ManyCommands:
         commands: Sequence[ClientCommand],
         sizes: Sequence[int],
         limit: float,
+        *,
+        may_bundle: bool = True,
     ) -> None:
         self.answers: list[Any] = [_PENDING] * len(commands)
         self.gate = OneTimeGate()
@@ -71,6 +75,7 @@ class ManyCommands:
         self._commands = commands
         self._sizes = sizes
         self._limit = limit
+        self._small_bytes = SMALL_BYTES if may_bundle else -1
         self._lock = threading.RLock()
         self._begun = 0
         self._under_way = 0
@@ -122,5 +127,7 @@ class ManyCommands:
                     self.gate.open()
 
         self._ask(
-            self._client, Command(self._commands[at], self._limit, -1, self._sizes[at] <= SMALL_BYTES), take
+            self._client,
+            Command(self._commands[at], self._limit, -1, self._sizes[at] <= self._small_bytes),
+            take,
         )

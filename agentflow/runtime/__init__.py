@@ -13,7 +13,7 @@ The machines of `agentflow.core` only decide. `Host` holds a `Seat` for each nod
 The other modules: `trace` records everything once; `nemesis` plans faults from a seed and `injector` makes them happen;
 `ports` lists what the host needs from outside; `stable` stores the `self.stable` of nodes with callbacks; `standstill`
 notices messages that cause one another without end, and `flood` those that multiply; `loops`, `wakeup` and `wait`
-connect threads and event loops.
+connect threads and event loops; `busy_polling` keeps a loop awake between messages that come quickly.
 """
 
 from agentflow.moved import former_names

@@ -105,6 +105,8 @@ class MasterSight(msgspec.Struct, frozen=True, array_like=True):
     image_at: Index = 0
     tables_bytes: int = 0
     """The size of its last image."""
+    reads_asks: bool = False
+    """Whether it reads several commands in one message; a master of an older release does not say so."""
 
 
 class WorkerSight(msgspec.Struct, frozen=True, array_like=True):

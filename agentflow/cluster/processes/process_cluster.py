@@ -304,6 +304,10 @@ class ProcessCluster(SharedRuns):
     def _check_sizes(self, commands: Sequence[ClientCommand]) -> None:
         check_sizes(commands, self._mirrors.tables_bytes)
 
+    def _may_bundle(self) -> bool:
+        sights = [self._mirrors.sight(node) for node in self._fleet.nodes]
+        return all(each.master.reads_asks for each in sights if each is not None and each.master is not None)
+
     def _check_executor(self, executor: Any) -> None:
         if executor not in ("threads", "processes"):
             raise InvalidConfig(
