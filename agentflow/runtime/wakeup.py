@@ -67,5 +67,6 @@ class Bell:
             self._loop.add_reader(self._counter, self._heard)
 
     def _heard(self) -> None:
-        os.eventfd_read(self._counter)  # nobody else reads it, so there is something
+        with contextlib.suppress(BlockingIOError):
+            os.eventfd_read(self._counter)
         self._fn()
