@@ -62,6 +62,7 @@ class WorkerProcess(NodeProcess):
             tell=self._tell,
             max_result_bytes=max_result_bytes,
         )
+        self.__dict__.pop("meter", None)  # one that was read before this knows of no locks
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
             ahead = AHEAD * spec.max_tasks if spec.executor in (None, "threads") else 0

@@ -72,3 +72,16 @@ def test_a_master_is_live_without_a_majority_and_ready_with_a_leader(machines):
     machines.end("m2")
     becomes(f"{pages}/ready", 503)
     assert get(f"{pages}/live") == (200, "m1 is live\n")
+
+
+def test_a_worker_tells_of_the_locks_of_its_tasks(machines_at, tmp_path):
+    machines = machines_at(tmp_path, "m1")
+    machines.certify(nodes="m1,w1")
+    try:
+        machines.master("m1")
+        machines.await_words("m1")
+        machines.worker("w1", "--metrics", "0", "--locks", f"sqlite:///{tmp_path}/locks.db")
+        assert 'agentflow_locks_held{node="w1"} 0.0' in get(f"{pages_of(machines, 'w1')}/metrics")[1]
+    finally:
+        for name in list(machines.running):
+            machines.end(name, signal.SIGKILL)
