@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import gc
 import logging
 import math
 import time
@@ -41,6 +42,9 @@ REMIND_SECS: Final = 60.0
 FOLLOWERS_WAIT_SECS: Final = 0.1
 """How long a follower leaves commands unapplied while more come: its leader waits for it to store them, not to apply them."""
 
+COLLECT_AFTER: Final = 20_000
+"""New objects after which garbage is looked for. With Python's 700 that is most of the time that loading large tables takes."""
+
 MEASURE_SECS: Final = 20.0
 """How often tables that are full are measured, if they have changed."""
 
@@ -68,6 +72,7 @@ class MasterProcess(NodeProcess):
     ) -> None:
         """Start the master from what its disk holds."""
         self._open_disk = open_disk
+        gc.set_threshold(COLLECT_AFTER)
         if self.id not in raft.peers:
             raft = dataclasses.replace(raft, join=True)
         config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)

@@ -43,7 +43,7 @@ from agentflow.runtime.hosted_node import Seat
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
-from agentflow.runtime.wait import Notice
+from agentflow.runtime.wait import Notice, wait_until
 from agentflow.server.packed_trace import PackedTrace
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
@@ -121,15 +121,19 @@ class NodeProcess:
         return self._loops.run(self.links.listen(*address))
 
     def start(self, add: Callable[[], None]) -> None:
-        """Connect to the masters, and add the node by `add()`."""
+        """Add the node by `add()`, and connect to the masters once it has read its disk.
 
-        def begin() -> None:
+        Masters stand for election when they meet one another, and one that still reads could not answer them.
+        """
+        self.driver.call(add)
+        wait_until(None, lambda: self.ended.is_set() or self.host.state(self.id) != "starting", None)
+
+        def connect() -> None:
             for master in self.masters:
                 if master != self.id:
                     self.links.keep(master)
-            add()
 
-        self.driver.call(begin)
+        self.driver.call(connect)
 
     def show(self, listen: str) -> str:
         """Serve the node's pages at `PORT` or `HOST:PORT`; return their URL."""

@@ -1,7 +1,7 @@
 """When a master saves its tables and drops the log before them (Raft thesis, section 5.1.2).
 
-Law: the log since the last image is short in entries and in bytes, or it has less than twice the bytes of that image. The
-second case keeps the cost of saving large tables in proportion to what it saves.
+Law: the log since the last image is short in entries and in bytes, or it is small beside that image. The second case keeps
+the cost of saving large tables in proportion to what it saves.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ COMPACT_AFTER: Final = 5_000
 
 COMPACT_AFTER_BYTES: Final = 16 << 20
 """The same for entries that are few and large."""
+
+IMAGE_BYTES_AN_ENTRY: Final = 1024
+"""To save so much of an image takes less time than a master needs for one entry, however short, when it starts again."""
 
 
 class Compaction:
@@ -52,6 +55,8 @@ class Compaction:
 
     def is_due(self, after: int) -> bool:
         """Whether it is time for a new image, for a master that makes one `after` so many entries."""
+        if self._entries >= max(after, COMPACT_AFTER, self.image_bytes // IMAGE_BYTES_AN_ENTRY):
+            return True
         is_long = self._entries >= after or self._bytes >= COMPACT_AFTER_BYTES
         return is_long and self._bytes >= 2 * self.image_bytes
 
