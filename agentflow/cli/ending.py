@@ -44,6 +44,7 @@ def complain(error: BaseException) -> int:
             said = f"{reason.filename}: {reason.strerror}"
         screen.print(f"[red]{type(reason).__name__}[/]: {escape(said)}", highlight=False, soft_wrap=True)
         reason = reason.__cause__ if isinstance(reason, AgentflowError) else None
+    _drop_unwritten()
     return REFUSED
 
 
@@ -85,6 +86,15 @@ def _at_work() -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGINT, leave)
+
+
+def _drop_unwritten() -> None:
+    """Give up output that cannot be written: Python would try again at its end, and change the status."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        _say_no_more()
 
 
 def _say_no_more() -> None:

@@ -35,7 +35,8 @@ def test_a_reader_who_leaves_is_no_error_to_be_told(words):
 
 
 @pytest.mark.parametrize("words", [["--version"], FUZZ])
-def test_a_full_disk_is_one_line(words):
+def test_a_full_disk_is_one_line(words, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     if not os.path.exists("/dev/full"):
         pytest.skip("there is no /dev/full")
     done = shell(words, "> /dev/full")
