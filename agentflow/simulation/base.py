@@ -44,6 +44,7 @@ from agentflow.simulation.recording import (
     alone,
     by_hand,
     write_command,
+    write_commands,
     write_retry,
     write_spoken,
     write_submit,
@@ -404,7 +405,9 @@ class Base(Facade):
         if isinstance(request, Watch):
             self._world.requests.watch(node_id, request)
         elif isinstance(request, Command):
-            self._world.requests.command(node_id, request.command, request.timeout, callback=callback)
+            self._world.requests.command(
+                node_id, request.command, request.timeout, callback=callback, is_small=request.is_small
+            )
         else:
             self._world.requests.ask(node_id, request, callback=callback)
 
@@ -453,6 +456,7 @@ class Base(Facade):
     # --- acts of the facade, written down ---------------------------------------------------------------------
 
     _command = by_hand(Facade._command, write_command)
+    _many_commands = by_hand(Facade._many_commands, write_commands)
     kill = by_hand(Facade.kill)
     restart = by_hand(Facade.restart)
     pause = by_hand(Facade.pause)

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from agentflow.cluster.deploy.worker_spec import MAX_TASKS
 from agentflow.cluster.run import Run
 from agentflow.core.control.command_words import key_call
-from agentflow.core.control.commands import ClientCommand
+from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet
 from agentflow.core.scheduling import Workflow
 from agentflow.ids import NodeId, TaskId
 from agentflow.runtime.virtual import VirtualDriver
@@ -187,6 +187,17 @@ def write_command(client: NodeId, command: ClientCommand, timeout: float | None 
     inner = ", ".join(map(source_of, args))
     limit = "" if timeout is None else f", timeout={timeout!r}"
     return f"sim.client({client!r}).{function}({inner}{limit})"
+
+
+def write_commands(
+    client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None
+) -> str:
+    """Write the commands of `set_many` or `get_many` as that call."""
+    values = {each.key: each.value for each in commands if isinstance(each, KeySet)}
+    keys = [each.key for each in commands if isinstance(each, KeyGet)]
+    function, given = ("get_many", keys) if keys else ("set_many", values)
+    limit = "" if timeout is None else f", timeout={timeout!r}"
+    return f"sim.client({client!r}).{function}({source_of(given)}{limit})"
 
 
 def write_spoken(agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Any) -> str:

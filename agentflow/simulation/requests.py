@@ -63,8 +63,9 @@ class ClientRequests:
         *,
         number: int = 0,
         callback: Callback | None = None,
+        is_small: bool = False,
     ) -> None:
-        """Have a client give a command."""
+        """Have a client give a command; one that `is_small` shares its message with others."""
         self.submissions += isinstance(command, SubmitRun)
         operation = 0
         asked = key_call(command)
@@ -77,7 +78,7 @@ class ClientRequests:
             invoked = Invoked(op=operation, function=function, argument=argument, key=key, process=client)
             self._tell(client, "invoke", invoked)
         told = functools.partial(self._told, client, operation, callback)
-        self._world.host.ask(client, Command(command, timeout), told)
+        self._world.host.ask(client, Command(command, timeout, is_small=is_small), told)
 
     def _told(
         self, client: NodeId, operation: int, callback: Callback | None, result: Any, final: bool

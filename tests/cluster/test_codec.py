@@ -35,6 +35,7 @@ def everything(cluster):
     client = cluster.client("c1")
     client.set("x", {"a": [1, 2.5, None, True, "ü", b"\x00"]})
     client.cas("x", None, 1)
+    client.set_many({"y": "ü", "z": [None]})
     letter = AgentMessage("notification", {"x": [1, None]}, to=cluster.agent("agent-2").id)
     cluster.agent("agent-1").send_to_agent(letter)
     run.release()

@@ -29,6 +29,17 @@ def test_many_small_keys_take_few_messages_and_large_ones_their_own(live):
     assert sum(each.type in ("Ask", "Asks", "Tell", "Tells") for each in sent) < 3000
 
 
+def test_a_simulation_writes_down_that_many_keys_were_written_and_read():
+    sim = af.Simulation(masters=3, seed=2, network=af.Network(latency_ms=(1, 5), loss=0.1, duplicate=0.1))
+    sim.run_until(lambda s: s.leader)
+    sim.client("me").set_many({"a": 1, "b": [2, "two"]}, timeout=20.0)
+    sim.client("me").get_many(["a", "c"])
+    sim.client("me").set_many({})
+    again = {}
+    exec(sim.script(), again)
+    assert again["sim"].trace.digest() == sim.trace.digest()
+
+
 def test_no_keys_are_no_commands(everywhere):
     client = everywhere.client("none")
     client.set_many({})
@@ -60,16 +71,17 @@ def test_many_keys_survive_the_death_of_the_leader(sim, monkeypatch):
     assert client.get_many(["k0", "k500", "k999"]) == {"k0": 0, "k500": 500, "k999": 999}
 
 
-def test_what_became_of_the_others_is_told_when_one_fails(sim, monkeypatch):
+@pytest.mark.parametrize(("value", "appended"), [("x" * 5000, 2), ("x", 10)], ids=["each alone", "together"])
+def test_what_became_of_the_others_is_told_when_one_fails(sim, monkeypatch, value, appended):
     monkeypatch.setattr(many_commands, "AT_ONCE", 10)
     client = sim.client("me")
     client.set("k0", "old")
     for master in {"master-1", "master-2", "master-3"} - {sim.leader}:
         sim.kill(master)
     with pytest.raises(af.AgentflowError) as caught:
-        client.set_many({f"k{number}": number for number in range(100)}, timeout=1.0)
-    # The leader had put two into its log when it found itself alone.
-    assert caught.value.__notes__ == ["0 of 100 took effect, 2 may have, 98 did not"]
+        client.set_many({f"k{number}": value for number in range(100)}, timeout=1.0)
+    # The leader had put so many into its log when it found itself alone.
+    assert caught.value.__notes__ == [f"0 of 100 took effect, {appended} may have, {100 - appended} did not"]
 
 
 def test_large_values_are_not_all_under_way_at_once(sim, monkeypatch):
