@@ -66,7 +66,7 @@ def permitted(sender: Peer, receiver: Role, message: Any) -> bool:
     False
     """
     kind = type(message)
-    if kind not in PERMITTED.get((sender.role, receiver), _NONE):
+    if kind not in sayings(sender.role, receiver):
         return False
     # A master's vote counts by the name in the message.
     return kind is not Message or message.source == sender.id
