@@ -119,6 +119,8 @@ class Client:
         self._pending: dict[int, _Pending] = {}
         self._watching: dict[RunId, _Watching] = {}
         self._times = DueTimes()
+        self._turned_away = Due(math.inf)
+        """When to ask after all runs again, because a master that does not lead was asked."""
         self._small: dict[NodeId, list[Ask]] = {}
         """What is to be sent together at the end of this turn, by master."""
         self._effects: list[Effect] = []
@@ -252,6 +254,10 @@ class Client:
             self.leader = message.leader
         elif self.leader == source:
             self._move_on(source)
+        if message.number < 0:
+            # Not at once: each run that is watched is turned away by itself, and two masters may name one another.
+            pause = self.retry / (4 if message.leader in (None, source) else 100)
+            self._times.set(self._turned_away, min(self._turned_away.due, now + pause))
         pending = self._pending.get(message.number)
         if pending is not None:
             pending.open.discard(message.sending)
@@ -348,8 +354,10 @@ class Client:
                 if pending.sendings in pending.open:
                     self._move_on(pending.target)
                 self._send(number, pending, now)
+        if was_turned_away := now >= self._turned_away.due:
+            self._turned_away.due = math.inf
         for run, watching in self._watching.items():
-            if now >= watching.due:
+            if was_turned_away or now >= watching.due:
                 self._follow(run, watching, now)
 
     def _give_up(self, number: int, pending: _Pending) -> None:

@@ -315,6 +315,22 @@ def heard(c):
     return [(effect.result.tasks, effect.final) for effect in c.all(Answer)]
 
 
+@pytest.mark.parametrize(("leader", "asked_next", "retries"), [("m3", "m3", 0.01), (None, "m2", 0.25)])
+def test_runs_that_were_asked_after_at_a_follower_are_soon_asked_after_elsewhere_and_once(
+    client, leader, asked_next, retries
+):
+    c = watching(client)
+    c.take(Local(10, Watch("run-2", 1)))
+    c.hear("m1", Redirect(-1, leader))
+    c.hear("m1", Redirect(-1, leader))
+    assert c.machine.deadline == pytest.approx(retries * c.machine.retry)
+    assert [(each.to, each.message.run) for each in c.wake()] == [
+        (asked_next, "run-1"),
+        (asked_next, "run-2"),
+    ]
+    assert c.machine.deadline == pytest.approx((2 + retries) * c.machine.retry)
+
+
 def test_a_follower_asks_from_where_it_stands(client):
     c = watching(client)
     c.hear("m1", progress(0, 0, 1))
