@@ -69,7 +69,7 @@ def _process(home: Home, node_id: NodeId, settings: HomeSettings, life: int) -> 
         began=settings.began,
         credentials=Credentials(home.certificate_of(node_id)),
         address_of=home.address_of,
-        masters=settings.masters,
+        masters=dict.fromkeys(settings.masters),
         trace_limit=settings.trace_limit,
     )
 

@@ -15,7 +15,6 @@ import msgspec
 
 from agentflow.cluster.deploy.masters import master_config, nobody
 from agentflow.cluster.processes.operations import Change, Look, MasterSight, Sight
-from agentflow.cluster.processes.size_limits import MAKE_ROOM, TABLES_BYTES
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
@@ -28,9 +27,11 @@ from agentflow.errors import Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.agent_relay import AgentRelay
+from agentflow.server.announcer import Announcer, roster_of
 from agentflow.server.node import NodeProcess
+from agentflow.server.tables_watch import TablesWatch
 from agentflow.storage.base import Disk
-from agentflow.transport.tcp import Limits, Peer
+from agentflow.transport.tcp import Limits, Peer, Roster
 
 __all__ = ["MasterProcess"]
 
@@ -45,8 +46,8 @@ FOLLOWERS_WAIT_SECS: Final = 0.1
 COLLECT_AFTER: Final = 20_000
 """New objects after which garbage is looked for. With Python's 700 that is most of the time that loading large tables takes."""
 
-MEASURE_SECS: Final = 20.0
-"""How often tables that are full are measured, if they have changed."""
+ANNOUNCE_SECS: Final = 0.25
+"""How often it looks whether the members have changed: well before a new leader would give a worker up."""
 
 BYTES_AT_ONCE: Final = 4 << 20
 """About how many bytes of the log one answer holds."""
@@ -59,10 +60,6 @@ class MasterProcess(NodeProcess):
     """Masters are few, and nobody leads until they have found each other."""
     _told_at = -math.inf
     """When it said last that its disk failed."""
-    _measured = (-math.inf, 0)
-    """When it measured its tables last, and up to where it had applied the log then."""
-    _warned_of = 0
-    """The size of its tables when it said last that they are large."""
     _polling: BusyPolling | None = None
     _open_disk: Callable[[], Disk]
     _disk: Disk
@@ -82,16 +79,38 @@ class MasterProcess(NodeProcess):
 
         self._disk = open_disk()
         self.host.add(self.id, make, self._disk)
+        self._tables = TablesWatch()
+        self._keep_announcing()
 
     @cached_property
     def _relay(self) -> AgentRelay:
         return AgentRelay(self.links)
 
+    @cached_property
+    def _announcer(self) -> Announcer:
+        return Announcer(self.links)
+
+    def _keep_announcing(self) -> None:
+        self._announce()
+        self.driver.after(ANNOUNCE_SECS, self._keep_announcing)
+
+    def _announce(self) -> None:
+        """Know the members that its log names, and tell its peers."""
+        machine = self.machine
+        roster = None if machine is None else roster_of(machine.raft, self.places)
+        if roster is not None:
+            self._follow(roster)
+            self._announcer.announce(roster)
+
+    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
+        """Take the addresses alone: a master needs the members of its own log, also while that is behind."""
+        self._note_places(roster)
+
     def stay_awake(self) -> None:
         """Poll for messages that come in quick succession, while it leads and no task needs the machine's processors."""
 
         def is_wanted() -> bool:
-            machine = self.machine if self.id in self.host.seats else None
+            machine = self.machine
             return machine is not None and machine.lead is not None and not machine.plane.live
 
         self._polling = BusyPolling(self.loop.call_soon, is_wanted)
@@ -104,8 +123,8 @@ class MasterProcess(NodeProcess):
 
     @property
     def machine(self) -> Master | None:
-        """The master's machine; None while its disk is being read."""
-        found = self.host.machine(self.id)
+        """The master's machine; None until its disk has been read."""
+        found = self.host.machine(self.id) if self.id in self.host.seats else None
         assert found is None or isinstance(found, Master)
         return found
 
@@ -114,10 +133,13 @@ class MasterProcess(NodeProcess):
 
         A cluster that begins need not wait for a time-out then. Where somebody leads, the others say so and do not vote.
         """
-        if not is_here:
+        if is_here:
+            self._announce()
+        else:
+            self._announcer.lost(peer.id)
             self._relay.lost(peer.id)
             self._miss(peer.id)
-        machine = self.machine if is_here and self.id in self.host.seats else None
+        machine = self.machine if is_here else None
         if machine is None or machine.raft.leader is not None:
             return
         voters = machine.raft.conf.voters
@@ -127,7 +149,7 @@ class MasterProcess(NodeProcess):
 
     def _miss(self, *gone: NodeId) -> None:
         """Let the master know which workers have no connection, if it leads."""
-        machine = self.machine if self.id in self.host.seats else None
+        machine = self.machine
         if machine is None or machine.lead is None:
             return
         for worker in gone:
@@ -142,7 +164,7 @@ class MasterProcess(NodeProcess):
         super().tend()
         machine = self.machine
         if machine is not None:
-            self._watch_tables(machine)
+            self._tables.look(machine, time.monotonic())
             here = {peer.id for peer in self.links.peers()}
             self._miss(
                 *[each.id for each in machine.plane.workers.values() if each.alive and each.id not in here]
@@ -161,19 +183,6 @@ class MasterProcess(NodeProcess):
             return
         self.host.replace_disk(self.id, self._disk)
         self.host.restart(self.id)
-
-    def _watch_tables(self, machine: Master) -> None:
-        """Say so when the tables grow large; measure those that are full again, for no image is due for long."""
-        since, now, (at, applied) = machine.compaction, time.monotonic(), self._measured
-        if since.image_bytes > TABLES_BYTES and applied != machine.raft.applied and now - at >= MEASURE_SECS:
-            self._measured = (now, machine.raft.applied)
-            since.image_bytes = len(save(machine.plane))
-        if since.image_bytes > TABLES_BYTES // 3 and since.image_bytes != self._warned_of:
-            self._warned_of = since.image_bytes
-            said = "the tables of %s have %.0f MB, and take nothing new past %.0f MB: %s"
-            _log.warning(
-                said, self.id, since.image_bytes / 1e6, TABLES_BYTES / 1e6, MAKE_ROOM, extra={"node": self.id}
-            )
 
     def change(self, operation: Change) -> None:
         """Ask the master for it; what comes of it is seen in who the members are."""
@@ -201,6 +210,7 @@ class MasterProcess(NodeProcess):
         machine = self.machine
         if machine is None:
             return sight
+        self._announce()  # before the answer, which may name a new member
         raft, lead = machine.raft, machine.lead
         log = raft.log
         follows = log.base <= asked.last <= log.last and log.term(asked.last) == asked.last_term

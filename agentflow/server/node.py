@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from agentflow.cluster.processes.members import Members
 from agentflow.cluster.processes.operations import (
+    PERFECT,
     Change,
     Done,
     End,
@@ -47,7 +49,7 @@ from agentflow.runtime.wait import Notice, wait_until
 from agentflow.server.packed_trace import PackedTrace
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
-from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role
+from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster
 
 if TYPE_CHECKING:
     from agentflow.web_server import WebServer
@@ -68,12 +70,12 @@ class NodeProcess:
         Unix time at which the cluster began.
     credentials : Credentials
         Its certificate, and the authority of the cluster's.
-    address_of : callable
-        Where a node listens, if that is known.
-    masters : tuple of str
-        The masters there are.
+    masters : mapping
+        The masters there are when it starts, and where they listen. The masters tell it who comes and goes.
     trace_limit : int
         How many of the newest events it keeps.
+    address_of : callable, optional
+        Where a node listens, if `masters` does not say it: at a home the folder does.
     """
 
     limits = Limits()
@@ -84,12 +86,16 @@ class NodeProcess:
         *,
         began: float,
         credentials: Credentials,
-        address_of: Callable[[NodeId], Address | None],
-        masters: tuple[NodeId, ...],
+        masters: Mapping[NodeId, Address | None],
         trace_limit: int,
+        address_of: Callable[[NodeId], Address | None] | None = None,
     ) -> None:
         self.id = node_id
-        self.masters = masters
+        self.masters = tuple(masters)
+        self.places = {name: place for name, place in masters.items() if place is not None}
+        """Where masters listen."""
+        self._given = frozenset(self.places)
+        self.members = Members()
         self.ended = Notice()
         self.reason = ""
         """Why it ended; empty if it was told to."""
@@ -100,6 +106,7 @@ class NodeProcess:
         self._pages: WebServer | None = None
         self._loops = LoopThread.acquire()
         self.network = Network()
+        self._edition = PERFECT
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
         self._packed = PackedTrace(self.host.trace)
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)
@@ -109,8 +116,9 @@ class NodeProcess:
             node_id,
             receive=self._receive,
             serve=self._serve,
-            address_of=address_of,
+            address_of=address_of or self.places.get,
             changed=self._changed,
+            hear_roster=self._hear_roster,
             limits=self.limits,
             turns=self.driver,
         )
@@ -220,10 +228,9 @@ class NodeProcess:
 
     def _perform(self, peer: Peer, operation: Rewire | Meet | Change | End) -> None:
         if isinstance(operation, Rewire):
-            self.network.restore(network_from(operation.faults))
-            self.host.note_wires()
+            self._rewire(operation)
         elif isinstance(operation, Meet):
-            self.learn(operation.addresses)
+            self.places.update(operation.addresses)
             self.meet(operation.masters)
         elif isinstance(operation, End):
             _log.info("%s ends: %s asked for it", self.id, peer.id)
@@ -231,10 +238,35 @@ class NodeProcess:
         else:
             self.change(operation)
 
+    def _rewire(self, operation: Rewire) -> None:
+        if operation.edition is None or operation.edition > self._edition:
+            self._edition = operation.edition or self._edition
+            self.network.restore(network_from(operation.faults))
+            self.host.note_wires()
+
+    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
+        if master in self.masters:
+            self._note_places(roster)
+            self._follow(roster)
+
+    def _note_places(self, roster: Roster) -> None:
+        """Learn the addresses that it lacks: those that it has may be the only ones that work from this machine."""
+        for name, place in roster.members.items():
+            if place is not None:
+                self.places.setdefault(name, place)
+
+    def _follow(self, roster: Roster) -> None:
+        left = self.members.hear(roster)
+        # A master that reads an old log sees others leave that have come back since.
+        for name in left - self._given:
+            self.places.pop(name, None)
+        self.meet(tuple(each for each in self.masters if each not in left))
+
     # --- what its kinds do differently ----------------------------------------------------------------------
 
     def meet(self, masters: tuple[NodeId, ...]) -> None:
-        """Learn who the masters are from now on."""
+        """Know these masters from now on, and all members: a client may not have heard of the newest."""
+        masters = self.members.besides(masters)
         for gone in set(self.masters) - set(masters):
             self.links.leave(gone)
         for new in set(masters) - set(self.masters):
@@ -255,9 +287,6 @@ class NodeProcess:
 
     def met(self, peer: Peer, is_here: bool) -> None:
         """Take note that a peer has come or gone."""
-
-    def learn(self, addresses: dict[NodeId, Address]) -> None:
-        """Note where masters listen; at a home the folder says it."""
 
     def tend(self) -> None:
         """Look after the node; called every few seconds."""
@@ -289,4 +318,5 @@ class NodeProcess:
             page=news.size if news.has_more else news.size + 1,
             refused=self.links.refused.tallies(),
             expires=self.links.expires,
+            edition=self._edition,
         )

@@ -61,28 +61,20 @@ ANYWHERE: Final = ("0.0.0.0", "::")
 """To listen there is to listen at every address of the machine."""
 
 
-class _Standalone(NodeProcess):
-    """A node that has been told where the masters listen."""
-
-    places: dict[NodeId, Address]
-
-    def learn(self, addresses: dict[NodeId, Address]) -> None:
-        """Note where masters listen."""
-        self.places.update(addresses)
-
-
-class _Master(_Standalone, MasterProcess):
+class _Master(MasterProcess):
     """A master that introduces clients to the others."""
 
     raft: RaftConfig
 
     def introduce(self) -> Introduction:
         """Tell where the masters listen, and by which settings they go."""
-        there = {each: self.places[each] for each in self.masters if each in self.places}  # others have left
+        # Its own options may name masters that have left since.
+        here = {self.id, *(peer.id for peer in self.links.peers()), *(self.members.names or self.masters)}
+        there = {each: self.places[each] for each in self.masters if each in here and each in self.places}
         return Introduction(there, _unusual(self.raft), dataclasses.asdict(HEALTH))
 
 
-class _Worker(_Standalone, WorkerProcess):
+class _Worker(WorkerProcess):
     """A worker that looks for the masters at their addresses."""
 
     credentials: Credentials
@@ -101,7 +93,7 @@ class _Worker(_Standalone, WorkerProcess):
                     master = await who_listens(self.credentials, place, CONTACT_SECS)
                     places.discard(place)
                     self.places[master.name] = place
-                    self.meet(tuple(self.places))
+                    self.meet((*self.masters, master.name))
 
     def close(self) -> None:
         """Stop the worker."""
@@ -166,16 +158,8 @@ def run_master(
     raft = raft_config(election_timeout_ms, peers=members)
     began = began_at(credentials.cluster)
     log_to_stderr(name, json=log_json)
-    places = dict(peers)
-    master = _Master(
-        name,
-        began=began,
-        credentials=credentials,
-        address_of=places.get,
-        masters=tuple(peers),
-        trace_limit=TRACE_LIMIT,
-    )
-    master.places, master.raft = places, raft
+    master = _Master(name, began=began, credentials=credentials, masters=peers, trace_limit=TRACE_LIMIT)
+    master.raft = raft
 
     def begin() -> None:
         pages = None if metrics is None else master.show(metrics)
@@ -239,15 +223,8 @@ def run_worker(
     found = asyncio.run(_first_masters(credentials, masters, wait_secs))
     log_to_stderr(name, json=log_json)
     warn_of_a_file(name, locks)
-    worker = _Worker(
-        name,
-        began=began,
-        credentials=credentials,
-        address_of=found.get,
-        masters=tuple(found),
-        trace_limit=TRACE_LIMIT,
-    )
-    worker.places, worker.credentials = found, credentials
+    worker = _Worker(name, began=began, credentials=credentials, masters=found, trace_limit=TRACE_LIMIT)
+    worker.credentials = credentials
 
     def begin() -> None:
         pages = None if metrics is None else worker.show(metrics)

@@ -88,10 +88,10 @@ class WorkerProcess(NodeProcess):
         return None if launcher is None or launcher.locks is None else launcher.locks.tally
 
     def meet(self, masters: tuple[NodeId, ...]) -> None:
-        """Learn who the masters are from now on."""
+        """Know these masters from now on, and obey them."""
         super().meet(masters)
         if self.machine is not None:
-            self.machine.masters = masters
+            self.machine.masters = self.masters
 
     def close(self) -> None:
         """Stop the worker; what its functions still do is waited for a moment."""

@@ -38,7 +38,7 @@ from agentflow.paths import path_of
 from agentflow.runtime.loops import LoopThread
 from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.network import Network
-from agentflow.transport.tcp import Address, Credentials, Links, Role
+from agentflow.transport.tcp import Address, Credentials, Links, Role, Roster
 from agentflow.transport.tcp.addresses import read_addresses
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in
 
@@ -215,12 +215,16 @@ class ConnectedCluster(ProcessCluster):
             address_of=lambda node: self._fleet.address_of(node),
             elsewhere="connect there with af.connect(...)",
         )
-        self._take_over_faults()
+        self.read(self._wires.take_over)
         self._opened()
 
     def _deploy(self, host: ProcessHost) -> ConnectedDeployment:
         self._fleet = host.fleet = ConnectedFleet(self._found, self._known, self._links, self._mirrors)
         return ConnectedDeployment(host, self._fleet, self._merged, raft=self._raft, health=self._health)
+
+    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
+        if master in self._fleet.masters:
+            self._deployment.follow_masters(roster)
 
     def _announced(self) -> dict[NodeId, str]:
         """Where each worker that is up keeps values; a cluster that begins gets a moment for its first worker."""

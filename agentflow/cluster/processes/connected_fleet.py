@@ -8,11 +8,12 @@ Law: what only the machine of a node can do to it is refused, with what to do th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
 from agentflow.cluster.deploy.worker_spec import WorkerSpec
 from agentflow.cluster.processes.fleet import ProcessFleet
+from agentflow.cluster.processes.members import Members
 from agentflow.cluster.processes.merged_trace import MergedTrace
 from agentflow.cluster.processes.mirrors import Mirrors
 from agentflow.cluster.processes.operations import End, Meet
@@ -26,7 +27,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import AgentflowError, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.runtime.ports import Disk
-from agentflow.transport.tcp import Address, Links
+from agentflow.transport.tcp import Address, Links, Roster
 from agentflow.transport.tcp.addresses import read_address
 
 __all__ = ["ConnectedDeployment", "ConnectedFleet", "until"]
@@ -61,10 +62,11 @@ class ConnectedFleet(ProcessFleet):
         mirrors: Mirrors,
     ) -> None:
         super().__init__(links, mirrors)
-        self.masters = masters
+        self.masters: dict[NodeId, Address | None] = dict(masters)
         self.among_nodes = among_nodes
         self.workers: dict[NodeId, WorkerState] = {}
-        self._addresses: dict[NodeId, Address] = {}
+        self._addresses: dict[NodeId, Address | None] = {}
+        self._members = Members()
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
@@ -78,9 +80,7 @@ class ConnectedFleet(ProcessFleet):
     def follow(self, workers: dict[NodeId, WorkerState]) -> None:
         """Know the workers that are registered, and stay connected with those that say where they listen."""
         for gone in self.workers.keys() - workers.keys():
-            self._addresses.pop(gone, None)
-            self._links.leave(gone)
-            self._mirrors.forget(gone)
+            self._forget(gone)
         for worker in workers.values():
             told = worker.attributes.get(ADDRESS)
             if (
@@ -91,6 +91,23 @@ class ConnectedFleet(ProcessFleet):
                 self._addresses[worker.id] = place
                 self._links.keep(worker.id)
         self.workers = dict(workers)
+
+    def follow_masters(self, roster: Roster, leaving: Collection[NodeId]) -> None:
+        """Know the masters that others added, and not those that others removed; `leaving` are still to be ended from here."""
+        for gone in self._members.hear(roster).difference(leaving):
+            self.masters.pop(gone, None)
+            self._forget(gone)
+        for name in self._members.names:
+            if place := roster.members.get(name):
+                self.among_nodes[name] = place
+            self.masters[name] = self.masters.get(name) or place
+            self._links.keep(name)
+
+    def _forget(self, node_id: NodeId) -> None:
+        self._addresses.pop(node_id, None)
+        self.among_nodes.pop(node_id, None)
+        self._links.leave(node_id)
+        self._mirrors.forget(node_id)
 
     def is_connected(self, node_id: NodeId) -> bool:
         """Whether the node answers here."""
@@ -148,13 +165,11 @@ class ConnectedFleet(ProcessFleet):
         """Know a node no more, and have its process end."""
         if node_id in self.masters:
             self._addresses[node_id] = self.masters.pop(node_id)
-        self._soon(self._see_off(node_id))
+        self.soon(self._see_off(node_id))
 
     async def _see_off(self, node_id: NodeId) -> None:
         await self.end(node_id)
-        self._links.leave(node_id)
-        self._mirrors.forget(node_id)
-        self._addresses.pop(node_id, None)
+        self._forget(node_id)
 
     async def end(self, *nodes: NodeId) -> list[NodeId]:
         """Tell processes to end, and wait for it; name those that did not, or could not be told."""
@@ -217,6 +232,11 @@ class ConnectedDeployment(ProcessDeployment):
         self._fleet.follow(workers)
 
     # --- masters --------------------------------------------------------------------------------------------
+
+    def follow_masters(self, roster: Roster) -> None:
+        """Know the masters that a master names."""
+        self._fleet.follow_masters(roster, self.changes.leaving)
+        self._know_here(tuple(self._fleet.masters))
 
     def start_master(self) -> NodeId:
         """Name a master that waits to be admitted: it was started on its machine."""

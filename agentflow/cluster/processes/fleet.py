@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from agentflow.cluster.processes.mirrors import Mirrors, ask
@@ -16,7 +16,6 @@ from agentflow.cluster.processes.operations import (
     Measures,
     Meet,
     Operation,
-    Rewire,
 )
 from agentflow.core.control.plane import Plane
 from agentflow.core.raft import ConfigChange, Transfer
@@ -79,17 +78,17 @@ class ProcessFleet:
                 answer = error
             callback(answer, True)
 
-        self._soon(tell())
+        self.soon(tell())
 
-    def tell_all(self, operation: Rewire | Meet) -> None:
+    def tell_all(self, operation: Meet) -> None:
         """Have every process that answers do something, without waiting for it."""
-        self._soon(self.tell_and_wait(operation))
+        self.soon(self.tell_and_wait(operation))
 
     async def tell_and_wait(self, operation: Operation, nodes: Iterable[NodeId] | None = None) -> None:
         """Have processes do something, and wait for those that answer in time."""
 
         async def tell(node_id: NodeId) -> None:
-            # One that is down or stopped is told when it is connected again.
+            # One that misses it learns of the masters by their rosters, and of the wires by `SharedWires`.
             with contextlib.suppress(AgentflowError):
                 await ask(self._links, node_id, operation, OPERATION_SECS)
 
@@ -111,7 +110,8 @@ class ProcessFleet:
         nodes = self.nodes
         return dict(zip(nodes, await asyncio.gather(*map(measure, nodes)), strict=True))
 
-    def _soon(self, work: Any) -> None:
+    def soon(self, work: Coroutine[Any, Any, None]) -> None:
+        """Do something without waiting for it."""
         task = asyncio.ensure_future(work)
         self._asked.add(task)
         task.add_done_callback(self._asked.discard)

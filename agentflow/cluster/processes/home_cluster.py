@@ -76,6 +76,7 @@ class HomeCluster(ProcessCluster):
     """A cluster at a home; `af.Cluster(home=...)` makes it, or finds it again."""
 
     _fleet: HomeFleet
+    _deployment: HomeDeployment
     _imports_from: Sequence[str] = ()
     """Which folders the workers know that this program imports from."""
     _ends = False
@@ -157,7 +158,7 @@ class HomeCluster(ProcessCluster):
             if is_new or network is not None:
                 self._rewire(lambda: None)
             else:
-                self._take_over_faults()
+                self.read(self._wires.take_over)
         except BaseException:
             self._closed = True
             self._disconnect()
@@ -181,6 +182,11 @@ class HomeCluster(ProcessCluster):
     def _deploy(self, host: ProcessHost) -> HomeDeployment:
         self._fleet = host.fleet = HomeFleet(self.home, self._settings, self._links, self._mirrors)
         return HomeDeployment(host, self._fleet, self._merged)
+
+    async def _refresh(self) -> None:
+        """Know the nodes that came and went, and bring the mirrors up to date."""
+        self._deployment.follow()
+        await super()._refresh()
 
     def _make_bus(self, driver: NetworkedDriver) -> ProcessBus:
         return ProcessBus(driver, self, AgentRegistry(self.home, self._process), self._process)

@@ -60,11 +60,17 @@ class HomeDeployment(ProcessDeployment):
             health=HealthCheckConfig(**settings.health),
             seed=settings.seed,
         )
-        self.adopt(settings)
+        self._adopt(settings)
 
-    def adopt(self, settings: HomeSettings) -> None:
-        """Know the nodes that a home names."""
-        self.master_ids = settings.masters
+    def follow(self) -> None:
+        """Know the nodes that the home names now: other clients add and remove some too."""
+        self._fleet.follow()
+        if self._fleet.settings != self._adopted:
+            self._adopt(self._fleet.settings)
+
+    def _adopt(self, settings: HomeSettings) -> None:
+        self._adopted = settings
+        self._know_here(settings.masters)
         self.worker_specs = {each: spec_of(worker) for each, worker in settings.workers.items()}
 
     # --- masters --------------------------------------------------------------------------------------------

@@ -71,8 +71,16 @@ class HomeFleet(ProcessFleet):
 
     def change(self, change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Change what the home says, and connect to the nodes that are new."""
+        self._take(self.home.change(change))
+
+    def follow(self) -> None:
+        """Know the nodes that other clients added to the home, and not those that they removed."""
+        if self.home.exists:
+            self._take(self.home.settings())
+
+    def _take(self, settings: HomeSettings) -> None:
         before = set(self.nodes)
-        self.settings = self.home.change(change)
+        self.settings = settings
         for gone in before - set(self.nodes):
             self._links.leave(gone)
             self._mirrors.forget(gone)

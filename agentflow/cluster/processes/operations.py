@@ -6,7 +6,7 @@ Law: whoever asks is a client of the cluster; the transport lets nobody else ask
 from __future__ import annotations
 
 import math
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -17,8 +17,10 @@ from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.transport.tcp import Tally
 
 __all__ = [
+    "PERFECT",
     "Change",
     "Done",
+    "Edition",
     "End",
     "Introduce",
     "Introduction",
@@ -53,10 +55,19 @@ class Look(msgspec.Struct, frozen=True, tag="look", array_like=True):
     seen: int = -1
 
 
+Edition: TypeAlias = tuple[int, str]
+"""Orders the changes of the wires: how many there were, and which client made the last."""
+
+PERFECT: Final[Edition] = (0, "")
+"""The edition that a process begins with."""
+
+
 class Rewire(msgspec.Struct, frozen=True, tag="rewire", array_like=True):
-    """Give the wires from your node these faults; see `Network.describe`."""
+    """Give the wires from your node these faults, unless you have a later edition; see `Network.describe`."""
 
     faults: dict[str, Any]
+    edition: Edition | None = None
+    """None from a client of an older release, whose faults are always taken."""
 
 
 class Meet(msgspec.Struct, frozen=True, tag="meet", array_like=True):
@@ -135,6 +146,8 @@ class Sight(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     """Whom it did not let in, and what it did not hear."""
     expires: float = math.inf
     """Unix time at which its certificate expires."""
+    edition: Edition | None = None
+    """That of `faults`; a node of an older release does not say it."""
 
 
 class Introduction(msgspec.Struct, frozen=True, tag="introduction", array_like=True):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
@@ -19,15 +19,16 @@ from agentflow.cluster.base import CLIENT
 from agentflow.cluster.deploy.makers import Maker
 from agentflow.cluster.deploy.masters import master_config
 from agentflow.cluster.explaining import Situation
+from agentflow.cluster.handles import WorkerHandle
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.fleet import ProcessFleet
 from agentflow.cluster.processes.merged_trace import MergedTrace
 from agentflow.cluster.processes.mirrors import Mirrors
-from agentflow.cluster.processes.operations import Rewire
 from agentflow.cluster.processes.process_deployment import ProcessDeployment
 from agentflow.cluster.processes.process_host import ProcessHost
 from agentflow.cluster.processes.relayed_bus import RelayedBus
 from agentflow.cluster.processes.shared_runs import SharedRuns
+from agentflow.cluster.processes.shared_wires import SharedWires
 from agentflow.cluster.processes.size_limits import check_sizes
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.locks import ClusterLocks
@@ -42,9 +43,8 @@ from agentflow.objects import ObjectStore
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
-from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
-from agentflow.transport.tcp import Address, Credentials, Limits, Links, Tally
+from agentflow.transport.tcp import Address, Credentials, Limits, Links, Roster, Tally
 
 if TYPE_CHECKING:
     from agentflow.cluster.agents.bus import Bus
@@ -116,9 +116,9 @@ class ProcessCluster(SharedRuns):
             host, began=began, loops=self._loops, birthplace=Birthplace(self.called, elsewhere)
         )
         self._merged = MergedTrace(trace_limit, self._called_here)
-        self._told_wires, self._told_records = wires.version, 0
+        self._told_records = 0
 
-        def begin() -> ProcessDeployment:
+        def begin() -> None:
             bus = driver.gateway = self._bus = self._make_bus(driver)
             links = self._links = Links(
                 credentials,
@@ -126,24 +126,28 @@ class ProcessCluster(SharedRuns):
                 receive=bus.hear,
                 serve=bus.serve,
                 changed=bus.changed,
+                hear_roster=self._hear_roster,
                 address_of=lambda node: address_of(node) or bus.address_of(node),
                 limits=Limits(retry_s=RETRY_SECS),
                 turns=driver,
             )
             bus.connect(links, self._merged)
             self._mirrors = Mirrors(links, self._merged, master_config(raft, health))
-            deployment = self._deploy(host)
+            self._deployment = self._deploy(host)
+            self._wires = SharedWires(wires, self._process, self._fleet, self._mirrors)
             for node in self._fleet.nodes:
                 links.keep(node)
-            deployment.add_client(CLIENT)
-            return deployment
+            self._deployment.add_client(CLIENT)
 
-        self._deployment = self._driver.call(begin)
+        self._driver.call(begin)
         self._driver.call(self._background)
 
     def _deploy(self, host: ProcessHost) -> ProcessDeployment:
         """Make the fleet, and what reads and changes the nodes."""
         raise NotImplementedError
+
+    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
+        """Take a master's word on who the masters are; at a home the folder says it."""
 
     def _make_bus(self, driver: NetworkedDriver) -> ProcessBus:
         """Make the bus that joins the agents of all clients."""
@@ -151,9 +155,6 @@ class ProcessCluster(SharedRuns):
 
     def _called_here(self, node_id: NodeId) -> NodeId:
         return node_id.removeprefix(f"{self._process}/")
-
-    def _called_there(self, node_id: NodeId) -> NodeId:
-        return node_id if node_id in self._fleet.nodes or "/" in node_id else f"{self._process}/{node_id}"
 
     # --- reading --------------------------------------------------------------------------------------------
 
@@ -177,10 +178,8 @@ class ProcessCluster(SharedRuns):
         news = host.trace.since(self._told_records)
         self._told_records = host.trace.next
         self._merged.add("", news)
-        if self._told_wires != host.network.version:
-            self._told_wires = host.network.version
-            self._fleet.tell_all(self._faults())
         await self._mirrors.refresh(tuple(node for node in there if node in connected))
+        await self._wires.follow()
 
     def _background(self) -> None:
         """Look at the nodes now and then: what changes by itself is to be noticed."""
@@ -193,6 +192,13 @@ class ProcessCluster(SharedRuns):
         task = asyncio.ensure_future(self._refresh())
         task.add_done_callback(rest)
         self._looking = task
+
+    @property
+    def workers(self) -> Mapping[NodeId, WorkerHandle]:
+        """The workers, by id, whoever started them."""
+        if self._driver.birthplace.is_here:
+            self.read(lambda: None)
+        return super().workers
 
     def records(self) -> Any:
         """The trace of all nodes, oldest first."""
@@ -264,39 +270,10 @@ class ProcessCluster(SharedRuns):
 
     # --- what is done to it ---------------------------------------------------------------------------------
 
-    def _faults(self) -> Rewire:
-        """Describe the wires as the other processes name the nodes."""
-        facts, name = self.network.describe(), self._called_there
-        if "partition" in facts:
-            facts["partition"] = [[name(node) for node in group] for group in facts["partition"]]
-        for kind in ("cut", "isolated"):
-            if kind in facts:
-                facts[kind] = [
-                    tuple(map(name, each)) if kind == "cut" else name(each) for each in facts[kind]
-                ]
-        if "slow" in facts:
-            facts["slow"] = {name(node): ms for node, ms in facts["slow"].items()}
-        if "slow_links" in facts:
-            facts["slow_links"] = [(name(a), name(b), ms) for a, b, ms in facts["slow_links"]]
-        return Rewire(facts)
-
     def _rewire(self, change: Callable[[], None]) -> None:
         """Change the wires of every process."""
         super()._rewire(change)
-        telling = self._fleet.tell_and_wait(self._faults())
-        self._told_wires = self.network.version
-        asyncio.run_coroutine_threadsafe(telling, self._loops.loop).result()
-
-    def _take_over_faults(self) -> None:
-        """Give the wires here the faults that the nodes have."""
-
-        def take() -> None:
-            sights = [self._mirrors.sight(node) for node in self._fleet.nodes]
-            facts = next((sight.faults for sight in sights if sight is not None), {})
-            self.network.restore(network_from(facts))
-            self._told_wires = self.network.version
-
-        self.read(take)
+        asyncio.run_coroutine_threadsafe(self._wires.tell(), self._loops.loop).result()
 
     def _retire(self, node_id: NodeId) -> None:
         """Nothing of a worker runs here."""

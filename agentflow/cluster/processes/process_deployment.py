@@ -62,9 +62,13 @@ class ProcessDeployment(Deployment):
         return self._fleet.plane if is_there else Plane()
 
     def _know(self, masters: tuple[NodeId, ...]) -> None:
+        self._know_here(masters)
+        self._fleet.tell_all(Meet(masters))
+
+    def _know_here(self, masters: tuple[NodeId, ...]) -> None:
+        """Tell the clients of this process who the masters are."""
         self.master_ids = masters
         for client in self.client_ids:
             machine = self.host.machine(client)
             if isinstance(machine, Client):
                 machine.masters = masters
-        self._fleet.tell_all(Meet(masters))

@@ -22,6 +22,7 @@ from agentflow.transport.tcp.limits import Limits
 from agentflow.transport.tcp.links import Links
 from agentflow.transport.tcp.peer import Address, Peer
 from agentflow.transport.tcp.refusals import Reason, Refusal, Refusals, Tally
+from agentflow.transport.tcp.wire import Roster
 
 __all__ = [
     "Address",
@@ -33,5 +34,6 @@ __all__ = [
     "Refusal",
     "Refusals",
     "Role",
+    "Roster",
     "Tally",
 ]

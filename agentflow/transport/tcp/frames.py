@@ -30,6 +30,7 @@ class Kind(IntEnum):
     ANSWER = 6
     FAILED = 7
     PING = 8
+    ROSTER = 9
 
 
 class BadFrame(Refused):

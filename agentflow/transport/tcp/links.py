@@ -26,7 +26,7 @@ from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
 from agentflow.transport.tcp.permissions import PASSED_ON, permitted, sayings
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests, Serve
-from agentflow.transport.tcp.wire import Letter
+from agentflow.transport.tcp.wire import Letter, Roster
 
 __all__ = ["Links"]
 
@@ -53,6 +53,8 @@ class Links:
         Tells where a peer listens, None if that is not known at present. It is asked before each try to connect.
     changed : callable, optional
         Is told of each peer that came (True) or went (False).
+    hear_roster : callable, optional
+        Gets the name of a master, and what it says of who the masters are.
     limits : Limits, optional
         How much others may take.
     rng : Random, optional
@@ -75,6 +77,7 @@ class Links:
         serve: Serve | None = None,
         address_of: Callable[[NodeId], Address | None] = lambda peer: None,
         changed: Callable[[Peer, bool], None] = lambda peer, here: None,
+        hear_roster: Callable[[NodeId, Roster], None] = lambda master, roster: None,
         limits: Limits | None = None,
         rng: random.Random | None = None,
         turns: Turns | None = None,
@@ -92,6 +95,7 @@ class Links:
         self.refused = Refusals(node_id)
         """Who was refused, why and how often."""
         self._receive = receive
+        self._hear_roster = hear_roster
         self._frame_bytes = limits.frame_bytes_of(identity.role)
         self._codec = MessageCodec()
         self._hears = {role: sayings(role, identity.role) for role in Role}
@@ -174,6 +178,11 @@ class Links:
             return False
         return link.send(whole)
 
+    def send_roster(self, peer: NodeId, roster: Roster) -> bool:
+        """Tell a peer who the masters are; False if it was surely not sent, as to a release that reads no rosters."""
+        link = self._connected.get(peer)
+        return link is not None and link.reads_rosters and link.send(frame(Kind.ROSTER, self._write(roster)))
+
     async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes:
         """Ask a connected peer and return its answer.
 
@@ -203,8 +212,21 @@ class Links:
             link.refuse(Reason.NOT_PERMITTED, "a request")
         elif kind in (Kind.REQUEST, Kind.ANSWER, Kind.FAILED):
             self._requests.heard(link, kind, body)
+        elif kind == Kind.ROSTER:
+            self._read_roster(link, peer, body)
         elif kind != Kind.PING:
             link.refuse(Reason.BAD_FRAME, f"a frame of kind {kind}")
+
+    def _read_roster(self, link: Link, peer: Peer, body: bytes) -> None:
+        if peer.role is not Role.MASTER:
+            link.refuse(Reason.NOT_PERMITTED, "a roster")
+            return
+        try:
+            roster = msgspec.msgpack.decode(body, type=Roster)
+        except (msgspec.DecodeError, RecursionError) as error:
+            link.refuse(Reason.UNREADABLE, str(error))
+            return
+        self._hear_roster(peer.id, roster)
 
     def _deliver(self, link: Link, peer: Peer, body: bytes) -> None:
         try:

@@ -9,9 +9,10 @@ from typing import Final
 
 import msgspec
 
-from agentflow.ids import NodeId
+from agentflow.ids import Index, NodeId
+from agentflow.transport.tcp.peer import Address
 
-__all__ = ["PROTOCOL", "Failure", "Hello", "Letter", "Version"]
+__all__ = ["PROTOCOL", "Failure", "Hello", "Letter", "Roster", "Version"]
 
 PROTOCOL: Final = 1
 """The version of this protocol; both ends must have the same."""
@@ -27,12 +28,21 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The first frame in both directions.
 
     `life` names this life of the process: a second connection in the same life is one that crossed or replaces the first.
+    `reads_rosters` is missing in the hello of a release that would end the connection at such a frame.
     """
 
     protocol: int
     cluster: str
     id: NodeId
     life: str
+    reads_rosters: bool = False
+
+
+class Roster(msgspec.Struct, frozen=True, array_like=True):
+    """A master's word on who the masters are at an index of the log, and where they listen as far as it knows."""
+
+    index: Index
+    members: dict[NodeId, Address | None]
 
 
 class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):

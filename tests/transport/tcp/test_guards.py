@@ -16,7 +16,7 @@ from agentflow.core.raft.messages import Entry, Message, RaftMessageType
 from agentflow.transport import certificates
 from agentflow.transport.certificates import issue, make_authority
 from agentflow.transport.codec import MessageCodec
-from agentflow.transport.tcp import Limits, Reason
+from agentflow.transport.tcp import Limits, Reason, Roster
 from agentflow.transport.tcp.frames import Kind
 from agentflow.transport.tcp.wire import PROTOCOL, Hello, Letter
 
@@ -178,6 +178,9 @@ def vote(source):
         ("m2", "master", Kind.MESSAGE, letter(vote("m3")), Reason.NOT_PERMITTED),
         ("me", "client", Kind.MESSAGE, letter(Pulse(1, ())), Reason.NOT_PERMITTED),
         ("me", "client", Kind.MESSAGE, letter(Unfollow("r"), destination="m2"), Reason.NOT_PERMITTED),
+        ("w1", "worker", Kind.ROSTER, msgspec.msgpack.encode(Roster(9, {"w1": None})), Reason.NOT_PERMITTED),
+        ("me", "client", Kind.ROSTER, msgspec.msgpack.encode(Roster(9, {})), Reason.NOT_PERMITTED),
+        ("m2", "master", Kind.ROSTER, msgspec.msgpack.encode([9, {"m3": "nowhere"}]), Reason.UNREADABLE),
         ("me", "client", Kind.REQUEST, b"short", Reason.BAD_FRAME),
         ("me", "client", Kind.HELLO, hello("me.1"), Reason.BAD_FRAME),
         ("me", "client", 99, b"", Reason.BAD_FRAME),

@@ -1,0 +1,64 @@
+"""The masters of several machines are replaced, and nobody else is told by hand."""
+
+import signal
+
+import pytest
+
+import agentflow as af
+
+pytestmark = pytest.mark.timeout(300)
+
+SOON = 60.0
+
+
+@pytest.fixture
+def machines(machines_at, tmp_path):
+    """Three machines; the cluster began on the first alone."""
+    made = machines_at(tmp_path, "m1", "m2", "m3")
+    made.certify(nodes="m1,m2,m3,w1,w2", clients="me")
+    made.planned, made.places = made.places, {}
+    made.addresses = made.planned["m1"]
+    yield made
+    for name in list(made.running):
+        made.end(name, signal.SIGKILL)
+
+
+def start(machines, master, *options):
+    machines.places[master] = machines.planned[master]
+    machines.master(master, *options)
+    machines.await_words(master)
+
+
+def admit_as_leader(machines, master):
+    start(machines, master, "--join")
+    with af.connect(machines.places.values(), tls=machines.certs / "me", timeout=SOON) as admin:
+        admin.add_master(timeout=SOON)
+        admin.transfer_leadership(master, timeout=SOON)
+
+
+def until(cluster, done):
+    assert cluster.wait(None, done, SOON), cluster.diagnose()
+
+
+def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(machines):
+    start(machines, "m1")
+    with machines.connect() as early:
+        admit_as_leader(machines, "m2")
+        machines.worker("w1")
+        until(early, lambda: early.leader == "m2" and "w1" in early.workers)
+        admit_as_leader(machines, "m3")
+        with machines.connect() as admin:
+            admin.remove_master("m1", timeout=SOON)
+        assert machines.await_end("m1") == 0
+        assert early.submit(pow, 2, 5).result(timeout=SOON) == 32
+        assert early.frames.nodes().id.tolist() == ["m2", "m3"]
+
+    # Its options name a master that has left, and not the one that came.
+    machines.end("m2")
+    del machines.places["m3"]
+    start(machines, "m2", "--join")
+    with af.connect(machines.places["m2"], tls=machines.certs / "me", timeout=SOON) as late:
+        until(late, lambda: late.frames.nodes().id.tolist() == ["m2", "m3"])
+        assert late.submit(pow, 2, 6).result(timeout=SOON) == 64
+        late.shutdown()
+    assert [machines.await_end(name) for name in ("m2", "m3", "w1")] == [0, 0, 0]

@@ -1,0 +1,102 @@
+"""Two clients of a home: what one does to the nodes and the wires, the other knows, and so does a node that was away."""
+
+import pytest
+
+import agentflow as af
+
+SOON = 60.0
+
+
+@pytest.fixture(autouse=True, scope="module")
+def nothing_left_behind(watched):
+    """The tests share the processes; none is left when all are done."""
+    with watched():
+        yield
+
+
+@pytest.fixture(scope="module")
+def one(nothing_left_behind, tmp_path_factory):
+    with af.Cluster(masters=3, workers=1, home=tmp_path_factory.mktemp("home")) as cluster:
+        yield cluster
+        cluster.shutdown()
+
+
+@pytest.fixture
+def other(one):
+    with af.Cluster(home=one.home) as cluster:
+        yield cluster
+    one.heal()
+
+
+def until(cluster, done):
+    assert cluster.wait(None, done, SOON), cluster.diagnose()
+
+
+def faults_of(cluster, node):
+    """What the node's own process says of its wires."""
+    return cluster.read(lambda: getattr(cluster._mirrors.sight(node), "faults", None))
+
+
+def test_a_client_sees_the_cut_of_another_and_adds_to_it(one, other):
+    one.partition({"worker-1"}, set(one.masters))
+    until(other, lambda: "it is cut off from the leader" in other.diagnose())
+    other.slow("master-1", 5)
+    until(one, lambda: set(one.read(one.network.describe)) == {"partition", "slow"})
+    assert set(faults_of(one, "master-2")) == {"partition", "slow"}
+    one.slow("master-1", 0)
+    other.heal()
+    until(one, lambda: not one.read(one.network.describe))
+
+
+def test_a_client_that_is_cut_off_knows_itself_in_the_faults_of_another(one, other):
+    one.partition({"notebook"}, {"master-1"})
+    other.slow("master-1", 5)
+    until(one, lambda: "slow" in one.read(one.network.describe))
+    assert one.network.blocked("notebook", "master-1")
+    assert not other.network.blocked("notebook", "master-1")
+    other.slow("master-1", 0)
+
+
+def test_a_node_that_starts_during_a_cut_is_cut_off(one, other):
+    one.partition({"worker-1"}, {"master-1"})
+    one.restart("worker-1")
+    until(one, lambda: faults_of(one, "worker-1") == one.network.describe() != {})
+
+
+def test_a_node_that_stood_still_while_the_cut_was_mended_is_mended(one):
+    until(one, lambda: one.workers["worker-1"].state == "up")
+    one.partition({"worker-1"}, set(one.masters))
+    one.pause("worker-1")
+    one.heal()
+    one.resume("worker-1")
+    assert one.submit(pow, 2, 5).result(timeout=SOON) == 32
+    until(one, lambda: faults_of(one, "worker-1") == {})
+
+
+def test_a_client_knows_the_workers_that_another_adds_and_removes(one, other):
+    added = one.add_worker("spare").id
+    assert set(other.workers) == {"worker-1", added}
+    assert other.submit(pow, 2, 5, group="spare").result(timeout=SOON) == 32
+    other.remove_worker(added)
+    assert set(one.workers) == {"worker-1"}
+    assert added not in one.diagnose()
+
+
+def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_stood_still(one, other):
+    one.pause("worker-1")
+    added = one.add_master(timeout=SOON).id
+    one.transfer_leadership(added, timeout=SOON)
+    one.resume("worker-1")
+    until(other, lambda: other.leader == added)
+    assert other.submit(pow, 2, 5).result(timeout=SOON) == 32
+    other.remove_master("master-1", timeout=SOON)
+    assert set(one.masters) == {"master-2", "master-3", added}
+    assert "master-1" not in set(one.frames.nodes().id)
+
+
+def test_shutdown_ends_a_worker_that_another_client_added(tmp_path):
+    with af.Cluster(masters=1, workers=0, home=tmp_path) as one, af.Cluster(home=tmp_path) as other:
+        added = other.add_worker().id
+        assert other.submit(pow, 2, 5).result(timeout=SOON) == 32
+        one.shutdown()
+        assert not one.home.is_alive(added)
