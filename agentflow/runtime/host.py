@@ -388,7 +388,7 @@ class Host:
     def _seat(self, node_id: NodeId) -> Seat:
         seat = self.seats.get(node_id)
         if seat is None:
-            raise no_such_node(node_id, self.seats)
+            raise no_such_node(node_id, self.nodes)
         return seat
 
     def _touch(self, seat: Seat, cause: int) -> None:

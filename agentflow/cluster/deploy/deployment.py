@@ -88,6 +88,12 @@ class Deployment(MasterNodes):
         voters = max(up, key=lambda machine: machine.raft.conf_history[-1][0]).raft.tracker.voters
         return tuple(each for each in self.master_ids if each in voters)
 
+    def outsiders(self) -> list[NodeId]:
+        """Name the masters that are up, do not vote, and are not on their way in or out as far as this process knows."""
+        conf, changes = self.membership(), self.changes
+        known = self.master_ids if conf is None else (*conf.voters, *changes.joining, *changes.leaving)
+        return [each for each in self.master_ids if each not in known and self.is_up(each)]
+
     def add_master(self) -> NodeId:
         """Start a master and have it join; or give one that is joining and that nobody waits for any more."""
         node_id = self.changes.abandoned() or self.start_master()
@@ -124,7 +130,7 @@ class Deployment(MasterNodes):
 
     def remove_worker(self, worker_id: NodeId) -> None:
         """Take a worker off the host."""
-        del self.worker_specs[worker_id]
+        self.worker_specs.pop(worker_id, None)  # another client of the same processes may have been faster
         self.host.remove(worker_id)
 
     @property

@@ -75,6 +75,7 @@ CAUSES: Final[dict[str, str]] = {
     "master_cut": "a master is cut off from the leader",
     "master_joining": "a new master does not vote yet",
     "master_leaving": "a master that is being removed has not left yet",
+    "master_outside": "a master is up and does not vote, and this client is neither adding nor removing it",
     # why did the worker not register
     "worker_down": "a worker is down",
     "worker_paused": "a worker is paused",

@@ -282,4 +282,10 @@ def changing(situation: Situation) -> list[Finding]:
         else:
             waits = "that needs a leader" if conf is None else "the others have not agreed on it yet"
         found.append(Finding("master_leaving", f"{node_id} is leaving: {waits}.", {"leaving": node_id}))
+    for node_id in deployment.outsiders():
+        said = (
+            f"{node_id} is up and does not vote. Unless another client is adding or removing it, cluster.add_master() "
+            f"admits it, and cluster.remove_master({node_id!r}) ends it."
+        )
+        found.append(Finding("master_outside", said, {"master": node_id}))
     return found

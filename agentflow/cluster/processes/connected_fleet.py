@@ -240,9 +240,7 @@ class ConnectedDeployment(ProcessDeployment):
 
     def start_master(self) -> NodeId:
         """Name a master that waits to be admitted: it was started on its machine."""
-        members = self.membership()
-        known = () if members is None else (*members.voters, *members.learners)
-        waiting = [each for each in self.master_ids if each not in known and self.is_up(each)]
+        waiting = self.outsiders()
         if not waiting:
             raise Refused(
                 "no master waits to be admitted; start one on its machine with `agentflow master NAME --join ...`, and name "

@@ -76,7 +76,9 @@ class HomeDeployment(ProcessDeployment):
     # --- masters --------------------------------------------------------------------------------------------
 
     def start_master(self) -> NodeId:
-        """Start a master that is not a member yet; give its id."""
+        """Start a master that is not a member yet, unless a client that has gone left one; give its id."""
+        if left := self.outsiders():
+            return left[0]
         made: list[NodeId] = []
 
         def add(settings: HomeSettings) -> HomeSettings:

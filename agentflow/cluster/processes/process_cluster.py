@@ -231,7 +231,9 @@ class ProcessCluster(SharedRuns):
         sights = {
             node: sight.worker
             for node in self._deployment.worker_specs
-            if (sight := self._mirrors.sight(node)) is not None and sight.worker is not None
+            if (sight := self._mirrors.sight(node)) is not None
+            and sight.worker is not None
+            and self._fleet.state(node) != "down"
         }
         return msgspec.structs.replace(
             scene,

@@ -111,11 +111,11 @@ class ProcessHost(Host):
         super().add(node_id, factory, disk, start)
 
     def remove(self, node_id: NodeId) -> None:
-        """End a node and forget it."""
+        """End a node and forget it, unless another client has done so meanwhile."""
         if self._is_process(node_id):
             self._note(node_id, "remove")
             self.fleet.remove(node_id)
-        else:
+        elif node_id in self.seats:
             super().remove(node_id)
 
     def crash(self, node_id: NodeId, reason: str = "") -> None:

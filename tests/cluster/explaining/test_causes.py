@@ -1003,6 +1003,16 @@ def test_masters_on_their_way_in_and_out_are_named_and_do_not_count(sim):
     return [cut, down, waiting, well]
 
 
+@shows("master_outside")
+def test_a_master_that_nobody_admits_is_named(sim):
+    started = sim._deployment.start_master()
+    said = sim.run_for(1).diagnose()
+    assert said.startswith(f"{started} is up and does not vote.")
+    sim.remove_master(started)
+    assert sim.diagnose().cause == "well"
+    return said
+
+
 @pytest.mark.parametrize("how", ["fail", "full", "torn", "lost"])
 def test_the_only_master_is_named_whatever_its_disk_did(how):
     sim = af.Simulation(masters=1, seed=7, config=af.RaftConfig.fast())

@@ -1,5 +1,7 @@
 """Two clients of a home: what one does to the nodes and the wires, the other knows, and so does a node that was away."""
 
+import time
+
 import pytest
 
 import agentflow as af
@@ -92,6 +94,35 @@ def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_st
     other.remove_master("master-1", timeout=SOON)
     assert set(one.masters) == {"master-2", "master-3", added}
     assert "master-1" not in set(one.frames.nodes().id)
+
+
+def test_a_master_whose_client_left_before_it_voted_is_named_and_admitted_by_the_next(one):
+    with af.Cluster(home=one.home) as hasty, pytest.raises(af.TimedOut):
+        hasty.add_master(timeout=0.001)
+    until(one, lambda: one.diagnose().cause == "master_outside")
+    left = one.diagnose().master
+    assert one.add_master(timeout=SOON).id == left
+    assert "master_outside" not in one.diagnose().causes
+
+
+@pytest.mark.parametrize("kind", ["worker", "master"])
+def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kind):
+    node = getattr(one, f"add_{kind}")().id
+    getattr(other, f"remove_{kind}")(other.read(lambda: node))
+    deployment = one._deployment
+    one.read(lambda: (deployment.remove_worker if kind == "worker" else deployment.stop_master)(node))
+    assert node not in {*one.workers, *one.masters}
+
+
+def test_threads_of_a_worker_that_is_down_are_not_reported(one, other):
+    run = one.submit(time.sleep, 3600)
+    until(one, lambda: run.frames.attempts().worker.tolist() == ["worker-1"])
+    until(one, lambda: one.read(lambda: one._mirrors.sight("worker-1").worker.running))
+    run.cancel()
+    until(other, lambda: "leaked" in other.diagnose().causes)
+    one.kill("worker-1")
+    assert "leaked" not in other.diagnose().causes
+    one.restart("worker-1")
 
 
 def test_shutdown_ends_a_worker_that_another_client_added(tmp_path):
