@@ -280,6 +280,14 @@ class Cluster(WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         _open.add(self)
 
     _has_locks = True
+    _for_a_new_one = "add replace=True"
+
+    def _goes_on(self) -> bool:
+        """Whether it can be handed back when its cell runs again."""
+        return not self._closed
+
+    def _open_again(self) -> None:
+        """Do what is due when it is handed back."""
 
     @classmethod
     def _kind_for(cls, arguments: Mapping[str, Any]) -> type:

@@ -70,8 +70,9 @@ def _one(cls: type, make: Callable[..., Any], args: tuple[Any, ...], kwargs: dic
     arguments = _arguments_of(cls, args, kwargs)
     known = _made.get(place)
     replace = kwargs.get("replace", False)
-    if known is not None and not known.closed:
+    if known is not None and known._goes_on():
         if _equal(_arguments.get(place), arguments) and not replace:
+            known._open_again()
             _say_again(known, place)
             return known
         busy = [run.id for run in known.runs.values() if not run.done]
@@ -98,7 +99,7 @@ def _say_again(known: Any, place: Place) -> None:
     which = f"Cluster {known.name!r}" if known.name else "The cluster of this cell"
     runs = len(known.runs)
     kept = f" with its {runs} runs" if runs > 1 else " with its run" if runs else ""
-    print(f"{which} goes on{kept}. For a new one, add replace=True.")
+    print(f"{which} goes on{kept}. For a new one, {known._for_a_new_one}.")
 
 
 def _arguments_of(cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

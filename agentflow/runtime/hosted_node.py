@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 from typing import Any
 
@@ -226,6 +226,6 @@ def down(seat: Seat) -> PeerDown:
     return PeerDown(f"{seat.id} is down{why} restart it, or ask another", node=seat.id)
 
 
-def no_such_node(node_id: NodeId, seats: dict[NodeId, Seat]) -> NoSuchNode:
+def no_such_node(node_id: NodeId, nodes: Iterable[NodeId]) -> NoSuchNode:
     """Say that there is no such node, and which there are."""
-    return NoSuchNode(f"there is no node {node_id!r}; there are: {', '.join(seats) or 'none'}", node=node_id)
+    return NoSuchNode(f"there is no node {node_id!r}; there are: {', '.join(nodes) or 'none'}", node=node_id)

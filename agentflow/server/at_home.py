@@ -37,12 +37,12 @@ def run_node(home: Home, node_id: NodeId, why: str = "") -> int:
         _log.warning("%s is started again: %s", node_id, why, extra={"node": node_id})
     lock = home.lock_node(node_id)
     try:
-        return _run(home, node_id)
+        return _run(home, node_id, lock)
     finally:
         os.close(lock)
 
 
-def _run(home: Home, node_id: NodeId) -> int:
+def _run(home: Home, node_id: NodeId, lock: int) -> int:
     settings, before = home.settings(), home.node(node_id)
     if node_id in settings.workers:
         sys.meta_path.append(ProgramModules(home))
@@ -56,7 +56,12 @@ def _run(home: Home, node_id: NodeId) -> int:
         home.write_node(node_id, NodeFile(*address, life))
         _log.info("%s listens at %s:%s", node_id, *address)
 
-    return run_until_ended(process, begin, settings.linger_secs)
+    def look() -> None:
+        # Without its lock file nobody can find this process any more, or end it.
+        if not os.fstat(lock).st_nlink:
+            process.end("its home was deleted")
+
+    return run_until_ended(process, begin, settings.linger_secs, look)
 
 
 def _process(home: Home, node_id: NodeId, settings: HomeSettings, life: int) -> MasterProcess | WorkerProcess:

@@ -55,7 +55,12 @@ def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
     leave_program()
 
 
-def run_until_ended(process: NodeProcess, begin: Callable[[], None], linger_secs: float = math.inf) -> int:
+def run_until_ended(
+    process: NodeProcess,
+    begin: Callable[[], None],
+    linger_secs: float = math.inf,
+    look: Callable[[], None] = lambda: None,
+) -> int:
     """Be a node until it ends; return the status of the process.
 
     Parameters
@@ -66,6 +71,8 @@ def run_until_ended(process: NodeProcess, begin: Callable[[], None], linger_secs
         Starts it, and tells where it is.
     linger_secs : float
         How long it stays after it was needed last; by default it ends only when it is told to.
+    look : callable, optional
+        Is called every few seconds, and may end it.
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: process.end("it was told to by a signal"))
@@ -75,6 +82,7 @@ def run_until_ended(process: NodeProcess, begin: Callable[[], None], linger_secs
         lifetime = Lifetime(process, linger_secs)
         begin()
         while not process.ended.wait(lifetime.pause_secs):
+            look()
             lifetime.look()
         # What hangs, as a driver of a task's, must not leave a process behind that nobody needs.
         last = threading.Timer(LAST_SECS, _give_up, [process])

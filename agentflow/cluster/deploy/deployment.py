@@ -40,6 +40,8 @@ class Deployment(MasterNodes):
 
     starts_nodes: ClassVar[bool] = True
     """Whether nodes are started from here; on several machines people do it."""
+    holds_nodes: ClassVar[bool] = True
+    """Whether masters and workers are in this process, and stand still when it does."""
 
     def __init__(
         self,

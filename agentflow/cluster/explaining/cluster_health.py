@@ -173,7 +173,7 @@ def _absent(
 def _stalled(situation: Situation) -> list[Finding]:
     at, seconds = situation.deployment.host.stalled
     ago = situation.now - at
-    if seconds < STALL_SECS or not 0 <= ago <= LATELY_SECS:
+    if not situation.deployment.holds_nodes or seconds < STALL_SECS or not 0 <= ago <= LATELY_SECS:
         return []
     when = f", {ago:.1f} s ago" if ago >= 0.1 else " just now"
     return [

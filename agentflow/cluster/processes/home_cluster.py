@@ -14,9 +14,12 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
+import msgspec
+
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.deploy.checks import check_parts, checked_masters
 from agentflow.cluster.deploy.worker_spec import MAX_TASKS
+from agentflow.cluster.explaining import Situation
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.agent_registry import AgentRegistry
 from agentflow.cluster.processes.founding import check_fits, founding_settings
@@ -83,6 +86,7 @@ class HomeCluster(ProcessCluster):
     """Whether its processes end when it is closed."""
     _looks_on = False
     """Whether it takes the cluster as it is, starting nothing."""
+    _for_a_new_one = "name another home"
 
     def __init__(
         self,
@@ -154,7 +158,7 @@ class HomeCluster(ProcessCluster):
             if self._looks_on:
                 self._find_leader(LOOK_SECS)
             else:
-                self._find_leader(START_SECS if self._fleet.bring_up() else ELECTION_SECS)
+                self._bring_up()
             if is_new or network is not None:
                 self._rewire(lambda: None)
             else:
@@ -168,6 +172,31 @@ class HomeCluster(ProcessCluster):
     @classmethod
     def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
         return cls
+
+    def _bring_up(self) -> None:
+        self._find_leader(START_SECS if self._fleet.bring_up() else ELECTION_SECS)
+
+    def _goes_on(self) -> bool:
+        return not self._closed and not self.read(lambda: self._fleet.is_gone)
+
+    def _open_again(self) -> None:
+        """Start it again if somebody has ended it, as opening does."""
+        self._bring_up()
+
+    def _check_open(self) -> None:
+        super()._check_open()
+        if self._fleet.is_gone:
+            raise Closed(self._gone())
+
+    def _scene(self) -> Situation:
+        scene = super()._scene()
+        return msgspec.structs.replace(scene, closed=f"{self._gone()}.") if self._fleet.is_gone else scene
+
+    def _gone(self) -> str:
+        return (
+            f"{self.home.folder} was deleted or moved, and {self.called} with it; {self._reopening} opens what is there "
+            "now, or makes a new cluster"
+        )
 
     def _hand_over(self, command: SubmitRun, timeout: float | None) -> tuple[RunId, News | None]:
         if self._imports_from != sys.path:
@@ -186,6 +215,9 @@ class HomeCluster(ProcessCluster):
     async def _refresh(self) -> None:
         """Know the nodes that came and went, and bring the mirrors up to date."""
         self._deployment.follow()
+        if self._fleet.is_gone:
+            for run in list(self._runs.values()):
+                run._end()
         await super()._refresh()
 
     def _make_bus(self, driver: NetworkedDriver) -> ProcessBus:
@@ -200,7 +232,7 @@ class HomeCluster(ProcessCluster):
 
     def _leave(self) -> list[str]:
         """Leave the nodes, which go on unless they are to end."""
-        if self._ends:
+        if self._ends and not self._fleet.is_gone:
             asyncio.run_coroutine_threadsafe(self._fleet.end_all(), self._loops.loop).result()
             self._fleet.await_end()
         return super()._leave()

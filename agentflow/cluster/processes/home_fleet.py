@@ -63,6 +63,8 @@ class HomeFleet(ProcessFleet):
         self.settings = settings
         self._launchers: list[subprocess.Popen[bytes]] = []
         self._begun: tuple[NodeId, ...] = ()
+        self.is_gone = False
+        """Whether the folder was deleted or moved. What is at its place since is another cluster's, and is left alone."""
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
@@ -75,8 +77,13 @@ class HomeFleet(ProcessFleet):
 
     def follow(self) -> None:
         """Know the nodes that other clients added to the home, and not those that they removed."""
-        if self.home.exists:
-            self._take(self.home.settings())
+        settings = self.home.settings() if self.home.exists and not self.is_gone else None
+        if settings is not None and settings.cluster == self.settings.cluster:
+            self._take(settings)
+        else:
+            self.is_gone = True
+            for node_id in self.nodes:
+                self._links.leave(node_id)
 
     def _take(self, settings: HomeSettings) -> None:
         before = set(self.nodes)
@@ -92,6 +99,8 @@ class HomeFleet(ProcessFleet):
 
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
+        if self.is_gone:
+            return "down"
         if not self.home.is_alive(node_id):
             is_starting = any(each.poll() is None for each in self._launchers)
             return "starting" if is_starting and self._mirrors.sight(node_id) is None else "down"
@@ -101,7 +110,7 @@ class HomeFleet(ProcessFleet):
 
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the mirror of a master that is not down; workers have none."""
-        return self._mirrors.master(node_id) if self.home.is_alive(node_id) else None
+        return self._mirrors.master(node_id) if not self.is_gone and self.home.is_alive(node_id) else None
 
     def life(self, node_id: NodeId) -> int:
         """Return how often the node was started."""
@@ -110,7 +119,7 @@ class HomeFleet(ProcessFleet):
 
     def disk(self, node_id: NodeId) -> Disk | None:
         """Return the disk of a master that is down."""
-        if node_id not in self.settings.masters or self.home.is_alive(node_id):
+        if self.is_gone or node_id not in self.settings.masters or self.home.is_alive(node_id):
             return None
         path = self.home.disk_of(node_id)
         return RestingDisk(path, node_id) if path.exists() else None

@@ -34,6 +34,7 @@ class ProcessDeployment(Deployment):
     """
 
     host: ProcessHost
+    holds_nodes = False
 
     def __init__(
         self,
