@@ -71,6 +71,16 @@ def test_another_client_finds_the_runs_and_their_results(machines):
         assert run.result("total", timeout=SOON) == 2470
 
 
+def test_a_cell_that_connects_can_be_run_again_while_a_run_is_open(machines):
+    """A name makes a cluster the same one, as a cell does."""
+    with machines.connect(name="cell") as cluster:
+        run = cluster.submit(abs, -1, group="nobody")
+        assert machines.connect(name="cell") is cluster
+        with machines.connect(name="cell", replace=True) as other:
+            assert cluster.closed
+            assert other.attach(run.id).cancel() == 1
+
+
 def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
     machines.worker("w2", "--group", "spare")
     machines.await_words("w2")

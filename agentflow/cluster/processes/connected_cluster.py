@@ -6,13 +6,12 @@ Law: `close` leaves it running and `shutdown` ends every node that can be reache
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import secrets
-import time
 import warnings
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from agentflow.cluster.autoscale import Adaptive
@@ -47,6 +46,9 @@ __all__ = ["ConnectedCluster", "connect", "reach"]
 KEPT_BYTES: Final = 8 << 30
 """Bytes of values that stay of runs that no variable holds."""
 
+CONTACT_SECS: Final = 15.0
+"""How long the masters may take to answer, unless it is said otherwise."""
+
 FIRST_WORKER_SECS: Final = 5.0
 """How long the first submission waits for a worker, which tells where values are kept."""
 
@@ -66,6 +68,7 @@ def connect(
     keep_runs: int = KEPT_RUNS,
     trace_limit: int = 250_000,
     timeout: float = 15.0,
+    replace: bool = False,
 ) -> Cluster:
     """Connect to a cluster on several machines, whose nodes `agentflow master` and `agentflow worker` started.
 
@@ -87,6 +90,8 @@ def connect(
         As of `Cluster`.
     timeout : float
         Seconds to wait for a leader.
+    replace : bool
+        Close the connection of the same name or cell, and take its place. Otherwise the same arguments give the same one.
 
     Returns
     -------
@@ -107,42 +112,24 @@ def connect(
     """
     checked_type("name", name, str, '"etl"')
     checked_type("objects", objects, str, '"s3://bucket/values"')
-    limit = checked_timeout(timeout)
-    cluster = ConnectedCluster(
+    return ConnectedCluster(
         read_addresses(masters),
-        credentials_for(path_of(tls, "tls"), Role.CLIENT),
+        path_of(tls, "tls"),
         name=name,
         objects=objects,
-        locks=ClusterLocks(locks, lock_ttl_secs) if locks else UnsharedLocks(),
+        locks=locks,
+        lock_ttl_secs=lock_ttl_secs,
         keep_bytes=keep_bytes,
         keep_runs=keep_runs,
         trace_limit=trace_limit,
-        timeout_s=15.0 if limit is None else limit,
+        timeout_s=checked_timeout(timeout),
+        replace=replace,
     )
-    try:
-        cluster.await_leader(limit)
-    except BaseException:
-        cluster.close()
-        raise
-    return cluster
 
 
 def reach(masters: str, tls: str | os.PathLike[str]) -> ConnectedCluster:
     """Connect whether or not a master leads: to see what is wrong, or to end the nodes."""
-    cluster = ConnectedCluster(
-        read_addresses(masters),
-        credentials_for(path_of(tls, "tls"), Role.CLIENT),
-        name=None,
-        objects=None,
-        locks=UnsharedLocks(),
-        keep_bytes=KEPT_BYTES,
-        keep_runs=KEPT_RUNS,
-        trace_limit=250_000,
-        timeout_s=15.0,
-    )
-    with contextlib.suppress(TimedOut):
-        cluster.await_leader(ELECTION_SECS)
-    return cluster
+    return ConnectedCluster(read_addresses(masters), path_of(tls, "tls"), needs_leader=False)
 
 
 async def _introduced(
@@ -181,19 +168,26 @@ class ConnectedCluster(ProcessCluster):
     def __init__(
         self,
         addresses: tuple[Address, ...],
-        credentials: Credentials,
+        tls: Path,
         *,
-        name: str | None,
-        objects: str | None,
-        locks: ClusterLocks,
-        keep_bytes: int,
-        keep_runs: int,
-        trace_limit: int,
-        timeout_s: float,
+        name: str | None = None,
+        objects: str | None = None,
+        locks: str | None = None,
+        lock_ttl_secs: timedelta | float = 10.0,
+        keep_bytes: int = KEPT_BYTES,
+        keep_runs: int = KEPT_RUNS,
+        trace_limit: int = 250_000,
+        timeout_s: float | None = CONTACT_SECS,
+        replace: bool = False,
+        needs_leader: bool = True,
     ) -> None:
+        credentials = credentials_for(tls, Role.CLIENT)
+        shared = ClusterLocks(locks, lock_ttl_secs) if locks else UnsharedLocks()
+        self._leader_s = timeout_s if needs_leader else ELECTION_SECS
+        contact_s = CONTACT_SECS if timeout_s is None else timeout_s
         loops = LoopThread.acquire()
         try:
-            introduction, self._found, self._known = loops.run(_introduced(credentials, addresses, timeout_s))
+            introduction, self._found, self._known = loops.run(_introduced(credentials, addresses, contact_s))
         finally:
             loops.release()
         self._raft = RaftConfig(**introduction.raft)
@@ -206,7 +200,7 @@ class ConnectedCluster(ProcessCluster):
             raft=self._raft,
             health=self._health,
             values=AnnouncedValues(self._announced, objects),
-            locks=locks,
+            locks=shared,
             max_result_bytes=None,
             keep_bytes=keep_bytes,
             keep_runs=keep_runs,
@@ -217,6 +211,14 @@ class ConnectedCluster(ProcessCluster):
         )
         self.read(self._wires.take_over)
         self._opened()
+        try:
+            if needs_leader:
+                self._open_again()
+            else:
+                self._has_leader()
+        except BaseException:
+            self.close()
+            raise
 
     def _deploy(self, host: ProcessHost) -> ConnectedDeployment:
         self._fleet = host.fleet = ConnectedFleet(self._found, self._known, self._links, self._mirrors)
@@ -241,19 +243,14 @@ class ConnectedCluster(ProcessCluster):
             self.wait(None, lambda: bool(self.read(look)), FIRST_WORKER_SECS)
         return self.read(look)
 
-    def await_leader(self, timeout_s: float | None) -> None:
-        """Wait until a master leads.
+    def _open_again(self) -> None:
+        """Wait until a master leads."""
+        if not self._has_leader():
+            raise TimedOut(f"{self.called} has no leader; {self.diagnose()}")
 
-        Raises
-        ------
-        TimedOut
-            If none does in time.
-        """
-        limit = None if timeout_s is None else time.monotonic() + timeout_s
-        while self.leader is None:
-            if limit is not None and time.monotonic() > limit:
-                raise TimedOut(f"{self.called} has no leader; {self.diagnose()}")
-            time.sleep(0.01)
+    def _has_leader(self) -> bool:
+        """Whether a master leads, or does in time."""
+        return self.wait(None, lambda: self.leader is not None, self._leader_s)
 
     async def _refresh(self) -> None:
         """Bring the mirrors up to date, and know the workers that came and went."""
