@@ -9,7 +9,7 @@ comes to be and ends:
 2. `NodeProcess` opens its `Links` to the others, and adds the node to the host: `MasterProcess` with its disk,
    `WorkerProcess` with its launcher. `worker_launcher` in `work` makes that launcher.
 3. Clients ask it for `operations`: `look` answers with all that is new, the events from its `PackedTrace`; `meet` tells it
-   who the masters are.
+   of a master that is to join. Who the members are, each master's `Announcer` tells all that are connected to it.
 4. `until_ended` waits until somebody ends it: a signal, a client, its own failure, or `Lifetime`, which finds that a home
    has had neither a client nor a run for long.
 

@@ -7,6 +7,7 @@ node there kills a process, and to read it shows a mirror of it.
 1. `home` is the folder: who the nodes are, where they listen, which of them live. `home_fleet` starts and ends them; the
    processes themselves are `agentflow.server`. Of nodes on other machines, `connected_fleet` knows what they answer.
 2. Messages between nodes go over `agentflow.transport.tcp`. Beside them a client asks nodes for `operations`.
+   `members` follows who the masters are, `shared_wires` the faults of the network, whichever client changed them.
 3. Before something is read, `Mirrors.refresh` asks every node what it is (`Look`, answered by a `Sight`). `MasterMirror`
    shows a master; `PlaneReplica` applies the masters' log, so that all tables are read here; `MergedTrace` puts together
    what happened in all processes.
