@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.core.nodes.master import UNFIT
+from agentflow.core.nodes.proposals import UNFIT
 from agentflow.core.raft import EntriesApplied, Message, Write
 from agentflow.core.record import Record
 

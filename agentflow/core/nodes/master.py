@@ -7,7 +7,6 @@ leader that has applied an entry of its own term tells it.
 from __future__ import annotations
 
 import math
-from collections import deque
 from typing import Any
 
 import msgspec
@@ -17,10 +16,8 @@ from agentflow.core.control.commands import (
     ClientOp,
     Denied,
     KeyGet,
-    Op,
     Report,
     WorkerLost,
-    encode,
 )
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
@@ -57,6 +54,7 @@ from agentflow.core.nodes.messages import (
     sendable,
 )
 from agentflow.core.nodes.open_commands import OpenCommands
+from agentflow.core.nodes.proposals import Proposals
 from agentflow.core.raft import (
     Applied,
     Campaign,
@@ -65,7 +63,6 @@ from agentflow.core.raft import (
     EntriesApplied,
     Entry,
     Message,
-    Propose,
     ProposeConfig,
     RaftConfig,
     RaftMachine,
@@ -76,12 +73,6 @@ from agentflow.core.raft import (
 )
 from agentflow.errors import Refused
 from agentflow.ids import NodeId
-
-UNFIT = (TypeError, ValueError, OverflowError, RecursionError)
-"""What the encoder raises for what cannot be written: a lone surrogate, a number past 64 bits, an object."""
-
-MAX_BATCHES = 2
-"""Batches proposed and not yet applied. What arrives meanwhile waits and goes out together."""
 
 
 class MasterConfig(msgspec.Struct, frozen=True):
@@ -138,11 +129,9 @@ class Master:
         self.plane = self._install(stored.snapshot)
         self.lead: Leadership | None = None
         self._now = now
-        self._ops: list[Op] = []
-        self._batches: deque[tuple[int, int]] = deque()
+        self._proposals = Proposals(config.raft.heartbeat_interval_ms / 1000)
         self._commands = OpenCommands()
         self._check_at = math.inf
-        self._hold_until = -math.inf
         self._effects: list[Effect] = []
         self._reads = KeyReads()
 
@@ -163,10 +152,11 @@ class Master:
 
     def _plane_due(self) -> float:
         """When to let the plane know the time: a batch that is under way tells it by itself."""
-        if self._ops or self._batches or self.lead is None or not self.lead.serving:
+        idle = self._proposals.idle_from
+        if idle == math.inf or self.lead is None or not self.lead.serving:
             return math.inf
         due = self.plane.deadline
-        return due if due > self._hold_until else self._hold_until
+        return due if due > idle else idle
 
     @property
     def is_serving(self) -> bool:
@@ -192,7 +182,7 @@ class Master:
             if now >= self._check_at:
                 self._check()
             if now >= self._plane_due():
-                self._propose(())
+                self._propose()
         elif type(event) is Unreachable:
             if type(event.message) is Message:
                 self.raft.handle(UnreachableReported(event.peer), now)
@@ -224,8 +214,8 @@ class Master:
 
     def ready(self) -> list[Effect]:
         """Hand out what must be done: Raft's effects, then what was newly applied asks for."""
-        if self._ops and len(self._batches) < MAX_BATCHES and self.raft.is_leader:
-            self._propose(tuple(self._ops))
+        if self._proposals.waiting and self._proposals.has_room and self.raft.is_leader:
+            self._propose()
         raft = self.raft
         while raft.touched and (ready := raft.ready()) is not None:
             self._perform(ready)
@@ -237,38 +227,15 @@ class Master:
 
     # --- Raft below ---------------------------------------------------------------------------------------
 
-    def _propose(self, ops: tuple[Op, ...]) -> None:
-        at = max(self._now, self.plane.at)
-        try:
-            data = encode(Batch(at, ops))
-        except UNFIT:
-            ops = tuple(op for op in ops if self._is_fit(op))
-            self._ops = list(ops)
-            data = encode(Batch(at, ops))
-        try:
-            self.raft.handle(Propose((data,)), self._now)
-        except Refused:
-            # The uncommitted tail is full, or leadership is being handed over: the commands wait here.
-            self._hold_until = self._now + self.config.raft.heartbeat_interval_ms / 1000
-            return
-        self._batches.append((self.raft.term, self.raft.last_index))
-        self._ops = []
-
-    def _is_fit(self, op: Op) -> bool:
-        """Whether an op can be put into the log; who sent one that cannot is told, and nobody else suffers."""
-        try:
-            encode(Batch(0.0, (op,)))
-        except UNFIT as error:
+    def _propose(self) -> None:
+        """Propose what waits; the sender of an op that cannot be put into the log is told."""
+        for op, flaw in self._proposals.propose(self.raft, max(self._now, self.plane.at), self._now):
             if isinstance(op, ClientOp):
                 self._commands.pop(op.client, op.number)
-                denied = Denied(
-                    "InvalidConfig", f"the command cannot be kept in a log: {sendable(str(error))}"
-                )
+                denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(flaw)}")
                 self._effects.append(Send(op.client, tell(op.number, denied)))
             else:
                 self._effects.append(Note("unfit", (op.worker, type(op).__name__)))
-            return False
-        return True
 
     def _perform(self, ready: Any) -> None:
         effects = self._effects
@@ -334,8 +301,7 @@ class Master:
             if lead is not None and not lead.serving and entry.term == self.raft.term:
                 self._serve(lead)
         last = entries[-1].index
-        while self._batches and self._batches[0][1] <= last:
-            self._batches.popleft()
+        self._proposals.applied(last)
         self._effects.append(Note("apply", EntriesApplied(entries)))
         self.raft.handle(Applied(last), self._now)
         self._compact(entries)
@@ -373,10 +339,9 @@ class Master:
         self.plane.directing = False
         self.plane.take_effects()
         self._check_at = math.inf
-        self._commands.give_up(self._ops, self.raft.leader, self._effects)
+        self._commands.give_up(self._proposals.waiting, self.raft.leader, self._effects)
         self._reads.give_up(self.raft.leader, self._effects)
-        self._ops.clear()
-        self._batches.clear()
+        self._proposals.clear()
 
     def _serve(self, lead: Leadership) -> None:
         """Begin to direct the workers: everything that earlier leaders committed is applied now."""
@@ -428,7 +393,15 @@ class Master:
             self._effects.append(Send(source, Redirect(-1, self.raft.leader)))
         elif lead is not None and lead.serving:
             old = self._now - self.config.reorder_after
-            lead.listen(self.plane, source, message, self._ops, self._effects, now=self._now, sent_before=old)
+            lead.listen(
+                self.plane,
+                source,
+                message,
+                self._proposals.waiting,
+                self._effects,
+                now=self._now,
+                sent_before=old,
+            )
 
     def _ask(self, source: NodeId, message: Ask, is_bundled: bool = False) -> None:
         if self.lead is None or not self.raft.is_leader:
@@ -449,7 +422,7 @@ class Master:
         limit = self._now + self.config.raft.replication_timeout_ms / 1000
         self._commands.take(source, message, limit, is_bundled)
         self._check_at = min(self._check_at, limit)
-        self._ops.append(ClientOp(source, message.number, message.floor, message.command))
+        self._proposals.waiting.append(ClientOp(source, message.number, message.floor, message.command))
 
     def _let_follow(self, client: NodeId, answer: Any, known: int) -> None:
         """Tell a client how its run goes on, if it asked for that with the command that starts it."""
@@ -466,11 +439,11 @@ class Master:
         now = self._now
         due = now + self.config.offline_after
         if lead.serving:
-            buried = {op.worker for op in self._ops if type(op) is WorkerLost}
+            buried = {op.worker for op in self._proposals.waiting if type(op) is WorkerLost}
             lost, due = lead.silent(
                 self.plane.workers.values(), now, self.config.offline_after, self.config.departed_after
             )
-            self._ops.extend(each for each in lost if each.worker not in buried)
+            self._proposals.waiting.extend(each for each in lost if each.worker not in buried)
         self._check_at = min([due, *self._commands.expire(now, self._effects)])
 
     def check_invariants(self) -> None:

@@ -17,7 +17,6 @@ from agentflow.core.control.commands import (
 )
 from agentflow.core.machine import Local, Woken
 from agentflow.core.nodes.leadership import Departed
-from agentflow.core.nodes.master import MAX_BATCHES
 from agentflow.core.nodes.messages import (
     Ask,
     Enrol,
@@ -33,6 +32,7 @@ from agentflow.core.nodes.messages import (
     Unfollow,
     Unsure,
 )
+from agentflow.core.nodes.proposals import MAX_BATCHES
 from agentflow.core.raft import Transfer
 
 THREE = ("m1", "m2", "m3")
