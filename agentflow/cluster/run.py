@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from agentflow.cluster.explaining import Explanation
 from agentflow.cluster.names_elsewhere import OF_RUN
-from agentflow.cluster.run_progress import Cancelled, RunProgress
+from agentflow.cluster.run_progress import Cancelled
+from agentflow.cluster.run_waiting import RunWaiting
 from agentflow.cluster.work.call_runner import Missing
 from agentflow.cluster.work.compile import task_id_of
 from agentflow.cluster.work.failures import own_error
@@ -45,7 +46,7 @@ NO_WORD = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
 
 @errors_end_at_caller()
-class Run(RunProgress, HasOutput, Watchable, Advising):
+class Run(RunWaiting, HasOutput, Watchable, Advising):
     """One execution of a workflow; made by `Cluster.submit`.
 
     Attributes
