@@ -12,10 +12,10 @@ import os
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.base import CLIENT
@@ -36,23 +36,22 @@ from agentflow.cluster.deploy.worker_spec import MAX_TASKS
 from agentflow.cluster.explaining.findings import plural
 from agentflow.cluster.measured import Measured
 from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
+from agentflow.cluster.on_loop import OnLoop
 from agentflow.cluster.one_per_cell import Reusing
 from agentflow.cluster.run_news import News
 from agentflow.cluster.run_retention import KEPT_BYTES, KEPT_RUNS
 from agentflow.cluster.scheduled import Scheduled
 from agentflow.cluster.served import Served
-from agentflow.cluster.submission import is_in_coroutine
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.launcher import RunnerLauncher
 from agentflow.cluster.work.locks import ClusterLocks
-from agentflow.cluster.work.slot_lending import is_in_task
 from agentflow.cluster.work_here import WorkHere
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.control.prefetch import AHEAD
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
-from agentflow.errors import InvalidConfig, Refused, TimedOut, Unpicklable
+from agentflow.errors import InvalidConfig, TimedOut, Unpicklable
 from agentflow.executors.pickling import pack
 from agentflow.executors.threads import Brigade
 from agentflow.forks import Birthplace, in_children
@@ -63,7 +62,6 @@ from agentflow.other_names import unexpected
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.trace import Trace
-from agentflow.runtime.wait import Signal, wait_until
 from agentflow.short_tracebacks import errors_end_at_caller
 from agentflow.transport.codec import CheckingCodec
 from agentflow.transport.network import Network
@@ -71,8 +69,6 @@ from agentflow.views import ended
 
 if TYPE_CHECKING:
     from agentflow.cluster.agents.bus import Bus
-
-_T = TypeVar("_T")
 
 ELECTION_SECS = 30.0
 """How long the first leader may take; on a quiet machine it takes half a second."""
@@ -98,7 +94,7 @@ class LeftRunning(UserWarning):
 
 
 @errors_end_at_caller(but=["close"])
-class Cluster(WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
+class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     """A cluster you can hold in a notebook: it starts, elects a leader and returns.
 
     Parameters
@@ -355,73 +351,10 @@ class Cluster(WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
                 raise TimedOut(f"no leader was elected; {self.diagnose()}")
             time.sleep(0.002)
 
-    # --- time ---------------------------------------------------------------------------------------------
-
     @property
     def called(self) -> str:
         """What sentences call it."""
         return "the cluster" if self.name is None else f"cluster {self.name!r}"
-
-    @property
-    def now(self) -> float:
-        """Seconds since the cluster began; it stops with the cluster."""
-        return self._last[3] if self._closed else self._driver.now
-
-    @property
-    def speed(self) -> float:
-        """Cluster seconds in one of the wall's; may be set, 0 stops it."""
-        return self._driver.speed
-
-    @speed.setter
-    def speed(self, value: float) -> None:
-        self._check_open()
-        self._driver.speed = value
-
-    # --- what the facade asks -----------------------------------------------------------------------------
-
-    def clock(self) -> float:
-        """Seconds on the wall's clock."""
-        return time.monotonic()
-
-    @property
-    def moves_time(self) -> bool:
-        """No: time passes by itself. In a forked child nothing happens, and who waits is told so at once."""
-        return not self._driver.birthplace.is_here
-
-    def read(self, fn: Callable[[], _T]) -> _T:
-        """Call `fn` between two turns of the loop."""
-        return self._driver.call(fn)
-
-    def _voters(self) -> tuple[NodeId, ...]:
-        # In a forked child nothing turns, and what was known can be read.
-        return super()._voters() if self._driver.birthplace.is_here else self._deployment.voters
-
-    def _check_open(self) -> None:
-        super()._check_open()
-        self._driver.birthplace.check()
-
-    def _check_time_moves(self) -> None:
-        if self._driver.speed == 0.0:
-            raise Refused(
-                "the cluster's time is stopped (speed=0), so no master can answer; set cluster.speed above 0"
-            )
-        self._check_elsewhere()
-
-    def _check_elsewhere(self) -> None:
-        """Refuse to wait on the loop for what the loop does."""
-        if self._can_only_await():
-            raise Refused(
-                "a coroutine of an agent runs on the cluster's own loop, which would wait for itself forever; write "
-                "await asyncio.to_thread(...) around this call, or make the handler a plain function"
-            )
-        if self._driver.here and not self._closed:
-            raise Refused(
-                "this code runs on the cluster's own loop, which would wait for itself forever; a task of "
-                "executor='inline' does. Let the task return a Workflow, or use executor='threads'"
-            )
-
-    def _can_only_await(self) -> bool:
-        return self._driver.here and not self._closed and is_in_coroutine() and not is_in_task()
 
     def _hand_over(self, command: SubmitRun, timeout: float | None) -> tuple[RunId, News | None]:
         news = News()
@@ -437,16 +370,6 @@ class Cluster(WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
             return self._bus
 
         return self._bus or self.read(lay)
-
-    def _ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> None:
-        self._driver.ask(node_id, request, callback)
-
-    def wait(self, signal: Signal | None, done: Callable[[], bool], timeout: float | None) -> bool:
-        """Block until `done()`, for at most `timeout` seconds."""
-        if not done():
-            self._driver.birthplace.check()
-            self._check_elsewhere()
-        return wait_until(signal, done, timeout)
 
     # --- the end ------------------------------------------------------------------------------------------
 
@@ -491,29 +414,6 @@ class Cluster(WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         self._launcher.is_closing = True
         self._driver.close()
         return self._launcher.close(GOODBYE_SECS)
-
-    def _freeze(self) -> None:
-        """Keep the state to be read after the end: the tables of a closed cluster stay true."""
-        self._last = self.read(
-            lambda: (
-                super(Cluster, self).plane(),
-                super(Cluster, self).masters_up(),
-                super(Cluster, self).heartbeat_ages(),
-                self._driver.now,
-            )
-        )
-
-    def plane(self) -> Any:
-        """The control plane to read from; after the end, as it was then."""
-        return self._last[0] if self._closed else super().plane()
-
-    def masters_up(self) -> Any:
-        """Every master's machine; after the end, as they were then."""
-        return self._last[1] if self._closed else super().masters_up()
-
-    def heartbeat_ages(self) -> dict[NodeId, float]:
-        """Seconds since the leader last heard each worker; after the end, as it was then."""
-        return self._last[2] if self._closed else super().heartbeat_ages()
 
     def __reduce__(self) -> str:
         raise Unpicklable(
