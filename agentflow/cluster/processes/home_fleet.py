@@ -174,8 +174,7 @@ class HomeFleet(ProcessFleet):
         self.home.mark_stopped(node_id, False)
 
     def remove(self, node_id: NodeId) -> None:
-        """End a process, and strike it off the home."""
-        self.kill(node_id)
+        """Strike a node off the home, then end its process: one that is still starting finds that it is not wanted."""
 
         def strike(settings: HomeSettings) -> HomeSettings:
             return msgspec.structs.replace(
@@ -185,6 +184,7 @@ class HomeFleet(ProcessFleet):
             )
 
         self.change(strike)
+        self.kill(node_id)
 
     # --- the end --------------------------------------------------------------------------------------------
 
