@@ -36,6 +36,7 @@ class ClusterScene(Scene):
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
         self._cut_since: dict[tuple[str, str], float] = {}
+        self._seen_at = 0.0
         self._done: deque[tuple[float, int]] = deque()
 
     @property
@@ -48,6 +49,7 @@ class ClusterScene(Scene):
         cluster, facts, tail = reading.home, reading.facts, reading.tail
         now = facts["now"]
         masters: Sequence[MasterStatus] = facts["masters"]
+        workers = [each for each in facts["workers"] if each.reason != "removed"]
         network = cluster.network
         return {
             "now": round(now, 4),
@@ -58,8 +60,8 @@ class ClusterScene(Scene):
             "live": not cluster.moves_time,
             "leader": facts["leader"],
             "masters": [master_row(each) for each in masters],
-            "workers": [worker_row(each) for each in facts["workers"][:WORKERS]],
-            "more_workers": max(0, len(facts["workers"]) - WORKERS),
+            "workers": [worker_row(each) for each in workers[:WORKERS]],
+            "more_workers": max(0, len(workers) - WORKERS),
             "cuts": self._cuts(facts["cuts"], tail.rewired_at, now),
             "cut_off": cut_off(masters, facts["cuts"], facts["leader"]),
             "reigns": [
@@ -84,7 +86,9 @@ class ClusterScene(Scene):
         }
 
     def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
-        self._cut_since = {pair: self._cut_since.get(pair, rewired_at) for pair in cuts}
+        # The trace of processes comes late, but a cut is not older than the last snapshot without it.
+        began, self._seen_at = max(rewired_at, min(self._seen_at, now)), now
+        self._cut_since = {pair: self._cut_since.get(pair, began) for pair in cuts}
         return [[*pair, round(now - since, 1)] for pair, since in list(self._cut_since.items())[:CUTS]]
 
     def _rate(self, runs: Sequence[RunBrief], now: float) -> float:

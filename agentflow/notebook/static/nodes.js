@@ -9,10 +9,12 @@ const NS = "http://www.w3.org/2000/svg";
 export function places(masters, width, height) {
   const n = masters.length;
   const r = n === 1 ? 0 : Math.min(width / 2 - 74, height / 2 - 52);
+  // Of four or six, one stands at the very bottom, with two lines of words below it.
+  const middle = height / 2 - (n === 4 || n === 6 ? 10 : 0);
   const found = {};
   masters.forEach((each, i) => {
     const angle = (2 * Math.PI * i) / n - (n === 2 ? Math.PI : Math.PI / 2);
-    found[each.id] = [width / 2 + r * Math.cos(angle), height / 2 + r * Math.sin(angle)];
+    found[each.id] = [width / 2 + r * Math.cos(angle), middle + r * Math.sin(angle)];
   });
   return found;
 }
@@ -130,6 +132,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
     }
   }));
   const longest = Math.max(0, ...data.cuts.map((each) => each[2]));
+  const free = data.places ? { x: width / 2, y: height - 6 } : { x: 8, y: 16, style: "text-anchor:start" };
   const pick = (id) => {
     ui.picked.has(id) ? ui.picked.delete(id) : ui.picked.add(id);
     state.paint();
@@ -171,7 +174,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
     h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.sky = node; } }),
     data.masters.map((each) => disc(each, at[each.id], data.leader, ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
-    data.cuts.length ? h("text", { key: "cut", x: width / 2, y: height - 6, class: "af-sub af-badfill" }, `network cut for ${seconds(longest)}`) : null,
+    data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `network cut for ${seconds(longest)}`) : null,
     ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
   );
 }

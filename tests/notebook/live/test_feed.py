@@ -188,6 +188,23 @@ def test_a_cut_is_shown_with_how_long_it_lasts_also_by_a_view_opened_later():
     assert all(cut[2] == 2.0 for cut in cuts)
 
 
+def test_a_cut_that_the_trace_has_not_told_yet_is_not_older_than_the_last_snapshot():
+    sim = af.Simulation(masters=3, seed=7).run_for(5)
+    scene, tail = ClusterScene(sim), Tail()
+    tail.look(sim.trace)
+    scene.snapshot(Reading(sim, tail))
+    sim.partition({"master-1"}, {"master-2", "master-3"})
+    sim.run_for(2)
+    assert [cut[2] for cut in scene.snapshot(Reading(sim, tail))["cuts"]] == [2.0, 2.0]
+
+
+def test_a_worker_that_was_removed_is_not_offered_to_be_restarted():
+    sim = af.Simulation(masters=1, workers=2, seed=7).run_for(10)
+    sim.remove_worker("worker-1")
+    assert "worker-1" in sim.plane().workers
+    assert [row[0] for row in ClusterScene(sim).snapshot(Reading(sim, Tail()))["workers"]] == ["worker-2"]
+
+
 class Fragile(ClusterScene):
     """A view of a cluster that can be broken and mended."""
 
