@@ -58,6 +58,8 @@ class MasterProcess(NodeProcess):
 
     limits = Limits(retry_s=(0.05, 0.5))
     """Masters are few, and nobody leads until they have found each other."""
+    saves_members = False
+    """As of `MasterConfig`; at a home all masters read the same founders."""
     _told_at = -math.inf
     """When it said last that its disk failed."""
     _polling: BusyPolling | None = None
@@ -73,6 +75,7 @@ class MasterProcess(NodeProcess):
         if self.id not in raft.peers:
             raft = dataclasses.replace(raft, join=True)
         config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)
+        config = msgspec.structs.replace(config, saves_members=self.saves_members)
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)

@@ -65,6 +65,7 @@ class _Master(MasterProcess):
     """A master that introduces clients to the others."""
 
     raft: RaftConfig
+    saves_members = True
 
     def introduce(self) -> Introduction:
         """Tell where the masters listen, and by which settings they go."""

@@ -62,3 +62,21 @@ def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(m
         assert late.submit(pow, 2, 6).result(timeout=SOON) == 64
         late.shutdown()
     assert [machines.await_end(name) for name in ("m2", "m3", "w1")] == [0, 0, 0]
+
+
+def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
+    start(machines, "m1")
+    admit_as_leader(machines, "m2")
+    with machines.connect() as admin:
+        admin.client("c").set("key", 1)
+        admin.remove_master("m1", timeout=SOON)
+    assert machines.await_end("m1") == 0
+    del machines.places["m1"]
+    admit_as_leader(machines, "m3")
+
+    # The options name the members of today, and the log the changes since the first day.
+    for master in ("m2", "m3"):
+        machines.end(master)
+        start(machines, master)
+    with af.connect(machines.places["m3"], tls=machines.certs / "me", timeout=SOON) as late:
+        assert (set(late.masters), late.client("c").get("key", timeout=SOON)) == ({"m2", "m3"}, 1)

@@ -92,6 +92,9 @@ class MasterConfig(msgspec.Struct, frozen=True):
         Applied entries after which the plane is saved and the log before it dropped.
     patience : float
         Seconds for which a follower may leave committed commands unapplied while more come; see `backlog.py`.
+    saves_members : bool
+        Whether the plane is saved at the first change of the members, and the log's first entry dropped. The log holds only
+        changes: where masters may be told different founders, each must begin from a snapshot, which names the members.
     """
 
     raft: RaftConfig
@@ -100,6 +103,7 @@ class MasterConfig(msgspec.Struct, frozen=True):
     compact_after: int = COMPACT_AFTER
     patience: float = 0.0
     departed_after: float = 0.5
+    saves_members: bool = False
 
 
 class Master:
@@ -273,14 +277,19 @@ class Master:
         return plane
 
     def _compact(self, entries: tuple[Entry, ...]) -> None:
-        """Save the plane, and drop the log behind it, when that has grown long."""
-        since, after = self.compaction, self.config.compact_after
+        """Save the plane, and drop the log behind it, when that has grown long or the members first change."""
+        since, after, last = self.compaction, self.config.compact_after, entries[-1].index
         since.add(entries)
         if since.is_due(after):
-            image = save(self.plane)
-            self.raft.handle(Compact(entries[-1].index, image, since.keep(after)), self._now)
-            self.compaction = Compaction(len(image))
-            self._effects.append(Note("compact", (entries[-1].index, len(image))))
+            keep = since.keep(after)
+        elif self.config.saves_members and not self.raft.log.base and any(entry.kind for entry in entries):
+            keep = last - 1
+        else:
+            return
+        image = save(self.plane)
+        self.raft.handle(Compact(last, image, keep), self._now)
+        self.compaction = Compaction(len(image))
+        self._effects.append(Note("compact", (last, len(image))))
 
     def catch_up(self, most: int | None = None) -> None:
         """Apply what it left for later, or the first so many entries; do so before you read its plane."""
