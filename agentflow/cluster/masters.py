@@ -59,9 +59,13 @@ class Masters(Faults):
         """
         limit = checked_timeout(timeout)
         deployment = self._deployment
-        if self.read(deployment.leader) is None:
-            raise Refused("there is no leader to admit a master; cluster.diagnose() says why")
-        node_id = self.read(deployment.add_master)
+
+        def begin() -> NodeId:
+            if deployment.leader() is None:
+                raise Refused("there is no leader to admit a master; cluster.diagnose() says why")
+            return deployment.add_master()
+
+        node_id = self.read(begin)
         if not self._await_change(node_id, lambda: node_id not in deployment.changes.joining, limit):
             raise TimedOut(
                 f"{node_id} did not become a voter{_within(limit)}. It joins as soon as it can: add_master() waits for it "
