@@ -17,7 +17,7 @@ import msgspec
 
 from agentflow.cluster.processes.members import Members
 from agentflow.cluster.processes.operations import (
-    PERFECT,
+    FIRST_EDITION,
     Change,
     Done,
     End,
@@ -106,7 +106,7 @@ class NodeProcess:
         self._pages: WebServer | None = None
         self._loops = LoopThread.acquire()
         self.network = Network()
-        self._edition = PERFECT
+        self._edition = FIRST_EDITION
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
         self._packed = PackedTrace(self.host.trace)
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)

@@ -16,6 +16,7 @@ from agentflow.cluster.processes.operations import (
     Measures,
     Meet,
     Operation,
+    Sight,
 )
 from agentflow.core.control.plane import Plane
 from agentflow.core.raft import ConfigChange, Transfer
@@ -58,6 +59,10 @@ class ProcessFleet:
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
         raise NotImplementedError
+
+    def sights(self) -> dict[NodeId, Sight]:
+        """Return what each node told last, of those that have told something."""
+        return {node: sight for node in self.nodes if (sight := self._mirrors.sight(node)) is not None}
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> None:
         """Have a master change the membership, or hand leadership on."""

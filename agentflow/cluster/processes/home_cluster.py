@@ -158,7 +158,7 @@ class HomeCluster(ProcessCluster):
             if self._looks_on:
                 self._find_leader(LOOK_SECS)
             else:
-                self._bring_up()
+                self._open_again()
             if is_new or network is not None:
                 self._rewire(lambda: None)
             else:
@@ -173,15 +173,12 @@ class HomeCluster(ProcessCluster):
     def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
         return cls
 
-    def _bring_up(self) -> None:
-        self._find_leader(START_SECS if self._fleet.bring_up() else ELECTION_SECS)
-
     def _goes_on(self) -> bool:
         return not self._closed and not self.read(lambda: self._fleet.is_gone)
 
     def _open_again(self) -> None:
-        """Start it again if somebody has ended it, as opening does."""
-        self._bring_up()
+        """Start it if it does not run, and wait for a leader."""
+        self._find_leader(START_SECS if self._fleet.bring_up() else ELECTION_SECS)
 
     def _check_open(self) -> None:
         super()._check_open()

@@ -17,7 +17,7 @@ from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.transport.tcp import Tally
 
 __all__ = [
-    "PERFECT",
+    "FIRST_EDITION",
     "Change",
     "Done",
     "Edition",
@@ -58,7 +58,7 @@ class Look(msgspec.Struct, frozen=True, tag="look", array_like=True):
 Edition: TypeAlias = tuple[int, str]
 """Orders the changes of the wires: how many there were, and which client made the last."""
 
-PERFECT: Final[Edition] = (0, "")
+FIRST_EDITION: Final[Edition] = (0, "")
 """The edition that a process begins with."""
 
 

@@ -134,7 +134,7 @@ class ProcessCluster(SharedRuns):
             bus.connect(links, self._merged)
             self._mirrors = Mirrors(links, self._merged, master_config(raft, health))
             self._deployment = self._deploy(host)
-            self._wires = SharedWires(wires, self._process, self._fleet, self._mirrors)
+            self._wires = SharedWires(wires, self._process, self._fleet, self._called_here)
             for node in self._fleet.nodes:
                 links.keep(node)
             self._deployment.add_client(CLIENT)
@@ -218,8 +218,7 @@ class ProcessCluster(SharedRuns):
 
     def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:
         """Whom each process refused since it began, this one included."""
-        sights = {node: self._mirrors.sight(node) for node in self._fleet.nodes}
-        found = {node: sight.refused for node, sight in sights.items() if sight is not None}
+        found = {node: sight.refused for node, sight in self._fleet.sights().items()}
         return {**found, self._process: self._links.refused.tallies()}
 
     def _measures(self) -> dict[NodeId, bytes | None]:
@@ -247,8 +246,7 @@ class ProcessCluster(SharedRuns):
 
     def _expiring(self) -> dict[NodeId, float]:
         """Return whose certificates expire soon, this client's own among them."""
-        seen = ((node, self._mirrors.sight(node)) for node in self._fleet.nodes)
-        known = {node: sight.expires for node, sight in seen if sight is not None}
+        known = {node: sight.expires for node, sight in self._fleet.sights().items()}
         known[self._process.rpartition(".")[0]] = self._links.expires
         soon = time.time() + RENEW_SECS
         return {node: at for node, at in known.items() if at < soon}
@@ -284,8 +282,9 @@ class ProcessCluster(SharedRuns):
         check_sizes(commands, self._mirrors.tables_bytes)
 
     def _may_bundle(self) -> bool:
-        sights = [self._mirrors.sight(node) for node in self._fleet.nodes]
-        return all(each.master.reads_asks for each in sights if each is not None and each.master is not None)
+        return all(
+            each.master.reads_asks for each in self._fleet.sights().values() if each.master is not None
+        )
 
     def _check_executor(self, executor: Any) -> None:
         if executor not in ("threads", "processes"):

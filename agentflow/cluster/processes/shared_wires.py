@@ -10,8 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from agentflow.cluster.processes.fleet import ProcessFleet
-from agentflow.cluster.processes.mirrors import Mirrors
-from agentflow.cluster.processes.operations import PERFECT, Edition, Rewire, Sight
+from agentflow.cluster.processes.operations import FIRST_EDITION, Edition, Rewire
 from agentflow.ids import NodeId
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
@@ -30,27 +29,30 @@ class SharedWires:
         What others call this process.
     fleet : ProcessFleet
         The nodes.
-    mirrors : Mirrors
-        What they told.
+    called_here : callable
+        Gives the name that a node has in this process.
     """
 
-    def __init__(self, network: Network, process: NodeId, fleet: ProcessFleet, mirrors: Mirrors) -> None:
+    def __init__(
+        self, network: Network, process: NodeId, fleet: ProcessFleet, called_here: Callable[[NodeId], NodeId]
+    ) -> None:
         self._network = network
         self._process = process
         self._fleet = fleet
-        self._mirrors = mirrors
-        self._edition = PERFECT
+        self._called_here = called_here
+        self._edition = FIRST_EDITION
         self._version: int | None = None
         """That of the network here when it was the edition."""
         self._being_told: set[NodeId] = set()
 
     def take_over(self) -> None:
         """Give the network here the faults that the nodes have."""
-        newest = max(self._sights().values(), key=lambda sight: sight.edition or PERFECT, default=None)
+        newest = max(
+            self._fleet.sights().values(), key=lambda sight: sight.edition or FIRST_EDITION, default=None
+        )
         if newest is not None:
-            self._edition = newest.edition or PERFECT
-            here = _renamed(newest.faults, lambda node: node.removeprefix(f"{self._process}/"))
-            self._network.restore(network_from(here))
+            self._edition = newest.edition or FIRST_EDITION
+            self._network.restore(network_from(_renamed(newest.faults, self._called_here)))
         self._version = self._network.version
 
     async def tell(self) -> None:
@@ -67,7 +69,7 @@ class SharedWires:
             return
         if self._newest() > self._edition:
             self.take_over()
-        sights = self._sights().items()
+        sights = self._fleet.sights().items()
         behind = {node for node, sight in sights if sight.edition and sight.edition < self._edition}
         if behind := behind - self._being_told:
             self._being_told |= behind
@@ -79,11 +81,10 @@ class SharedWires:
         finally:
             self._being_told -= nodes
 
-    def _sights(self) -> dict[NodeId, Sight]:
-        return {node: sight for node in self._fleet.nodes if (sight := self._mirrors.sight(node)) is not None}
-
     def _newest(self) -> Edition:
-        return max([self._edition, *(sight.edition or PERFECT for sight in self._sights().values())])
+        return max(
+            [self._edition, *(sight.edition or FIRST_EDITION for sight in self._fleet.sights().values())]
+        )
 
     def _operation(self) -> Rewire:
         def called_there(node: NodeId) -> NodeId:
