@@ -376,7 +376,7 @@ class Master:
             for each in message.asks:
                 self._ask(source, each, is_bundled=True)
         elif type(message) is Follow:
-            if lead is None or not lead.serving:
+            if lead is None or not lead.serving or not self.raft.is_leader:
                 self._effects.append(Send(source, Redirect(-1, self.raft.leader)))
             elif (run := self.plane.runs.get(message.run)) is None:
                 self._reads.deny(self.raft, source, message.run, self._now)

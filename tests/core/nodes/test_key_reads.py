@@ -4,10 +4,11 @@ import pytest
 
 from agentflow.core.control.commands import KeyGet, KeySet
 from agentflow.core.control.plane import Plane
-from agentflow.core.machine import Send
+from agentflow.core.machine import Received, Send
 from agentflow.core.nodes.key_reads import KeyReads
-from agentflow.core.nodes.messages import Ask, Redirect, Tell
+from agentflow.core.nodes.messages import Ask, Follow, Redirect, Tell
 from agentflow.core.raft import ReadState
+from agentflow.core.raft.messages import Message, RaftMessageType
 
 
 @pytest.fixture
@@ -77,3 +78,13 @@ def test_a_proved_read_waits_until_the_tables_hold_what_was_committed_when_it_wa
     plane.keys["x"] = "written by entry 5"
     reading.answer(plane, 5, effects)
     assert effects == [Send("c", Tell(1, "written by entry 5"))]
+
+
+def test_a_leader_that_was_deposed_in_the_same_turn_redirects_a_client_that_follows_an_unknown_run(three):
+    old, other = three.leader, others(three)[0]
+    master = three.masters[old]
+    later = Message(RaftMessageType.HEARTBEAT_RESP, old, other, master.raft.term + 1)
+    master.handle(Received(other, later), three.now)
+    master.handle(Received("c", Follow("run-9", 0, 0)), three.now)
+    three.settle()
+    assert three.answers("c", Redirect) == [Redirect(-1, None)]
