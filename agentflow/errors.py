@@ -351,12 +351,12 @@ class MissingExtra(AgentflowError, ImportError):
         extra : str
             The extra of agentflow that installs it.
         purpose : str
-            What needs it, as the subject of a sentence: "processes as executors".
+            What needs it, as the subject of a sentence: "an export to Parquet".
 
         Examples
         --------
-        >>> str(MissingExtra.of("loky", "processes", "executor='processes'"))
-        "executor='processes' needs the package 'loky': pip install 'loky>=3.4'"
+        >>> str(MissingExtra.of("fsspec", "files", "objects='s3://bucket'"))
+        "objects='s3://bucket' needs the package 'fsspec': pip install 'fsspec>=2024.6'"
         """
         wanted = " ".join(f"'{each}'" for each in required_by(extra)) or package
         return cls(

@@ -34,6 +34,9 @@ class TaskFact(msgspec.Struct, frozen=True):
         Which try, for those kinds that have one; -1 for none.
     deps : tuple of str
         With `submitted`: the tasks whose values it takes, which must be completed before it starts.
+    batch : int
+        With `started`: the batch that the attempt is part of, or 0. It may be handed out together with dependencies that
+        come before it in that batch, and is then completed only after them.
     """
 
     time: float
@@ -42,6 +45,7 @@ class TaskFact(msgspec.Struct, frozen=True):
     task: TaskId
     attempt: AttemptId = -1
     deps: tuple[TaskId, ...] = ()
+    batch: AttemptId = 0
 
 
 class _Task:
@@ -92,6 +96,9 @@ class SchedulingJudge(FactJudge):
         super().__init__(whole=whole)
         self._tasks: dict[tuple[RunId, TaskId], _Task] = {}
         self._attempts: dict[AttemptId, TaskFact] = {}
+        self._completed: set[AttemptId] = set()
+        self._follows: dict[AttemptId, list[TaskFact]] = {}
+        """For attempts in batches, the attempts before them in the batch whose values they take."""
 
     def feed(self, fact: TaskFact) -> Verdict | None:
         """Take the next fact; return the violation if it makes one."""
@@ -146,7 +153,10 @@ class SchedulingJudge(FactJudge):
             dependency = self._tasks.get((fact.run, each))
             if not self.whole and (dependency is None or not dependency.told_of):
                 continue
-            if dependency is None or dependency.end is None or dependency.end.kind != "completed":
+            newest = None if dependency is None else dependency.attempts.get(dependency.newest)
+            if fact.batch and newest is not None and newest.batch == fact.batch:
+                self._follows.setdefault(fact.attempt, []).append(newest)
+            elif dependency is None or dependency.end is None or dependency.end.kind != "completed":
                 self._blame("inputs first", fact, f"was started before {each} was completed", task.submitted)
                 break
         task.attempts[fact.attempt] = fact
@@ -172,6 +182,12 @@ class SchedulingJudge(FactJudge):
             self._blame("attempts fenced", fact, words, started)
         else:
             task.end = fact
+            self._completed.add(fact.attempt)
+            for before in self._follows.pop(fact.attempt, ()):
+                if before.attempt not in self._completed:
+                    self._blame(
+                        "inputs first", fact, f"was completed before {before.task} in its batch", before
+                    )
 
     def _blame(self, promise: str, fact: TaskFact, words: str, *evidence: TaskFact) -> None:
         super()._blame(promise, fact, f"{fact.run}/{fact.task} {words}", *evidence)

@@ -16,7 +16,9 @@ def task_facts(plane: Plane) -> Iterable[TaskFact]:
     """Say what the masters' tables tell of every task, in order."""
     started: dict[RunId, list[TaskFact]] = {run: [] for run in plane.runs}
     for attempt, live in plane.live.items():
-        fact = TaskFact(live.assigned, "started", live.run.id, live.run.ids[live.task], attempt)
+        fact = TaskFact(
+            live.assigned, "started", live.run.id, live.run.ids[live.task], attempt, batch=live.batch
+        )
         started[live.run.id].append(fact)
     for run in plane.runs.values():
         for task, name in enumerate(run.ids):
@@ -41,7 +43,7 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
     at = run.submitted_at
     for row in run.history:
         name = run.ids[row.task]
-        started.append(TaskFact(row.assigned, "started", run.id, name, row.attempt))
+        started.append(TaskFact(row.assigned, "started", run.id, name, row.attempt, batch=row.batch))
         # What returned a workflow is not completed by that, but by the attempt that joins its ends.
         grew = row.task in run.grafts and run.grafts[row.task].attempt == row.attempt
         done = row.state is AttemptState.COMPLETED and not grew

@@ -244,7 +244,12 @@ def worker(
         ),
     ] = "",
     group: Annotated[str, typer.Option(help="Tasks of a group run only on its workers.")] = "default",
-    slots: Annotated[int, typer.Option(min=1, help="How many tasks it runs at once.")] = 4,
+    slots: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help="How many tasks it runs at once: 4, or one for each core with --executor processes."
+        ),
+    ] = None,
     gpus: Annotated[int, typer.Option(min=0, help="How many GPUs it offers, as the resource gpu.")] = 0,
     executor: Annotated[
         str,
@@ -263,6 +268,7 @@ def worker(
 ) -> int:
     """Run a worker of a cluster on several machines until it is told to end."""
     from agentflow.cli.named_executor import named_executor
+    from agentflow.cluster.deploy.checks import places_of
     from agentflow.cluster.deploy.worker_spec import WorkerSpec
     from agentflow.server.standalone import run_worker
     from agentflow.transport.tcp.addresses import read_address, read_addresses
@@ -271,7 +277,9 @@ def worker(
         name,
         masters=read_addresses(masters),
         listen=read_address(listen, free=True) if listen else None,
-        spec=WorkerSpec(group, slots, gpu_count=gpus, executor=named_executor(executor)),
+        spec=WorkerSpec(
+            group, slots or places_of(executor), gpu_count=gpus, executor=named_executor(executor)
+        ),
         objects=objects,
         locks=locks,
         tls=tls,

@@ -32,7 +32,7 @@ from agentflow.cluster.deploy.checks import (
 from agentflow.cluster.deploy.deployment import Deployment
 from agentflow.cluster.deploy.makers import Maker, checked_nodes
 from agentflow.cluster.deploy.masters import nobody
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS
+from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.cluster.explaining.findings import plural
 from agentflow.cluster.measured import Measured
 from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
@@ -47,17 +47,16 @@ from agentflow.cluster.work.launcher import RunnerLauncher
 from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.cluster.work_here import WorkHere
 from agentflow.core.control.commands import SubmitRun
-from agentflow.core.control.prefetch import AHEAD
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig, TimedOut, Unpicklable
 from agentflow.executors.pickling import pack
-from agentflow.executors.threads import Brigade
 from agentflow.forks import Birthplace, in_children
 from agentflow.ids import NodeId, RunId
 from agentflow.numeric import whole
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
+from agentflow.objects.memory_limit import MemoryLimit
 from agentflow.other_names import unexpected
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
@@ -80,12 +79,12 @@ GOODBYE_SECS = 1.0
 """How long `close` waits for functions that still run."""
 
 
-def store_at(place: str | os.PathLike[str] | None) -> ObjectStore:
+def store_at(place: str | os.PathLike[str] | None, limit: MemoryLimit) -> ObjectStore:
     """Where a cluster keeps its values: in memory, or as files in a folder or under a URL."""
     url = os.fspath(place) if isinstance(place, os.PathLike) else place
     checked_type("objects", url, str, '"file:///scratch"')
     if url is None:
-        return MemoryStore()
+        return MemoryStore(limit)
     return DividedStore(FileStore(url, dumps=lambda value: pack(value, "the result")), MemoryStore())
 
 
@@ -106,7 +105,8 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         How many workers, or how many per group. A group may name an executor in the place of a number:
         `{"default": 4, "gpu": client.get_executor()}`.
     max_tasks : int
-        How many tasks each of them runs at once.
+        How many tasks each of them runs at once. With `executor="processes"`, the defaults of these two give one process
+        for each core.
     config : RaftConfig, optional
         Settings of the masters; by default `RaftConfig.fast()`.
     executor : str, Executor or callable
@@ -152,6 +152,9 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         running, the same `home` finds it again from another kernel, and `shutdown` ends it.
     linger_secs : float, optional
         After how long without a client or a run a cluster at a home ends by itself; by default a day.
+    memory_limit : int, str or None
+        The memory that this process may use: bytes, or a size such as "4 GB". Above half of it, results are spilled to
+        temporary files. By default it is what the machine, a container or `ulimit` allows; None never spills.
 
     Examples
     --------
@@ -164,7 +167,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     def __init__(
         self,
         masters: int = 3,
-        workers: int | dict[str, Any] = 4,
+        workers: int | dict[str, Any] = WORKERS,
         *,
         max_tasks: int = MAX_TASKS,
         config: RaftConfig | None = None,
@@ -187,6 +190,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         topology: Any = "complete",
         home: str | os.PathLike[str] | None = None,
         linger_secs: float | None = None,
+        memory_limit: int | str | None = "auto",
     ) -> None:
         if linger_secs is not None:
             raise InvalidConfig(
@@ -198,11 +202,11 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         own = checked_nodes(nodes, neighbours)
         masters = checked_masters(masters, may_be_none=nodes is not None)
         seed, speed = checked_seed(seed), checked_speed(speed)
-        specs = worker_specs(workers, max_tasks=max_tasks, engines=True)
+        specs = worker_specs(workers, max_tasks=max_tasks, executor=executor, engines=True)
         check_led(masters, specs)
         check_parts(config=config, health=health, network=network, name=name)
         self._setup()
-        self._max_tasks = max_tasks
+        self._max_tasks = specs[0].max_tasks if specs and executor == "processes" else int(max_tasks)
         self.name = name
         self._bus: Bus | None = None
         self.began = time.time()
@@ -214,20 +218,18 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
             codec=CheckingCodec() if codec_check else None,
         )
         self._bench = CallRunner(
-            store_at(objects),
+            store_at(objects, MemoryLimit(memory_limit)),
             checked_bytes("max_result_bytes", max_result_bytes),
             clock=lambda: self._driver.now,
+            speed=lambda: self._driver.speed,
         )
         self._remember(keep_bytes, keep_runs)
-        self._executor = executor
         self._adapting: list[Adaptive] = []
         self._locks = ClusterLocks(locks, lock_ttl_secs)
-        self._brigade = Brigade()
         self._launcher = RunnerLauncher(
             self._bench,
             self._make_runner,
             self._locks,
-            later=lambda seconds, fn: self._driver.later(seconds, fn),
             tell=lambda worker, wait: self._ask(worker, wait, nobody),
         )
         host.launcher = self._launcher
@@ -253,8 +255,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
                 ),
                 masters=masters,
                 seed=seed,
-                # Only work queued for our own threads can be withdrawn reliably.
-                ahead=AHEAD if isinstance(executor, str) and executor == "threads" else 0,
+                executor=executor,
                 patience=FOLLOWERS_WAIT_SECS,
             )
             self._deployment.own.topology = neighbours
@@ -396,7 +397,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         _open.discard(self)
         left = self._leave()
         self._locks.close()
-        if isinstance(self._bench.objects, DividedStore):
+        if isinstance(self._bench.objects, DividedStore | MemoryStore):
             self._bench.objects.close()
         for run in self._runs.values():
             run._end()

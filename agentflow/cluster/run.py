@@ -16,6 +16,7 @@ from agentflow.cluster.run_waiting import RunWaiting
 from agentflow.cluster.work.call_runner import Missing
 from agentflow.cluster.work.compile import task_id_of
 from agentflow.cluster.work.failures import own_error
+from agentflow.cluster.work.slot_lending import is_in_task
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import TaskFailure
@@ -41,6 +42,9 @@ from agentflow.views import Watchable, find
 if TYPE_CHECKING:
     from agentflow.cluster.tables.frames import RunFrames
 
+
+COMPLETED = int(StateCode.COMPLETED)
+"""As a plain integer, because it is compared for every result of a map."""
 
 NO_WORD = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
@@ -118,12 +122,13 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
 
         def is_over() -> bool:
             nonlocal ended
-            while ended < len(tasks) and self._state[tasks[ended]] == StateCode.COMPLETED:
+            while ended < len(tasks) and self._state[tasks[ended]] == COMPLETED:
                 ended += 1
             return self._done or ended == len(tasks) or self._state[tasks[ended]] in SETTLED
 
-        for each in tasks:
-            self._check_is_not_in(each)
+        if is_in_task():
+            for each in tasks:
+                self._check_is_not_in(each)
         self._wait(is_over, timeout, lambda: repr(self._ids[tasks[ended]]), shown=shown)
         if self._lost is not None and ended < len(tasks) and self._state[tasks[ended]] not in SETTLED:
             raise self._lost
@@ -198,7 +203,7 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
     def _outcome(self, at: int) -> Any:
         """Give a settled task's value, or raise what stands in its place."""
         state, name = self._state[at], self._ids[at]
-        if state == StateCode.COMPLETED:
+        if state == COMPLETED:
             if at in self._released:
                 raise ObjectLost(
                     f"the value of {name!r} was released when no task needed it any more; submit(keep=...) keeps "

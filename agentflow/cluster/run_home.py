@@ -34,6 +34,9 @@ class RunHome(Diagnosis, TableSource):
 
     def retry(self, run: RunProgress, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run tasks of a run again; give how many."""
+        payload, objects = ("payload", run.key), self._bench.objects
+        if self._deployment.holds_nodes and payload in objects:
+            objects.get(payload).shipped = None  # a helper or a global may have been corrected since
         version, count, tasks_back = self._command(CLIENT, RetryRun(run.id, tasks, everything))
         if count:
             was_done = run.done

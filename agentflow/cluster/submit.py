@@ -137,8 +137,8 @@ class Submitting(RunHome):
         *iterables : iterable
             One or more; of several, the function gets an item of each, as with the built-in `map`.
         chunksize : int, optional
-            How many items a task is to take, where each call is brief: a task costs about a millisecond. If one call
-            raises, its task fails with all of them, and the result is `UpstreamFailed`.
+            How many items a task takes. Brief tasks are batched without it; it helps for calls of less than a
+            millisecond. If one call raises, its task fails with all of them, and the result is `UpstreamFailed`.
         idempotency_key, commit_timeout, keep, reuse
             As for `submit`. If the function has a parameter of that name, it gets the value instead.
         **options

@@ -24,7 +24,6 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Worker
 from agentflow.errors import AgentflowError
 from agentflow.executors import Runner, runner_for
-from agentflow.executors.threads import Brigade
 from agentflow.ids import NodeId, RunId
 
 if TYPE_CHECKING:
@@ -36,8 +35,6 @@ __all__ = ["WorkHere"]
 class WorkHere(Remembering):
     """The part of `Cluster` that knows how tasks are carried out."""
 
-    _executor: Any
-    _brigade: Brigade
     _launcher: RunnerLauncher
     _locks: ClusterLocks
 
@@ -48,13 +45,13 @@ class WorkHere(Remembering):
 
     def _make_runner(self, worker_id: NodeId) -> tuple[Runner, bool]:
         spec = self._deployment.worker_specs[worker_id]
-        executor = self._executor if spec.executor is None else spec.executor
+        executor = self._deployment.executor_of(spec)
         runner = runner_for(
             executor,
             name=worker_id,
             slots=spec.max_tasks,
             clock=lambda: self._driver.now,
-            brigade=self._brigade,
+            processes=self._deployment.process_count(),
         )
         return runner, runner is not executor
 
@@ -86,9 +83,7 @@ class WorkHere(Remembering):
     def _in_threads(self) -> frozenset[NodeId]:
         """The workers whose tasks run in threads of this process."""
         specs = self._deployment.worker_specs.items()
-        using = (
-            (worker, self._executor if spec.executor is None else spec.executor) for worker, spec in specs
-        )
+        using = ((worker, self._deployment.executor_of(spec)) for worker, spec in specs)
         return frozenset(
             worker for worker, each in using if each == "threads" or isinstance(each, ThreadPoolExecutor)
         )

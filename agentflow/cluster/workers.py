@@ -45,7 +45,8 @@ class Workers(Faults):
         group : str
             Its group: tasks of a group run only there.
         max_tasks : int, optional
-            Attempts it runs at once; by default 4, or as many as its executor says it has places.
+            Attempts it runs at once; by default 4, or as many as its executor says it has places. Where the cluster's
+            executor is "processes", as many as its other workers.
         cpu_cores : float
             Cores that its load is counted against.
         gpu_count : int
@@ -69,12 +70,20 @@ class Workers(Faults):
             self._check_executor(executor)
         checked_type("resources", resources, Mapping, "{'gpu': 1}")
         checked_type("attributes", attributes, Mapping, "{'arch': 'x86_64'}")
-        slots = places_of(executor) if max_tasks is None else max_tasks
+        slots = self._default_slots(executor) if max_tasks is None else max_tasks
         spec = WorkerSpec(
             group, slots, cpu_cores, gpu_count, dict(resources or {}), dict(attributes or {}), executor
         )
         checked_spec(spec)
         return WorkerHandle(self, self.read(lambda: self._deployment.add_worker(spec)))
+
+    def _default_slots(self, executor: Any) -> int:
+        """Return the slots of a new worker. In a cluster of processes it is like the others, which share the cores."""
+        deployment = self._deployment
+        if executor is not None or deployment.executor != "processes":
+            return places_of(executor)
+        alike = [spec.max_tasks for spec in list(deployment.worker_specs.values()) if spec.executor is None]
+        return min(alike, default=places_of("processes"))
 
     def remove_worker(self, worker: Any, *, drain: bool = True, timeout: float | None = None) -> None:
         """Take a worker away.

@@ -93,9 +93,13 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
 
 
 class Execute(msgspec.Struct, frozen=True, gc=False):
-    """Start the work of each of these attempts; their ends come back in `Finished`, in any order."""
+    """Start the work of each of these attempts; their ends come back in `Finished`, in any order.
+
+    `along` are further attempts that this work carries out: the rest of a batch.
+    """
 
     works: tuple[tuple[AttemptId, Any], ...]
+    along: tuple[AttemptId, ...] = ()
 
 
 class Abandon(msgspec.Struct, frozen=True, gc=False):

@@ -9,12 +9,12 @@ Law: a call that was started ends in one `CallOutcome`, whatever the user's func
 
 * `ThreadRunner`: a thread takes it from the queue, `perform` calls it, and `done` gets the outcome, with what the task
   printed (`captured_output`).
-* `ProcessRunner`: `pack` makes bytes of the call, or says which part of it cannot be pickled. A process runs it by
+* `ProcessRunner`: `pack` makes bytes of the call, or says which part of it cannot be pickled. A `WorkerProcess` runs it by
   `carry_out`; `pack_outcome` and `unpack_outcome` bring the outcome back, exceptions and log records included.
 * `ExecutorRunner`: it submits a `SentCall`, which returns a `SentOutcome`. `engines` lists how the libraries differ.
 
 **To read the code**, begin with `base`, then `threads`, `remote` and `futures`. `pickling`, `exceptions` and `log_records`
-are about what is sent between processes.
+are about what is sent between processes, and `cores` is about how many of them fit the machine.
 """
 
 from agentflow.executors.base import CallOutcome, Runner, perform

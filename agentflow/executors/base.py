@@ -21,7 +21,7 @@ Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]
 
 
-class CallOutcome(msgspec.Struct, frozen=True):
+class CallOutcome(msgspec.Struct):
     """How one call ended.
 
     Parameters

@@ -237,6 +237,11 @@ def begin(capture: Capture) -> None:
         _Here.capture = capture
 
 
+def current() -> Capture | None:
+    """Return what captures this thread's output."""
+    return _here.capture
+
+
 def end() -> None:
     """Stop capturing this thread."""
     global _captures

@@ -6,14 +6,13 @@ also writes what nobody handles gets that too, and does not print it again. Hand
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import pickle
 import re
 import threading
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.executors.exceptions import pack_exception, unpack_exception
@@ -27,9 +26,6 @@ KEPT_AT_MOST: Final = 10_000
 
 Sent: TypeAlias = tuple[str, dict[str, Any]]
 """A record of a logger, or a warning, as it is sent."""
-
-_LENGTH: Final = 8
-"""Size of the length that comes before each record in a file."""
 
 _HOME: Final = os.urandom(8)
 """Distinguishes this process from others; together with the pid, from its forks too."""
@@ -129,14 +125,16 @@ class Relay:
         How the program that sent the task logs.
     everywhere : bool
         Whether all threads of this process belong to the task, and not only this one.
-    path : str
-        A file from which the program reads records while the task runs; without it, they are sent at the end.
+    send : callable, optional
+        Sends the program a record at once, for `deliver`; without it, all are sent at the end.
     """
 
-    def __init__(self, program: Settings, *, everywhere: bool, path: str = "") -> None:
+    def __init__(
+        self, program: Settings, *, everywhere: bool, send: Callable[[bytes], None] | None = None
+    ) -> None:
         self._program = program
         self._is_everywhere = everywhere
-        self._path = path
+        self._send = send
         self._sent: list[Sent] = []
         self._left_out = 0
 
@@ -171,12 +169,10 @@ class Relay:
             self._left_out += 1
 
     def _put(self, sent: Sent) -> None:
-        if not self._path:
+        if self._send is None:
             self._sent.append(sent)
-            return
-        data = dumps(sent)
-        with open(self._path, "ab", buffering=0) as file:
-            file.write(len(data).to_bytes(_LENGTH) + data)
+        else:
+            self._send(dumps([sent]))
 
     def call_others(self, logger: logging.Logger, record: logging.LogRecord) -> None:
         """Call handlers of this process that the program does not have: the task may have added them."""
@@ -310,39 +306,3 @@ def _handle(name: str, fields: dict[str, Any]) -> None:
         logging.getLogger(name).handle(logging.makeLogRecord(fields))
     except Exception:
         _log.exception("a log record of a task in another process could not be handled")
-
-
-class Inbox:
-    """Reads the records of a task in another process of this machine while it runs, even if it is killed.
-
-    Parameters
-    ----------
-    path : str
-        The file that the task's `Relay` writes to; it exists once the task has logged something.
-    """
-
-    def __init__(self, path: str) -> None:
-        self.path = path
-        self._read = 0
-
-    def look(self) -> None:
-        """Pass on the records that came since the last look."""
-        if not os.path.exists(self.path):
-            return
-        with open(self.path, "rb") as file:
-            file.seek(self._read)
-            news = file.read()
-        at = 0
-        while (start := at + _LENGTH) <= len(news):
-            end = start + int.from_bytes(news[at:start])
-            if end > len(news):  # it is being written, or its writer was killed
-                break
-            at = end
-            _handle(*pickle.loads(news[start:end]))
-        self._read += at
-
-    def close(self) -> None:
-        """Pass on the rest, and remove the file."""
-        self.look()
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self.path)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from agentflow.errors import AgentflowError, RemoteError
@@ -62,7 +63,13 @@ class SentCall:
 
 
 def carry_out(
-    call: Call, limit: int, program: bytes, *, thread: str, owns_process: bool = False, path: str = ""
+    call: Call,
+    limit: int,
+    program: bytes,
+    *,
+    thread: str,
+    owns_process: bool = False,
+    send: Callable[[bytes], None] | None = None,
 ) -> tuple[CallOutcome, bytes]:
     """Run a call; return its outcome, and its log records if this is not the program's process.
 
@@ -78,12 +85,12 @@ def carry_out(
         The name of the thread or process, for the outcome.
     owns_process : bool
         Whether all threads here belong to the task, and with them their output, records and processor time.
-    path : str
-        A file from which the program reads the records while the call runs.
+    send : callable, optional
+        Sends the program each record while the call runs.
     """
     known = unpack(program) if program else None
     relay = (
-        None if known is None or known.home == here() else Relay(known, everywhere=owns_process, path=path)
+        None if known is None or known.home == here() else Relay(known, everywhere=owns_process, send=send)
     )
     kind = captured_output.SharedCapture if owns_process else captured_output.Capture
     capture = kind(limit, is_away=relay is not None) if limit else None

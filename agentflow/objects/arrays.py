@@ -1,21 +1,35 @@
 """How arrays and tables of NumPy, pandas and Arrow are copied.
 
-Law: a large array is copied once, when it is stored. A reader gets it as shared memory that is copied page by page
-when written to; many readers get a read-only view. A DataFrame that copies on write (pandas 3) is lent as a shallow
-copy; an Arrow table cannot change.
+Law: a large array is copied at most once when it is stored, and not at all if nothing else refers to it. A reader gets a
+copy, or a private map that is copied page by page when written to; many readers get a read-only view. A DataFrame that
+copies on write (pandas 3) is lent as a shallow copy; an Arrow table cannot change.
 """
 
 from __future__ import annotations
 
+import enum
 import mmap
+import weakref
 from typing import TYPE_CHECKING, Any
 
-from agentflow.objects.copy_objects import as_it_is, by_parts
+from agentflow.objects.copy_objects import as_it_is, by_parts, pinned
 from agentflow.objects.immutable import IMMUTABLE
-from agentflow.objects.shared_memory import LEAST, Map, Pages
+from agentflow.objects.references import other_references
+from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
 
 if TYPE_CHECKING:
     from agentflow.objects.copying import Copying, Notes, Way
+
+
+class Storage(enum.Enum):
+    """How the large arrays of a value are stored."""
+
+    PAGES = enum.auto()
+    """Copied to `Pages`, which readers map."""
+    COPY = enum.auto()
+    """Copied in memory. That is four times as fast, but each reader needs a copy too."""
+    VIEW = enum.auto()
+    """Not copied. The caller must check with `are_unshared` that nobody else can change them."""
 
 
 def way_of(kind: type, library: str) -> Way | None:
@@ -25,7 +39,7 @@ def way_of(kind: type, library: str) -> Way | None:
     if library == "pandas":
         return _pandas(kind)
     if library == "matplotlib":
-        return as_it_is  # pyplot keeps a list of its figures, and would take a copy for one more
+        return pinned  # pyplot keeps a list of its figures, and would take a copy for one more
     import pyarrow as pa  # type: ignore[import-untyped]
 
     kinds = (pa.Table, pa.RecordBatch, pa.Array, pa.ChunkedArray, pa.Scalar, pa.DataType, pa.Field, pa.Schema)
@@ -58,10 +72,9 @@ def _array(copying: Copying, value: Any) -> Any:
     if value.dtype.hasobject:
         return copying.whole(value, _objects)
     if _is_file(value):
-        return value
-    made = _placed(copying, value) if copying.notes is not None else None
-    if made is None:
-        made = value.copy("K")
+        return pinned(copying, value)
+    is_large = copying.notes is not None and value.nbytes >= copying.large_from
+    made = _large(copying, value) if is_large else value.copy("K")
     made.flags.writeable = value.flags.writeable
     copying.memo[id(value)] = made
     return made
@@ -79,66 +92,106 @@ def _objects(copying: Copying, value: Any) -> Any:
 
 def _mapped(copying: Copying, value: Any) -> Any:
     """Share an array in a file of the user's; an array computed from it is one like any other."""
-    return value if _is_file(value) else copying.whole(value, _objects)
+    return pinned(copying, value) if _is_file(value) else copying.whole(value, _objects)
 
 
 def _is_file(value: Any) -> bool:
     """Whether an array's bytes lie in a file of the user's: they are not read, however many there are."""
-    return type(_map_of(value)) is mmap.mmap
+    return isinstance(_memory_of(value), mmap.mmap)
 
 
-def _map_of(value: Any) -> mmap.mmap | None:
-    """Find the map in which an array's bytes lie."""
-    base = value
-    while base is not None and not isinstance(base, mmap.mmap):
-        base = base.obj if isinstance(base, memoryview) else getattr(base, "base", None)
-    return base
+def _memory_of(value: Any) -> Any:
+    """Return the object that owns an array's bytes."""
+    while (base := value.obj if isinstance(value, memoryview) else getattr(value, "base", None)) is not None:
+        value = base
+    return value
 
 
-def _in_file(value: Any) -> PlacedArray | None:
-    """How an array is lent that was read from a value's file, where it lies already."""
-    base = _map_of(value)
-    pages = base.pages() if isinstance(base, Map) and base.pages is not None else None
-    if pages is None or not (value.flags.c_contiguous or value.flags.f_contiguous):
-        return None
-    return PlacedArray(pages, value.__array_interface__["data"][0] - pages.address)
-
-
-def _placed(copying: Copying, value: Any) -> Any:
-    """Copy a large array into shared memory; None if it is not large, or there is no room."""
-    import numpy as np
-
-    size = value.nbytes
-    if size < copying.placed_from:
-        return None
-    if (found := _in_file(value)) is not None:
-        copying.placed += size
-        in_file = found.array(value)
-        copying.note(in_file, found)
-        return in_file
-    pages = copying.pages
-    if not pages or not pages[-1].has_room(size):
-        try:
-            pages.append(Pages(max(size, LEAST << min(len(pages), 10))))
-        except OSError:
-            return None
-    at = pages[-1].reserve(size)
-    is_by_column = value.flags.f_contiguous and not value.flags.c_contiguous
-    made: Any = np.ndarray(value.shape, value.dtype, pages[-1].shared, at, order="F" if is_by_column else "C")
-    np.copyto(made, value)
-    copying.placed += size
-    copying.note(made, PlacedArray(pages[-1], at))
+def _large(copying: Copying, value: Any) -> Any:
+    """Store a large array as `copying.storage` says, and note how it is lent."""
+    copying.large_bytes += value.nbytes
+    placed = _in_pages(value) or (_place(copying, value) if copying.storage is Storage.PAGES else None)
+    if placed is not None:
+        made = placed.array(value)
+        copying.note(made, placed)
+        return made
+    made = value.view() if copying.storage is Storage.VIEW else None
+    if made is not None and type(made.base) is type(made) and made.base.flags.owndata:
+        copying.views.append(made)
+    else:
+        made = value.copy("K")
+    copying.note(made, _COPIED)
     return made
 
 
-class PlacedArray:
-    """How an array in shared memory is lent."""
+def _in_pages(value: Any) -> PlacedArray | None:
+    """How an array is lent that was read from a value's file, where it lies already."""
+    pages = pages_of(_memory_of(value))
+    if pages is None:
+        return None
+    return PlacedArray(pages, value.__array_interface__["data"][0] - pages.address, value.strides)
 
-    __slots__ = ("_at", "_pages")
 
-    def __init__(self, pages: Pages, at: int) -> None:
+def _place(copying: Copying, value: Any) -> PlacedArray | None:
+    """Copy an array to `Pages`; None if there is no room."""
+    pages = copying.pages
+    packed = value if value.flags.c_contiguous or value.flags.f_contiguous else value.copy("C")
+    try:
+        if not pages or not pages[-1].has_room(value.nbytes):
+            pages.append(Pages.temporary(max(value.nbytes, MIN_CAPACITY << min(len(pages), 10))))
+        at = pages[-1].add(memoryview(packed.ravel("K").view("u1")))
+    except OSError:
+        return None
+    return PlacedArray(pages[-1], at, packed.strides)
+
+
+def are_unshared(views: list[Any]) -> bool:
+    """Whether these views are all that refers to their arrays, and keep little else alive."""
+    by_owner: dict[int, list[Any]] = {}
+    for view in views:
+        by_owner.setdefault(id(view.base), []).append(view)
+    for group in by_owner.values():
+        owner = [group[0].base]
+        if other_references(owner) != len(group) or weakref.getweakrefcount(owner[0]):
+            return False
+        if 2 * sum(view.nbytes for view in group) < owner[0].nbytes:
+            return False
+    return True
+
+
+def whole_array(view: Any, notes: Notes) -> Any:
+    """Return the array that a stored view shows all of, so that a reader can resize it; else the view."""
+    owner = view.base
+    if owner.__array_interface__ != view.__array_interface__ or owner.dtype is not view.dtype:
+        return view
+    notes[id(owner)] = owner, notes.pop(id(view))[1]
+    return owner
+
+
+class LargeArray:
+    """How a large array in ordinary memory is lent."""
+
+    __slots__ = ()
+
+    def __call__(self, copying: Copying, value: Any) -> Any:
+        """Return an array that the reader may write to."""
+        made = value.copy("K")
+        made.flags.writeable = value.flags.writeable
+        return made
+
+
+_COPIED = LargeArray()
+
+
+class PlacedArray(LargeArray):
+    """How an array in `Pages` is lent."""
+
+    __slots__ = ("_at", "_pages", "_strides")
+
+    def __init__(self, pages: Pages, at: int, strides: tuple[int, ...]) -> None:
         self._pages = pages
         self._at = at
+        self._strides = strides
 
     def __call__(self, copying: Copying, value: Any) -> Any:
         """Return an array that the reader may write to."""
@@ -148,29 +201,31 @@ class PlacedArray:
             try:
                 mapped = copying.maps[id(pages)] = pages.private()
             except OSError:
-                return value.copy("K")
+                return super().__call__(copying, value)
         made = self.array(value, mapped)
         made.flags.writeable = value.flags.writeable
         return made
 
-    def view(self, copying: Copying, value: Any) -> Any:
-        """Return a read-only array, which costs nothing.
-
-        Pages that many map count for each of them in what a process seems to take, and finding them takes time.
-        """
-        return self.array(value, memoryview(self._pages.shared).toreadonly())
-
     def array(self, value: Any, buffer: Any = None) -> Any:
-        """Return an array that lies in the shared memory itself, or at the same place of another map."""
+        """Return an array that lies in the pages themselves, or at the same place of another map."""
         import numpy as np
 
-        whole = self._pages.shared if buffer is None else buffer
-        return np.ndarray(value.shape, value.dtype, whole, self._at, value.strides)
+        whole = self._pages.buffer if buffer is None else buffer
+        return np.ndarray(value.shape, value.dtype, whole, self._at, self._strides)
 
 
 def for_many(notes: Notes) -> Notes:
     """Lend large arrays as read-only views."""
-    return {at: (part, way.view if type(way) is PlacedArray else way) for at, (part, way) in notes.items()}
+    return {
+        at: (part, _read_only if isinstance(way, LargeArray) else way) for at, (part, way) in notes.items()
+    }
+
+
+def _read_only(copying: Copying, value: Any) -> Any:
+    """Return a view that cannot be made writable again, as one from `value.view()` could."""
+    from numpy.lib.stride_tricks import as_strided
+
+    return as_strided(value, writeable=False)
 
 
 # --- tables -----------------------------------------------------------------------------------------------------

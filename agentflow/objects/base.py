@@ -34,7 +34,7 @@ class ObjectStore(Protocol):
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Store a value, replacing any under this key; return its size in bytes, measured or given.
 
-        Of a `Kept` its value is stored.
+        Of a `Kept`, a `Result` or a `TemporaryValue` its value is stored.
         """
         ...
 
@@ -44,6 +44,10 @@ class ObjectStore(Protocol):
 
     def kept(self, key: Key) -> Kept:
         """Return the stored value itself, which nobody may change; raise `ObjectLost` if it is not there."""
+        ...
+
+    def take(self, key: Key) -> Kept:
+        """Return the value as `kept` does, to its last reader: the store may drop it to save a copy."""
         ...
 
     def delete(self, key: Key) -> bool:

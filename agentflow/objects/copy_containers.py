@@ -12,7 +12,7 @@ from collections import deque
 from operator import is_
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow.objects.copy_objects import as_it_is, by_parts, refuse
+from agentflow.objects.copy_objects import as_it_is, by_parts, pinned, refuse
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.reused_lists import LONG, TEXTS, ReusedList
 
@@ -165,7 +165,7 @@ def _built_in(copying: Copying, value: Any) -> Any:
     """Copy the object of a method written in C, but not a container: `found.append` is called for its effect."""
     owner = value.__self__
     if isinstance(owner, types.ModuleType | type | list | dict | set | deque | bytearray):
-        return value
+        return pinned(copying, value)
     mine = copying.copy(owner)
     return value if mine is owner else getattr(mine, value.__name__)
 

@@ -26,6 +26,12 @@ def as_it_is(copying: Copying, value: Any) -> Any:
     return value
 
 
+def pinned(copying: Copying, value: Any) -> Any:
+    """Return the value itself, and note that a copy would not do in its place, not even after a spill to disk."""
+    copying.pinned[id(value)] = value
+    return value
+
+
 def copy_object(copying: Copying, value: Any) -> Any:
     """Copy an object of any class."""
     return copying.whole(value, _anew)
@@ -48,7 +54,7 @@ def _anew(copying: Copying, value: Any) -> Any:
     reduce = copyreg.dispatch_table.get(kind)
     parts = value.__reduce_ex__(4) if reduce is None else reduce(value)
     if isinstance(parts, str) or (is_plain and _is_constant(value, parts)):
-        return value
+        return pinned(copying, value)
     return _build(copying, value, *copying.keep_alive(parts))
 
 

@@ -18,16 +18,16 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow.forks import free_in_children
-from agentflow.objects.arrays import way_of
+from agentflow.objects.arrays import Storage, way_of
 from agentflow.objects.copy_containers import CONTAINER_WAYS, rows_of_dict, rows_of_list
-from agentflow.objects.copy_objects import as_it_is, copy_object, is_read_once, read_once
+from agentflow.objects.copy_objects import copy_object, is_read_once, pinned, read_once
 from agentflow.objects.immutable import IMMUTABLE
 
 if TYPE_CHECKING:
     from agentflow.objects.shared_memory import Pages
 
 LARGE: Final = 1 << 23
-"""From how many bytes on an array lies where it can be lent without a copy."""
+"""From how many bytes on an array is worth lending without a copy."""
 
 DEEP: Final = 15_000
 """How many calls deep a copy may go: a thread's stack has room for several times as many. What lies deeper is shared."""
@@ -55,10 +55,14 @@ class Copying:
 
     Attributes
     ----------
-    placed_from : int
-        Arrays of so many bytes are placed where they can be lent without a copy.
-    placed : int
-        How many bytes were.
+    large_from, storage
+        With `notes`: arrays of so many bytes are stored in this way.
+    large_bytes : int
+        How many bytes these arrays have together.
+    views : list
+        Those of them that were not copied.
+    pinned : dict
+        The objects that are shared although they may change, by `id`.
     once : list or None
         Collects what can be read only once; without it such a value is refused.
 
@@ -74,9 +78,12 @@ class Copying:
         self.memo: dict[int, Any] = {}
         self.known = [each for each in known if each]
         self.notes = notes
-        self.placed_from = LARGE
+        self.large_from = LARGE
+        self.storage = Storage.PAGES
+        self.large_bytes = 0
         self.pages: list[Pages] = []
-        self.placed = 0
+        self.views: list[Any] = []
+        self.pinned: dict[int, Any] = {}
         self.maps: dict[int, Any] = {}
         self.once: list[Any] | None = None
         self._alive: list[Any] = []
@@ -128,9 +135,8 @@ class Copying:
 
     def own(self, value: Any) -> Any:
         """Take a value that is the reader's own already: it is not copied again."""
-        self._alive.append(value)
         self.memo[id(value)] = value
-        return value
+        return pinned(self, value)
 
     def note(self, made: Any, way: Way) -> None:
         """Note how a copy is copied again, if notes are wanted."""
@@ -196,13 +202,13 @@ class Copying:
 
 def hand_on(*kinds: type) -> None:
     """Have objects of these types handed on as they are."""
-    _WAYS.update(dict.fromkeys(kinds, as_it_is))
+    _WAYS.update(dict.fromkeys(kinds, pinned))
 
 
 def _way_of(kind: type) -> Way:
     """Find how objects of a type are copied; remembered for types of libraries, which do not go away."""
     if issubclass(kind, type | enum.Enum | BaseException):
-        return as_it_is
+        return pinned
     library = kind.__module__.partition(".")[0]
     if library not in ("numpy", "pandas", "pyarrow", "matplotlib"):
         return copy_object

@@ -23,6 +23,7 @@ from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
 from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, ObjectStore, StoreStats
 from agentflow.objects.lending import Kept
+from agentflow.objects.temporary_values import plain_value
 from agentflow.paths import url_of
 
 
@@ -81,7 +82,7 @@ class FileStore:
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return the length of its file."""
-        data = self._dumps(value.value if type(value) is Kept else value)
+        data = self._dumps(plain_value(value))
         self._fs.pipe_file(self._path(key), data)
         with self._lock:
             self._bytes += len(data) - self._known.get(key, (0, 0))[0]
@@ -103,6 +104,8 @@ class FileStore:
     def kept(self, key: Key) -> Kept:
         """Read a value, as `get` does; no other reader has it."""
         return Kept(self.get(key))
+
+    take = kept
 
     def forget(self, key: Key) -> None:
         """Count a value as lost, because a reader did not find its file."""
@@ -217,6 +220,10 @@ class DividedStore:
     def kept(self, key: Key) -> Kept:
         """Return the value to lend from; raise `ObjectLost` if it is not there."""
         return self._of(key).kept(key)
+
+    def take(self, key: Key) -> Kept:
+        """Return the value for its last reader."""
+        return self._of(key).take(key)
 
     def delete(self, key: Key) -> bool:
         """Forget the value; return whether there was one."""

@@ -1,24 +1,53 @@
-"""Values in this process: nothing is pickled, and nothing needs to be picklable.
+"""Values of a cluster in this process: in memory, or in its temporary folder.
 
 Law: every reader gets the value as it was stored, and may change it: no other reader sees that. See
-`agentflow.objects.lending`.
+`agentflow.objects.lending`. Nothing needs to be picklable: what is not stays in memory.
+
+A value lies in a file if another process made it, or if it was spilled. Above the memory limit, the thread that stores a
+value first spills those that were used longest ago. In a run's order these are needed last, or not at all.
 """
 
 from __future__ import annotations
 
 import threading
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 
-from agentflow.errors import ObjectLost
+from agentflow.errors import ObjectLost, StorageFailed
 from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats
 from agentflow.objects.immutable import IMMUTABLE
-from agentflow.objects.lending import Kept, keep
+from agentflow.objects.lending import Kept, Result, keep, take
+from agentflow.objects.memory_limit import MemoryLimit
+from agentflow.objects.scratch import Scratch, temporary_root
 from agentflow.objects.sizes import size_bytes
+from agentflow.objects.temporary_values import TemporaryValue, spill
+from agentflow.objects.throttle import Throttle
+from agentflow.objects.value_files import Damaged
+
+_T = TypeVar("_T")
+
+SPILLED_FROM: Final = 1 << 14
+"""A smaller value is not worth a file."""
+
+CHECK_EVERY: Final = 1 << 22
+"""The memory in use is measured whenever so many more bytes were stored."""
 
 
 class MemoryStore:
     """A store that lasts as long as this object.
+
+    Parameters
+    ----------
+    limit : MemoryLimit, optional
+        When results are spilled to disk; by default never.
+
+    Attributes
+    ----------
+    scratch : Scratch
+        Where its files are.
+    throttle : Throttle
+        Holds back tasks of this process while results are spilled.
 
     Examples
     --------
@@ -30,9 +59,18 @@ class MemoryStore:
     (True, False)
     """
 
-    def __init__(self) -> None:
+    def __init__(self, limit: MemoryLimit | None = None) -> None:
+        self.scratch = Scratch()
+        self.throttle = Throttle()
+        self._limit = limit
         self._lock = free_in_children(threading.Lock())
+        self._spilling = free_in_children(threading.Lock())
+        self._deriving = free_in_children(threading.Lock())
         self._values: dict[Key, tuple[Any, int]] = {}
+        self._spillable: dict[Key, int] = {}
+        """The sizes of the results in memory that are worth a file; the one that was used last is at the end."""
+        self._derived: dict[Key, Any] = {}
+        self._spillable_bytes = self._unchecked_bytes = 0
         self._bytes = self._puts = self._gets = self._deletes = self._lost = 0
 
     def __repr__(self) -> str:
@@ -48,66 +86,124 @@ class MemoryStore:
         """Return a store of its own that holds the same values."""
         twin = MemoryStore()
         with self._lock:
-            twin._values, twin._bytes = dict(self._values), self._bytes
+            # Entries of its own, so that `take` sees that two stores refer to a value.
+            twin._values = {key: (value, size) for key, (value, size) in self._values.items()}
+            twin._bytes = self._bytes
         return twin
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Keep a value; return its size in bytes, estimated unless given."""
+        """Keep a value; return its size in bytes, estimated unless given.
+
+        Raises
+        ------
+        StorageFailed
+            If memory is short and the disk takes no more; the value is not stored then.
+        """
         kind = type(value)
-        if size is None:
-            size = size_bytes(value.value if kind is Kept else value)
-        if (
-            kind is not Kept and kind not in IMMUTABLE
-        ):  # most values are None or a number, and stay as they are
+        if kind is TemporaryValue:
+            size = value.size
+        elif size is None:
+            size = size_bytes(value.value if kind is Kept or kind is Result else value)
+        if kind is Result:
+            value = value.keep(size)
+        elif kind not in IMMUTABLE and kind is not Kept and kind is not TemporaryValue:
             value = keep(value, size)
+        is_spillable = size >= SPILLED_FROM and self._limit is not None and kind is not TemporaryValue
         with self._lock:
-            before = self._values.get(key)
+            before = self._pop(key) if key in self._values else None
             self._values[key] = (value, size)
-            self._bytes += size - (before[1] if before is not None else 0)
+            self._bytes += size
             self._puts += 1
-        # `before` is dropped here, outside the lock: its end may run any code.
+            if is_spillable and key[0] == "value":
+                self._spillable[key] = size
+                self._spillable_bytes += size
+                self._unchecked_bytes += size
+        del before  # outside the lock: its end may run any code
+        if is_spillable and self._unchecked_bytes >= CHECK_EVERY:
+            del value
+            try:
+                self._make_room()
+            except StorageFailed:
+                self.delete(key)
+                raise
         return size
 
     def get(self, key: Key) -> Any:
         """Return the value, as the caller's own."""
-        value = self._find(key)
-        return value.lend() if type(value) is Kept else value
+        value = self.stored(key)
+        if type(value) is Kept:
+            return value.lend()
+        return self._read(key, value) if type(value) is TemporaryValue else value
 
     def kept(self, key: Key) -> Kept:
         """Return the stored value itself, which nobody may change."""
-        value = self._find(key)
-        return value if type(value) is Kept else Kept(value)
+        value = self.stored(key)
+        if type(value) is Kept:
+            return value
+        return self._read(key, value, is_kept=True) if type(value) is TemporaryValue else Kept(value)
 
-    def _find(self, key: Key) -> Any:
+    def take(self, key: Key) -> Kept:
+        """Return the value for its last reader; if that saves a copy, the value leaves the store."""
+        box = [self.stored(key)]
+        if type(box[0]) is TemporaryValue:
+            return Kept(self._read(key, box[0]))
+        if type(box[0]) is not Kept or box[0].notes is None:
+            return self.kept(key)
+        with self._lock:
+            size = self._values[key][1] if self._values.get(key, (None,))[0] is box[0] else None
+            if size is not None:
+                self._pop(key)
+                if (taken := take(box)) is not None:
+                    self._deletes += 1
+                    return taken
+                self._values[key] = (box[0], size)
+                self._bytes += size
+        found: Kept = box[0]
+        return found
+
+    def stored(self, key: Key) -> Any:
+        """Return the value in the form in which it is stored: a `Kept`, a `TemporaryValue`, or itself if it is immutable."""
         with self._lock:
             found = self._values.get(key)
             if found is None:
                 self._lost += 1
-            else:
-                self._gets += 1
-        if found is None:
-            raise ObjectLost(
-                f"the value of {_shown(key)} is not in the store; run what made it again", key=key
-            )
+                raise _lost(key)
+            self._gets += 1
+            if found[1] >= SPILLED_FROM and key in self._spillable:
+                self._spillable[key] = self._spillable.pop(key)
         return found[0]
+
+    def derived(self, key: Key, make: Callable[[Any], _T]) -> _T:
+        """Return `make(value)`, which is computed once and kept as long as the value; it must not change the value."""
+        with self._deriving:
+            made: _T | None = self._derived.get(key)
+            if made is None:
+                kept = self.kept(key)
+                made = make(kept.value)
+                with self._lock:
+                    if key in self._values:
+                        self._derived[key] = made
+            return made
 
     def delete(self, key: Key) -> bool:
         """Forget the value; return whether there was one."""
         with self._lock:
-            before = self._values.pop(key, None)
-            if before is not None:
-                self._bytes -= before[1]
-                self._deletes += 1
+            before = self._pop(key)
+            self._deletes += before is not None
         return before is not None
+
+    def forget(self, key: Key) -> None:
+        """Count a value as lost, because a reader did not find its file."""
+        with self._lock:
+            before = self._pop(key)
+            self._lost += before is not None
 
     def size(self, key: Key) -> int:
         """Return the size of one value; raise `ObjectLost` if it is not there."""
-        kept = self._values.get(key)
-        if kept is None:
-            raise ObjectLost(
-                f"the value of {_shown(key)} is not in the store; run what made it again", key=key
-            )
-        return kept[1]
+        found = self._values.get(key)
+        if found is None:
+            raise _lost(key)
+        return found[1]
 
     def stats(self) -> StoreStats:
         """Return counts and sizes."""
@@ -120,6 +216,74 @@ class MemoryStore:
                 deletes=self._deletes,
                 lost=self._lost,
             )
+
+    def close(self) -> None:
+        """Delete the temporary folder. The values that were in it can still be read."""
+        with self._spilling:
+            self._limit = None
+            for key, (value, _) in list(self._values.items()):
+                if type(value) is TemporaryValue:
+                    try:
+                        value.detach()
+                    except FileNotFoundError:
+                        self.forget(key)
+            self.scratch.close()
+
+    def _pop(self, key: Key) -> object:
+        """Remove an entry and return it; None if there is none. The caller holds the lock."""
+        entry = self._values.pop(key, None)
+        if entry is not None:
+            self._bytes -= entry[1]
+            self._spillable_bytes -= self._spillable.pop(key, 0)
+            self._derived.pop(key, None)
+        return entry
+
+    def _read(self, key: Key, value: TemporaryValue, *, is_kept: bool = False) -> Any:
+        try:
+            return value.kept() if is_kept else value.read()
+        except (FileNotFoundError, Damaged):
+            self.forget(key)
+            raise _lost(key) from None
+
+    def _make_room(self) -> None:
+        """Spill results until the process is below its limit, or none is left in memory."""
+        with self._spilling:
+            self._unchecked_bytes = 0
+            if (limit := self._limit) is None:
+                return
+            excess = limit.excess(self._spillable_bytes)
+            while excess > 0:
+                with self._lock:
+                    key = next(iter(self._spillable), None)
+                    if key is None:
+                        return
+                    self._spillable_bytes -= self._spillable.pop(key)
+                    value, size = self._values[key]
+                try:
+                    file = spill(value if type(value) is Kept else Kept(value), self.scratch.new_path)
+                except OSError as error:
+                    raise _disk_full(limit, size, error) from error
+                if file is not None:
+                    excess -= size
+                    self.throttle.note_spill(file, limit.working_bytes)
+                    with self._lock:
+                        if self._values.get(key, (None,))[0] is value:
+                            self._values[key] = (file, size)
+
+
+def _disk_full(limit: MemoryLimit, size: int, error: OSError) -> StorageFailed:
+    folder = temporary_root()
+    return StorageFailed(
+        f"the result was not stored: the process is near its memory limit of {limit.bytes:,} bytes, and a value of {size:,} "
+        f"bytes could not be spilled to {folder} ({error.strerror or error}); free space there, set TMPDIR to a larger disk, "
+        "raise memory_limit=, or keep less with submit(keep=False)",
+        path=folder,
+        reason=error.strerror or str(error),
+    )
+
+
+def _lost(key: Key) -> ObjectLost:
+    return ObjectLost(f"the value of {_shown(key)} is not in the store; run what made it again", key=key)
 
 
 def _shown(key: Key) -> str:

@@ -1,18 +1,21 @@
-"""What a process remembers of values that lie elsewhere, so that it reads each once."""
+"""A process's cache of values that lie elsewhere, so that it reads each once."""
 
 from __future__ import annotations
 
 import threading
 from collections import OrderedDict
+from collections.abc import Callable
+from typing import Generic, TypeVar
 
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key
-from agentflow.objects.lending import Kept
 
 __all__ = ["Remembered"]
 
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
-class Remembered:
+
+class Remembered(Generic[_K, _V]):
     """The values that were read last, up to so many bytes; any thread may use it.
 
     Parameters
@@ -24,10 +27,13 @@ class Remembered:
     def __init__(self, bytes_at_most: int) -> None:
         self._at_most = bytes_at_most
         self._lock = free_in_children(threading.Lock())
-        self._known: OrderedDict[Key, tuple[Kept, int]] = OrderedDict()
+        self._known: OrderedDict[_K, tuple[_V, int]] = OrderedDict()
         self._bytes = 0
 
-    def get(self, key: Key) -> Kept | None:
+    def __contains__(self, key: _K) -> bool:
+        return key in self._known
+
+    def get(self, key: _K) -> _V | None:
         """Return the value; None if it is not remembered."""
         with self._lock:
             if key not in self._known:
@@ -35,7 +41,7 @@ class Remembered:
             self._known.move_to_end(key)
             return self._known[key][0]
 
-    def add(self, key: Key, value: Kept, size: int) -> None:
+    def add(self, key: _K, value: _V, size: int) -> None:
         """Remember a value."""
         with self._lock:
             self._drop(key)
@@ -44,16 +50,17 @@ class Remembered:
             while self._bytes > self._at_most and len(self._known) > 1:
                 self._drop(next(iter(self._known)))
 
-    def forget(self, key: Key) -> None:
+    def forget(self, key: _K) -> None:
         """Remember it no more."""
-        with self._lock:
-            self._drop(key)
-
-    def forget_values(self) -> None:
-        """Remember what runs do, and no value."""
-        with self._lock:
-            for key in [key for key in self._known if key[0] == "value"]:
+        if key in self._known:
+            with self._lock:
                 self._drop(key)
 
-    def _drop(self, key: Key) -> None:
+    def forget_where(self, is_outdated: Callable[[_K, int], bool]) -> None:
+        """Forget the values for whose key and size a function returns true."""
+        with self._lock:
+            for key in [key for key, (_, size) in self._known.items() if is_outdated(key, size)]:
+                self._drop(key)
+
+    def _drop(self, key: _K) -> None:
         self._bytes -= self._known.pop(key, (None, 0))[1]

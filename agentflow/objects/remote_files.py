@@ -23,6 +23,7 @@ from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name
 from agentflow.objects.shared_memory import Pages
+from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.value_files import Damaged, Dumps, pack_value, pickle_value, plain_dumps, read_value
 from agentflow.paths import url_of
 
@@ -76,7 +77,7 @@ class RemoteFiles:
             fact = str(error) or type(error).__name__
             raise InvalidConfig(f"objects={url!r} cannot be written to: {fact}", field="objects") from error
         self._dumps = dumps
-        self._remembered = Remembered(REMEMBERED_BYTES)
+        self._remembered: Remembered[Key, Kept] = Remembered(REMEMBERED_BYTES)
         self._lock = free_in_children(threading.Lock())
         self._counts = {"puts": 0, "gets": 0, "deletes": 0, "lost": 0}
 
@@ -88,7 +89,7 @@ class RemoteFiles:
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return how many bytes that are."""
-        data = b"".join(pack_value(*pickle_value(value.value if type(value) is Kept else value, self._dumps)))
+        data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
         self._fs.pipe_file(self._path(key), data)
         self._remembered.forget(key)
         self._count("puts")
@@ -115,6 +116,12 @@ class RemoteFiles:
         self._count("gets")
         return known
 
+    def take(self, key: Key) -> Kept:
+        """Return the value for its last reader, and remember it no longer."""
+        known = self.kept(key)
+        self._remembered.forget(key)
+        return known
+
     def reference(self, key: Key) -> Reference | None:
         """Return what is pickled in the value's place for a process that reads it itself; None if it cannot."""
         if "memory" in self._fs.protocol or key not in self:
@@ -123,7 +130,7 @@ class RemoteFiles:
 
     def forget_values(self) -> None:
         """Read every value anew when it is wanted next: the classes of some may have another definition now."""
-        self._remembered.forget_values()
+        self._remembered.forget_where(lambda key, _: key[0] == "value")
 
     def delete(self, key: Key) -> bool:
         """Remove a value, for every machine; return whether there was one. A bucket does not tell, and counts as yes."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections import OrderedDict
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import count
@@ -25,7 +24,10 @@ from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats
 from agentflow.objects.files import lost
 from agentflow.objects.lending import Kept, keep
+from agentflow.objects.remembered import Remembered
+from agentflow.objects.shared_memory import version_of
 from agentflow.objects.small_values import SMALL_BYTES, SmallValues
+from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.value_files import (
     Damaged,
     Dumps,
@@ -48,11 +50,12 @@ _SMALL: Final = ".small-1"
 _LONGEST_NAME: Final = 200
 _NUMBERED: Final = ("value", "error")
 _ONE_PAGE: Final = 4096
+_WORTH_A_LOOK: Final = 1 << 20
+"""A remembered value of so many bytes is forgotten when its file is deleted, and not only to make room."""
 
 
 class _Remembered(NamedTuple):
     kept: Kept
-    size: int
     version: tuple[int, int, int]
 
 
@@ -100,10 +103,9 @@ class SharedFiles:
         self._root = f"{self.folder}/"
         self._small = SmallValues(f"{self.folder}/{_SMALL}")
         self._dumps = dumps
-        self._remembered_bytes = remembered_bytes
         self._lock = free_in_children(threading.Lock())
-        self._known: OrderedDict[Key, _Remembered] = OrderedDict()
-        self._bytes = self._puts = self._gets = self._deletes = self._lost = 0
+        self._known: Remembered[Key, _Remembered] = Remembered(remembered_bytes)
+        self._puts = self._gets = self._deletes = self._lost = 0
         self._numbers = count()
 
     def __repr__(self) -> str:
@@ -114,7 +116,7 @@ class SharedFiles:
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return how many bytes that took."""
-        pickled, buffers = pickle_value(value.value if type(value) is Kept else value, self._dumps)
+        pickled, buffers = pickle_value(plain_value(value), self._dumps)
         attempt = _attempt_of(key)
         if attempt is not None and len(pickled) <= SMALL_BYTES and not buffers:
             length = self._small.put(attempt, pickled)
@@ -126,7 +128,7 @@ class SharedFiles:
                 self._replace(path, parts)
         with self._lock:
             self._puts += 1
-            self._forget(key)
+        self._known.forget(key)
         return length
 
     def get(self, key: Key) -> Any:
@@ -144,27 +146,42 @@ class SharedFiles:
         Unpicklable
             It is there, but this process lacks something that it is made of, as a module.
         """
+        return self._kept(key, remember=True)
+
+    def take(self, key: Key) -> Kept:
+        """Return the value for its last reader, and remember it no longer; errors are those of `kept`."""
+        return self._kept(key, remember=False)
+
+    def _kept(self, key: Key, *, remember: bool) -> Kept:
         small = self._small_value(key)
         if small is not None:
-            return keep(self._read_small(small), len(small))
+            value = self._read_small(small)
+            return keep(value, len(small)) if remember else Kept(value)
         path = self._path(key)
         known = self._known.get(key)
+        if not remember:
+            self._known.forget(key)
+        with self._lock:
+            self._gets += 1
         try:
-            if known is not None and known.version == _version(os.stat(path)):
-                with self._lock:
-                    self._gets += 1
-                    if key in self._known:
-                        self._known.move_to_end(key)
+            if known is not None and known.version == version_of(os.stat(path)):
                 return known.kept
+            self.forget_deleted()
             value, file, pages = read_value(path)
         except (FileNotFoundError, Damaged) as error:
             self.forget(key)
             raise _lost(key, error) from None
+        if not remember:
+            return Kept(value)
         # The pages are named until here: `keep` finds in them what need not be copied.
         made = keep(value, file.st_size)
         del pages
-        self._remember(key, _Remembered(made, file.st_size, _version(file)))
+        self._known.add(key, _Remembered(made, version_of(file)), file.st_size)
         return made
+
+    def forget_deleted(self) -> None:
+        """Forget the large values that another process has deleted: their maps hold memory and disk space."""
+        self._known.forget_where(lambda key, size: size >= _WORTH_A_LOOK and not self._has_file(key))
 
     def reference(self, key: Key) -> Reference | None:
         """Return what is pickled in the value's place for a process that reads it itself; None if it has no file."""
@@ -174,18 +191,15 @@ class SharedFiles:
         """Count a value as lost, because another process did not find it as it was written."""
         with self._lock:
             self._lost += 1
-            self._forget(key)
+        self._known.forget(key)
 
     def forget_values(self) -> None:
         """Read every value anew when it is wanted next: the classes of some may have another definition now."""
-        with self._lock:
-            for key in [key for key in self._known if key[0] == "value"]:
-                self._forget(key)
+        self._known.forget_where(lambda key, _: key[0] == "value")
 
     def delete(self, key: Key) -> bool:
         """Remove a value, for every process; return whether there was one."""
-        with self._lock:
-            self._forget(key)
+        self._known.forget(key)
         attempt = _attempt_of(key)
         if attempt is None or not self._small.delete(attempt):
             try:
@@ -245,20 +259,6 @@ class SharedFiles:
             with suppress(FileNotFoundError):
                 os.unlink(new)
             raise
-
-    def _remember(self, key: Key, found: _Remembered) -> None:
-        with self._lock:
-            self._gets += 1
-            self._forget(key)
-            self._known[key] = found
-            self._bytes += found.size
-            while self._bytes > self._remembered_bytes and len(self._known) > 1:
-                self._forget(next(iter(self._known)))
-
-    def _forget(self, key: Key) -> None:
-        known = self._known.pop(key, None)
-        if known is not None:
-            self._bytes -= known.size
 
     def _path(self, key: Key) -> str:
         if type(key) is tuple and key[0] in _NUMBERED and type(key[1]) is int:
@@ -345,7 +345,3 @@ def _stamp(file: int) -> None:
 
 def _private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
-
-
-def _version(file: os.stat_result) -> tuple[int, int, int]:
-    return file.st_ino, file.st_mtime_ns, file.st_size

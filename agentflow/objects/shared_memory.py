@@ -1,129 +1,165 @@
 """Memory that many readers share until they write to it: large arrays are lent without a copy.
 
 Law: no reader sees what another writes, and writing costs only the memory pages that it touches. The operating system
-provides this: the bytes lie in an anonymous file, in memory where possible, and each reader maps it privately.
+provides this: the bytes lie in a file, and each reader maps it privately.
+
+The files are ordinary temporary files, not `/dev/shm` or `memfd_create`: those are small or missing on many machines, and
+the operating system cannot page them out without swap. On Windows a mapped file cannot be deleted, so nothing is mapped
+there and readers get copies.
 """
 
 from __future__ import annotations
 
+import ctypes
+import functools
 import mmap
 import os
 import sys
 import tempfile
 import weakref
 from typing import Any, Final
-from weakref import WeakSet
 
-LEAST: Final = 1 << 24
-"""How many bytes the first file of a value has room for; room that is not used costs nothing."""
+from agentflow.objects.scratch import temporary_root
+
+MIN_CAPACITY: Final = 1 << 24
+"""The size of a value's first file. It is sparse, so unused room costs nothing."""
 
 ALIGNED: Final = 64
 """Arrays begin at a multiple of so many bytes."""
 
-_FILES: Final = 64
+MAX_OPEN_FILES: Final = 64
+"""So many files stay open to be mapped again; up to as many more if they are large."""
 
-_maps: WeakSet[Any] = WeakSet()
-
-
-class Map(mmap.mmap):
-    """A map of such memory, and not of a file of the user's."""
-
-    pages: weakref.ref[Pages] | None = None
-    """What it maps, if arrays in it can be lent as they are."""
+_open: weakref.WeakSet[Pages] = weakref.WeakSet()
 
 
-class Pages:
-    """An anonymous file, with room for several arrays.
+def can_map() -> bool:
+    """Whether files are mapped on this platform."""
+    return sys.platform not in ("win32", "emscripten")
 
-    Parameters
-    ----------
-    capacity : int
-        Its size in bytes.
+
+def map_file(descriptor: int, size: int, *, shared: bool = False) -> Any:
+    """Map the first `size` bytes of a file and return them as a writable buffer; it needs no open file afterwards.
+
+    Writes go to the file only if the map is `shared`. `mmap.mmap` is not used because it keeps a descriptor open before
+    Python 3.13, and a task may take more values than a process may open files.
 
     Raises
     ------
     OSError
-        If there is no room, or too many files are open: the caller then copies.
+        If the file cannot be mapped: the caller then reads or copies.
+    """
+    if not can_map():
+        raise OSError(f"files are not mapped on {sys.platform}")
+    libc = _libc()
+    flags = mmap.MAP_SHARED if shared else mmap.MAP_PRIVATE
+    address = libc.mmap(None, size, mmap.PROT_READ | mmap.PROT_WRITE, flags, descriptor, 0)
+    if address == ctypes.c_void_p(-1).value:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    buffer = (ctypes.c_ubyte * size).from_address(address)
+    # Not at exit: other threads may still read it then.
+    weakref.finalize(buffer, libc.munmap, address, size).atexit = False
+    return buffer
+
+
+@functools.cache
+def _libc() -> ctypes.CDLL:
+    libc = ctypes.CDLL(None, use_errno=True)
+    number, pointer, size = ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t
+    libc.mmap.argtypes = (pointer, size, number, number, number, ctypes.c_long)
+    libc.mmap.restype = pointer
+    libc.munmap.argtypes = (pointer, size)
+    return libc
+
+
+def pages_of(buffer: Any) -> Pages | None:
+    """Return the `Pages` whose `buffer` this is, if they are still in use."""
+    reference = getattr(buffer, "pages", None) if isinstance(buffer, ctypes.Array) else None
+    return None if reference is None else reference()
+
+
+class Pages:
+    """A file that holds arrays, and a map of it to which nobody writes any more once an array is in place.
+
+    Parameters
+    ----------
+    descriptor : int
+        The file. It is held open, or opened again by its path if too many are open already.
+    capacity : int
+        Its size in bytes.
+    path : str
+        Its name; empty for a file that has none, to which arrays are still to be added.
+
+    Attributes
+    ----------
+    owner : object
+        Whatever must stay alive for the file to keep its name.
+
+    Raises
+    ------
+    OSError
+        If it cannot be mapped, or too many files without a name are open: the caller then copies.
 
     Examples
     --------
-    >>> pages = Pages(100)
-    >>> at = pages.reserve(5)
-    >>> pages.shared[at : at + 5] = b"first"
+    >>> pages = Pages.temporary(100)
+    >>> at = pages.add(memoryview(b"first"))
     >>> mine, yours = pages.private(), pages.private()
     >>> mine[at : at + 5] = b"other"
-    >>> yours[at : at + 5]
+    >>> bytes(yours[at : at + 5])
     b'first'
     """
 
-    def __init__(self, capacity: int) -> None:
-        _check_files(capacity)
-        if hasattr(os, "memfd_create"):
-            self._file: Any = os.fdopen(os.memfd_create("agentflow"), "r+b", buffering=0)
-            self._file.truncate(capacity)
-        else:
-            self._file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
-            _fill(self._file, capacity)
+    def __init__(self, descriptor: int, capacity: int, path: str = "") -> None:
+        is_held = len(_open) <= MAX_OPEN_FILES + min(capacity >> 20, MAX_OPEN_FILES)
+        if not (is_held or path):
+            raise OSError("too many files are open to lend another value without a copy")
+        self.buffer = map_file(descriptor, capacity, shared=not path)
+        self.buffer.pages = weakref.ref(self)
+        self.address = ctypes.addressof(self.buffer)
         self.capacity = capacity
-        self.shared = Map(self._file.fileno(), capacity)
-        """Every reader sees what is written here."""
-        self._end = 0
-        _maps.add(self.shared)
+        self.owner: object = None
+        self._end = capacity if path else 0
+        self._path, self._version = path, version_of(os.fstat(descriptor))
+        self._descriptor = os.dup(descriptor) if is_held else -1
+        if is_held:
+            weakref.finalize(self, os.close, self._descriptor).atexit = False
+            _open.add(self)
 
     @classmethod
-    def of_file(cls, descriptor: int, size: int) -> Pages:
-        """Map a file that nobody changes any more, in place of an anonymous one."""
-        _check_files(size)
-        made = cls.__new__(cls)
-        made._file = os.fdopen(os.dup(descriptor), "rb", buffering=0)
-        made.capacity = made._end = size
-        made.shared = Map(descriptor, size, access=mmap.ACCESS_COPY)
-        made.shared.pages = weakref.ref(made)
-        _maps.add(made.shared)
-        return made
-
-    def __del__(self) -> None:
-        # Maps that readers have stay valid.
-        if hasattr(self, "_file"):
-            self._file.close()
-
-    @property
-    def address(self) -> int:
-        """Where the shared map begins in this process's memory."""
-        import numpy as np
-
-        return int(np.frombuffer(self.shared, np.uint8).__array_interface__["data"][0])
+    def temporary(cls, capacity: int) -> Pages:
+        """Make empty pages in a file without a name, which goes with its last map, even if the process is killed."""
+        if not can_map():
+            raise OSError(f"files are not mapped on {sys.platform}")
+        with tempfile.TemporaryFile(buffering=0, dir=temporary_root()) as file:
+            file.truncate(capacity)
+            return cls(file.fileno(), capacity)
 
     def has_room(self, size: int) -> bool:
-        """Whether so many bytes can be reserved."""
+        """Whether so many bytes can be added."""
         return self._end + size <= self.capacity
 
-    def reserve(self, size: int) -> int:
-        """Reserve bytes, for which there is room; return where they begin."""
-        begin = self._end
-        self._end = begin + -(-size // ALIGNED) * ALIGNED
+    def add(self, data: memoryview) -> int:
+        """Append bytes, for which there is room; return where they begin.
+
+        They are written to the file and not to the map: on a full disk that is an `OSError`, and not the end of the process.
+        """
+        begin, written = self._end, 0
+        while written < len(data):
+            written += os.pwrite(self._descriptor, data[written:], begin + written)
+        self._end = begin + -(-len(data) // ALIGNED) * ALIGNED
         return begin
 
-    def private(self) -> Map:
-        """Map everything once more, for a reader who may write into it."""
-        _check_files(self._end)
-        file, size = self._file.fileno(), min(self._end, self.capacity) or 1
-        if sys.version_info >= (3, 13):
-            return Map(file, size, access=mmap.ACCESS_COPY, trackfd=False)
-        # Before 3.13 each map keeps a file open.
-        made = Map(file, size, access=mmap.ACCESS_COPY)
-        _maps.add(made)
-        return made
+    def private(self) -> Any:
+        """Map everything once more, for a reader who may write into it; raise `OSError` if that is not possible."""
+        if self._descriptor >= 0:
+            return map_file(self._descriptor, min(self._end, self.capacity) or 1)
+        with open(self._path, "rb", buffering=0) as file:
+            if version_of(os.fstat(file.fileno())) != self._version:
+                raise OSError(f"{self._path} was replaced")
+            return map_file(file.fileno(), self.capacity)
 
 
-def _check_files(size: int) -> None:
-    """Refuse to open too many files; large arrays may have more of them."""
-    if len(_maps) > _FILES + (size >> 20):
-        raise OSError("too many files are open to lend another value without a copy")
-
-
-def _fill(file: Any, size: int) -> None:
-    """Write zeros: on a full disk this fails, where writing to the map later would end the process."""
-    block = bytes(min(size, 1 << 20))
-    for left in range(size, 0, -len(block)):
-        file.write(block[:left])
+def version_of(file: os.stat_result) -> tuple[int, int, int]:
+    """Return what distinguishes a file from one that has replaced it."""
+    return file.st_ino, file.st_mtime_ns, file.st_size

@@ -3,7 +3,8 @@
 Law: what is read is what was written, or `Damaged` is raised. Lengths and checksums stand in front, so a reader needs to
 know nothing of the writer.
 
-Large buffers, as those of arrays, are not copied into the pickle: they follow it, and a reader maps them.
+Large buffers, as those of arrays, are not copied into the pickle: they follow it, and a reader maps them. Temporary files
+leave out the checksums of these buffers, because checking them would read every page of the map.
 """
 
 from __future__ import annotations
@@ -14,13 +15,24 @@ import pickle
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from agentflow.errors import Unpicklable
 from agentflow.objects.lending import SMALL_PART
-from agentflow.objects.shared_memory import ALIGNED, Pages
+from agentflow.objects.shared_memory import ALIGNED, Pages, map_file
 
-__all__ = ["Damaged", "Dumps", "pack_value", "pickle_value", "plain_dumps", "read_value", "unpickle"]
+__all__ = [
+    "Damaged",
+    "Dumps",
+    "contents_of",
+    "pack_value",
+    "pickle_value",
+    "plain_dumps",
+    "read_value",
+    "unpack_value",
+    "unpickle",
+]
 
 _MAGIC: Final = b"agentfl1"
 _HEAD: Final = struct.Struct("<8sIIQ")
@@ -28,8 +40,6 @@ _HEAD: Final = struct.Struct("<8sIIQ")
 
 _BUFFER: Final = struct.Struct("<QQ")
 """Length and checksum of a buffer."""
-
-_AT_ONCE: Final = 1 << 16
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -66,9 +76,11 @@ def pickle_value(value: Any, dumps: Dumps) -> tuple[bytes, list[memoryview]]:
     return dumps(value, buffer_callback=is_small), buffers
 
 
-def pack_value(pickled: bytes, buffers: list[memoryview]) -> list[bytes | memoryview]:
-    """Return the parts of a value's file, in their order."""
-    table = b"".join([_BUFFER.pack(each.nbytes, _checksum(each)) for each in buffers])
+def pack_value(
+    pickled: bytes, buffers: list[memoryview], *, checked: bool = True
+) -> list[bytes | memoryview]:
+    """Return the parts of a value's file, in their order; its buffers have checksums if it is `checked`."""
+    table = b"".join([_BUFFER.pack(each.nbytes, _checksum(each) if checked else 0) for each in buffers])
     checksum = zlib.crc32(pickled, zlib.crc32(table))
     parts: list[bytes | memoryview] = [
         _HEAD.pack(_MAGIC, checksum, len(buffers), len(pickled)),
@@ -82,10 +94,11 @@ def pack_value(pickled: bytes, buffers: list[memoryview]) -> list[bytes | memory
     return parts
 
 
-def read_value(path: str) -> tuple[Any, os.stat_result, Pages | None]:
+def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result, Pages | None]:
     """Read a value's file; give also which file it was, and the pages in which its large arrays lie.
 
-    Arrays can be written to: that does not change the file.
+    Arrays can be written to: that does not change the file. While the caller holds the pages, `lending.keep` stores these
+    arrays without a copy.
 
     Raises
     ------
@@ -96,44 +109,43 @@ def read_value(path: str) -> tuple[Any, os.stat_result, Pages | None]:
     Unpicklable
         It is, but this process lacks something that the value is made of.
     """
-    with open(path, "rb", buffering=0) as file:
-        known = os.fstat(file.fileno())
-        begin = file.read(_AT_ONCE)
-        if len(begin) < _HEAD.size:
-            raise Damaged("it is cut short")
-        magic, checksum, count, length = _HEAD.unpack_from(begin)
-        if magic != _MAGIC:
-            raise Damaged("it does not begin as a value does")
-        end = _HEAD.size + count * _BUFFER.size + length
-        if end > known.st_size or (not count and end != known.st_size):
-            raise Damaged("it is cut short")
-        data = begin if len(begin) >= end else _read_on(file, begin, end)
-        body = memoryview(data)[_HEAD.size : end]
-        if zlib.crc32(body) != checksum:
-            raise Damaged("its checksum is another")
-        pickled = body[count * _BUFFER.size :]
-        if not count:
-            return unpickle(pickled), known, None
-        try:
-            pages = Pages.of_file(file.fileno(), known.st_size)
-            whole = memoryview(pages.shared)
-        except OSError:  # too many files are mapped
-            pages = None
-            whole = memoryview(bytearray(data) + file.readall())
-        table = list(_BUFFER.iter_unpack(body[: count * _BUFFER.size]))
-        return unpickle(pickled, _buffers(whole, end, table)), known, pages
+    with open(path, "rb") as file:
+        known, pages = os.fstat(file.fileno()), None
+        if known.st_size >= SMALL_PART:
+            with suppress(OSError):  # it cannot be mapped, so it is read
+                pages = Pages(file.fileno(), known.st_size, path)
+        whole = contents_of(file, known.st_size) if pages is None else pages.buffer
+    value = unpack_value(whole, checked=checked)
+    _, _, buffer_count, _ = _HEAD.unpack_from(whole)
+    return value, known, pages if buffer_count else None
 
 
-def _read_on(file: io.FileIO, begin: bytes, end: int) -> bytearray:
-    """Read a file up to `end`, of which the beginning was read."""
-    data, at = bytearray(end), len(begin)
-    data[:at] = begin
-    while at < end:
-        count = file.readinto(memoryview(data)[at:])
-        if not count:
-            raise Damaged("it is cut short")
-        at += count
+def contents_of(file: io.BufferedReader, size: int) -> Any:
+    """Return the bytes of a file as a writable buffer of the caller's own: a private map if that is possible."""
+    if size >= SMALL_PART:
+        with suppress(OSError):  # then it is read
+            return map_file(file.fileno(), size)
+    data = bytearray(size)
+    del data[file.readinto(data) :]
     return data
+
+
+def unpack_value(data: Any, *, checked: bool = True) -> Any:
+    """Rebuild a value from the bytes of its file, in which its large arrays then lie; errors are those of `read_value`."""
+    whole = memoryview(data).cast("B")
+    if len(whole) < _HEAD.size:
+        raise Damaged("it is cut short")
+    magic, checksum, count, length = _HEAD.unpack_from(whole)
+    if magic != _MAGIC:
+        raise Damaged("it does not begin as a value does")
+    end = _HEAD.size + count * _BUFFER.size + length
+    if end > len(whole) or (not count and end != len(whole)):
+        raise Damaged("it is cut short")
+    body = whole[_HEAD.size : end]
+    if zlib.crc32(body) != checksum:
+        raise Damaged("its checksum is another")
+    table = list(_BUFFER.iter_unpack(body[: count * _BUFFER.size]))
+    return unpickle(body[count * _BUFFER.size :], _buffers(whole, end, table, checked))
 
 
 def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) -> Any:
@@ -156,14 +168,16 @@ def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) ->
         ) from error
 
 
-def _buffers(whole: memoryview, end: int, table: list[tuple[int, int]]) -> Iterator[memoryview]:
+def _buffers(
+    whole: memoryview, end: int, table: list[tuple[int, int]], checked: bool
+) -> Iterator[memoryview]:
     for length, checksum in table:
         begin = end + -end % ALIGNED
         end = begin + length
         part = whole[begin:end]
         if part.nbytes != length:
             raise Damaged("it is cut short")
-        if _checksum(part) != checksum:
+        if checked and _checksum(part) != checksum:
             raise Damaged("the checksum of an array is another")
         yield part
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from heapq import heappop
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.machine import (
@@ -24,23 +24,16 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.record import Record
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import NodeId
 from agentflow.runtime.hosted_node import Alarms, Seat, down, no_such_node
 from agentflow.runtime.perform import Performer, Site, name_of
 from agentflow.runtime.standstill import Endless
 from agentflow.transport.base import Codec
 
-__all__ = ["Dispatcher", "End"]
+__all__ = ["Dispatcher"]
 
 _RESTLESS = 10_000
 """Wake-ups at one instant after which a node counts as broken: it would stop time."""
-
-
-class End(NamedTuple):
-    """The end of one attempt's work, as it lies in the queue until the host's turn."""
-
-    attempt: AttemptId
-    outcome: Any
 
 
 class Clock(Protocol):
@@ -113,7 +106,7 @@ class Dispatcher:
                     message = host.codec.decode(host.codec.encode(message))
                 event: Event = Received(source, message)
             else:
-                if type(item[2]) is End:
+                if type(item[2]) is Finished:
                     left, item = self._batch(item, left)
                 accepted = self._accept(item, now)
                 if accepted is None:
@@ -221,20 +214,20 @@ class Dispatcher:
         if heard and sent.kind == "send" and source in host.seats:
             host.queue.append((source, -1, Unreachable(to, sent.payload), cause))
 
-    def _batch(self, item: tuple[NodeId, int, End, int], left: int) -> tuple[int, tuple[Any, ...]]:
-        """Join an end of work with those of the same node that follow it: a batch is one event."""
+    def _batch(self, item: tuple[NodeId, int, Finished, int], left: int) -> tuple[int, tuple[Any, ...]]:
+        """Join an end of work with those of the same node that follow it: they are one event."""
         node_id, incarnation, end, cause = item
-        ends, queue = [(end.attempt, end.outcome)], self._host.queue
+        ends, queue = list(end.ends), self._host.queue
         while left:
             other = queue[0]
             if (
                 type(other) is Record
-                or type(other[2]) is not End
+                or type(other[2]) is not Finished
                 or other[0] != node_id
                 or other[1] != incarnation
             ):
                 break
-            ends.append((other[2].attempt, other[2].outcome))
+            ends += other[2].ends
             queue.popleft()
             left -= 1
         return left, (node_id, incarnation, Finished(tuple(ends)), cause)

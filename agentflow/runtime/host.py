@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
-from agentflow.core.machine import Event, Local, Machine, Persisted, PersistFailed, Stalled, Woken
+from agentflow.core.machine import Event, Finished, Local, Machine, Persisted, PersistFailed, Stalled, Woken
 from agentflow.core.record import Record
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.dispatch import Dispatcher, End
+from agentflow.runtime.dispatch import Dispatcher
 from agentflow.runtime.hosted_node import Alarms, Questions, Seat, down, no_such_node
 from agentflow.runtime.perform import Performer
 from agentflow.runtime.ports import Disk, Driver, Factory, Launcher, NoDriver, Witness, save
@@ -359,9 +359,9 @@ class Host:
         self.queue.append((node_id, incarnation, event, -1))
         self.driver.wake()
 
-    def finished(self, node_id: NodeId, incarnation: int, attempt: AttemptId, outcome: Any) -> None:
-        """Report that work ended."""
-        self.queue.append((node_id, incarnation, End(attempt, outcome), -1))
+    def finished(self, node_id: NodeId, incarnation: int, ends: Sequence[tuple[AttemptId, Any]]) -> None:
+        """Report that attempts ended, each with its outcome."""
+        self.queue.append((node_id, incarnation, Finished(tuple(ends)), -1))
         self.driver.wake()
 
     # --- time -----------------------------------------------------------------------------------------

@@ -60,7 +60,7 @@ class Site(Protocol):
     on_stop: Callable[[Seat], None] | None
     witness: ClassVar[Witness | None]
 
-    def finished(self, node_id: NodeId, incarnation: int, attempt: AttemptId, outcome: Any) -> None: ...
+    def finished(self, node_id: NodeId, incarnation: int, ends: Sequence[tuple[AttemptId, Any]]) -> None: ...
 
 
 class Performer:
@@ -207,7 +207,7 @@ class Performer:
     # --- work -----------------------------------------------------------------------------------------
 
     def _execute(self, seat: Seat, effect: Execute, cause: int, now: float) -> None:
-        attempts = tuple([attempt for attempt, _ in effect.works])
+        attempts = (*[attempt for attempt, _ in effect.works], *effect.along)
         self._host.trace.append(now, seat.id, "execute", cause, payload=attempts)
         launcher, node_id, incarnation, running = self._host.launcher, seat.id, seat.incarnation, seat.running
         if launcher is None:
@@ -221,7 +221,9 @@ class Performer:
                 launcher.launch(node_id, incarnation, attempt, work, done)
             except Exception as error:
                 _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
-                done(attempt, error)  # an executor that takes no more is a failed attempt, not a failed node
+                done(
+                    [(attempt, error)]
+                )  # an executor that takes no more is a failed attempt, not a failed node
 
     # --- answers --------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ an incarnation that is gone asked for is dropped.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeAlias
 
 from agentflow.core.machine import Machine, Note
@@ -16,7 +16,18 @@ from agentflow.errors import Refused
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.stable import StableDisk
 
-__all__ = ["Disk", "Driver", "Factory", "Launcher", "NoDriver", "StableDisk", "Witness", "load", "save"]
+__all__ = [
+    "Disk",
+    "Driver",
+    "Factory",
+    "Launcher",
+    "NoDriver",
+    "Report",
+    "StableDisk",
+    "Witness",
+    "load",
+    "save",
+]
 
 Factory: TypeAlias = Callable[[NodeId, Any, int, float], Machine]
 """Makes a node's machine from (node id, what its disk holds or None, incarnation from 1, now)."""
@@ -47,6 +58,10 @@ class Disk(Protocol):
         ...
 
 
+Report: TypeAlias = Callable[[Sequence[tuple[AttemptId, Any]]], None]
+"""Takes attempts that have ended, each with its outcome. Those of one call reach the node as one event."""
+
+
 class Launcher(Protocol):
     """What runs the work of an `Execute`."""
 
@@ -56,9 +71,9 @@ class Launcher(Protocol):
         incarnation: int,
         attempt: AttemptId,
         work: Any,
-        done: Callable[[AttemptId, Any], None],
+        done: Report,
     ) -> None:
-        """Start the work; call `done(attempt, outcome)` once, from any thread."""
+        """Start the work; report the end of each of its attempts to `done` once, from any thread."""
         ...
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:

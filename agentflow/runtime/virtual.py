@@ -13,7 +13,7 @@ import random
 import sys
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
@@ -21,10 +21,10 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.numeric import number
 from agentflow.runtime.flood import Flood
 from agentflow.runtime.host import Host
-from agentflow.runtime.ports import Disk, load
+from agentflow.runtime.ports import Disk, Report, load
 from agentflow.runtime.standstill import Standstill
 
-__all__ = ["Pattern", "VirtualDriver", "Work"]
+__all__ = ["Pattern", "Reports", "VirtualDriver", "Work"]
 
 Pattern: TypeAlias = tuple[NodeId, NodeId, str]
 """Source, destination and type of messages; an empty one stands for any."""
@@ -48,6 +48,12 @@ class Work(Protocol):
     def __call__(self) -> Any:
         """Do the work and return its outcome."""
         ...
+
+
+class Reports(NamedTuple):
+    """The outcome of work that carries out several attempts: groups of their ends, each after a delay in seconds."""
+
+    parts: tuple[tuple[float, tuple[tuple[AttemptId, Any], ...]], ...]
 
 
 class VirtualDriver:
@@ -411,7 +417,7 @@ class VirtualDriver:
         incarnation: int,
         attempt: AttemptId,
         work: Any,
-        done: Callable[[AttemptId, Any], None],
+        done: Report,
     ) -> None:
         """Let the work end after its `duration`; only then is it called."""
         key = (node_id, incarnation, attempt)
@@ -422,9 +428,7 @@ class VirtualDriver:
         """Let the work never end."""
         self._wanted.discard((node_id, incarnation, attempt))
 
-    def _finish(
-        self, key: tuple[NodeId, int, AttemptId], work: Any, done: Callable[[AttemptId, Any], None]
-    ) -> None:
+    def _finish(self, key: tuple[NodeId, int, AttemptId], work: Any, done: Report) -> None:
         if key not in self._wanted:
             return
         self._wanted.discard(key)
@@ -432,7 +436,11 @@ class VirtualDriver:
             outcome = work() if self.perform is None else self.perform(key[0], key[2], work)
         except Exception as error:
             outcome = error
-        done(key[2], outcome)
+        if type(outcome) is not Reports:
+            done([(key[2], outcome)])
+            return
+        for delay, ends in outcome.parts:
+            self._push(self.now + delay, _CALL, (done, (ends,)))
 
 
 def _duration(work: Any) -> float:

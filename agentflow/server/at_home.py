@@ -105,6 +105,9 @@ def _start(home: Home, process: MasterProcess | WorkerProcess, settings: HomeSet
             locks_url=home_locks(home, settings),
             lock_ttl_secs=settings.lock_ttl_secs,
             max_result_bytes=settings.max_result_bytes,
+            processes=sum(
+                each.max_tasks for each in settings.workers.values() if each.executor == "processes"
+            ),
         ),
     )
     return address

@@ -7,7 +7,7 @@ comes from the store that both use.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
@@ -20,10 +20,10 @@ from agentflow.core.nodes.worker import Wait
 from agentflow.executors import ExecutorSpec, Runner, runner_for
 from agentflow.executors.nested_processes import hand_on
 from agentflow.executors.own_modules import EditedModules
-from agentflow.executors.threads import Brigade
 from agentflow.ids import AttemptId, NodeId
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
+from agentflow.runtime.ports import Report
 
 __all__ = ["worker_launcher"]
 
@@ -39,9 +39,9 @@ def worker_launcher(
     locks_url: str | None,
     lock_ttl_secs: timedelta | float,
     clock: Callable[[], float],
-    later: Callable[[float, Callable[[], None]], None],
     tell: Callable[[NodeId, Wait], None],
     max_result_bytes: int | None = None,
+    processes: int | None = None,
 ) -> RunnerLauncher:
     """Make what the host of a worker's process launches orders with.
 
@@ -61,12 +61,12 @@ def worker_launcher(
         How long a lease outlives its holder.
     clock : callable
         Gives the cluster's seconds.
-    later : callable
-        `later(seconds, fn)` calls on the host's loop.
     tell : callable
         `tell(worker id, wait)` tells the worker which of its attempts waits for a run; from any thread.
     max_result_bytes : int, optional
         A task whose value is larger fails.
+    processes : int, optional
+        How many worker processes share this machine's cores, if others do besides this worker's.
 
     Raises
     ------
@@ -78,10 +78,8 @@ def worker_launcher(
         0.0
     )  # what cannot work is refused now, not at the first task
 
-    brigade = Brigade()
-
     def make(worker: NodeId) -> tuple[Runner, bool]:
-        return runner_for(executor, name=worker, slots=slots, clock=clock, brigade=brigade), True
+        return runner_for(executor, name=worker, slots=slots, clock=clock, processes=processes), True
 
     edited = EditedModules()
 
@@ -93,7 +91,7 @@ def worker_launcher(
     bench = CallRunner(objects, max_result_bytes, clock=clock, prepare=renew)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     if executor == "threads":
-        return RunnerLauncher(bench, make, locks, later=later, tell=tell)
+        return RunnerLauncher(bench, make, locks, tell=tell)
     return _LauncherBesideTheLoop(bench, make, locks)
 
 
@@ -113,8 +111,8 @@ class _LauncherBesideTheLoop(RunnerLauncher):
         node_id: NodeId,
         incarnation: int,
         attempt: AttemptId,
-        work: Order,
-        done: Callable[[AttemptId, Any], None],
+        work: Order | Sequence[Order],
+        done: Report,
     ) -> None:
         """Start an order soon."""
         self._thread.submit(self._launch, node_id, incarnation, attempt, work, done)
@@ -124,14 +122,14 @@ class _LauncherBesideTheLoop(RunnerLauncher):
         node_id: NodeId,
         incarnation: int,
         attempt: AttemptId,
-        work: Order,
-        done: Callable[[AttemptId, Any], None],
+        work: Order | Sequence[Order],
+        done: Report,
     ) -> None:
         try:
             super().launch(node_id, incarnation, attempt, work, done)
         except Exception as error:
             _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
-            done(attempt, error)
+            done([(attempt, error)])
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Want an attempt no more, once it has been put together."""

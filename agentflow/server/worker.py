@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -22,13 +22,6 @@ from agentflow.server.work import worker_launcher
 
 __all__ = ["WorkerProcess"]
 
-AHEAD: Final = 32
-"""How many times the brief tasks that it runs at once a worker may be given ahead; see `agentflow.core.control.prefetch`.
-
-Orders and reports cross processes, and the masters' disks are written between them. Of 10,000 tasks that do nothing, each
-takes 1.3 ms of processor time over all processes with 3 times, 0.6 ms with 16 and 0.5 ms with 64 (two busy cores).
-"""
-
 GOODBYE_SECS = 1.0
 """How long its end waits for functions that still run."""
 
@@ -37,6 +30,7 @@ class WorkerProcess(NodeProcess):
     """A worker in a process of its own."""
 
     _launcher: RunnerLauncher | None = None
+    _objects: SharedFiles | RemoteFiles | None = None
 
     def add(
         self,
@@ -48,8 +42,10 @@ class WorkerProcess(NodeProcess):
         locks_url: str | None,
         lock_ttl_secs: float,
         max_result_bytes: int | None,
+        processes: int | None = None,
     ) -> None:
-        """Start the worker; `life` counts how often this node was started."""
+        """Start the worker; `life` counts how often this node was started. See `worker_launcher` for the rest."""
+        self._objects = objects
         self._launcher = self.host.launcher = worker_launcher(
             objects,
             name=self.id,
@@ -58,15 +54,14 @@ class WorkerProcess(NodeProcess):
             locks_url=locks_url,
             lock_ttl_secs=lock_ttl_secs,
             clock=lambda: self.driver.now,
-            later=self.driver.later,
             tell=self._tell,
             max_result_bytes=max_result_bytes,
+            processes=processes,
         )
         self.__dict__.pop("meter", None)  # one that was read before this knows of no locks
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
-            ahead = AHEAD * spec.max_tasks if spec.executor in (None, "threads") else 0
-            registration = spec.registration(node_id, life * EPOCHS_PER_LIFE, ahead)
+            registration = spec.registration(node_id, life * EPOCHS_PER_LIFE, "threads")
             return Worker(registration, self.masters, health.heartbeat_interval_secs, now)
 
         self.host.add(self.id, make)
@@ -93,6 +88,12 @@ class WorkerProcess(NodeProcess):
         if self.machine is not None:
             self.machine.masters = self.masters
 
+    def tend(self) -> None:
+        """Look after the node, and unmap the values that were deleted."""
+        super().tend()
+        if isinstance(self._objects, SharedFiles):
+            self._objects.forget_deleted()
+
     def close(self) -> None:
         """Stop the worker; what its functions still do is waited for a moment."""
         if self._launcher is None:  # it could not begin
@@ -110,7 +111,9 @@ class WorkerProcess(NodeProcess):
         return msgspec.structs.replace(
             sight,
             worker=WorkerSight(
-                running=tuple(machine.running.values()),
+                running=tuple(
+                    {each.batch or each.attempt: each for each in machine.running.values()}.values()
+                ),
                 asking=launcher.asking,
                 overdue=launcher.overdue,
                 trouble=launcher.troubles.get(self.id, ""),

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextvars
 import functools
+from collections.abc import Sequence
 from typing import Any
 
-from agentflow.cluster.work.call_runner import CallRunner
+from agentflow.cluster.work.batch_run import BatchRun, patience_secs
+from agentflow.cluster.work.call_runner import CallRunner, Given
 from agentflow.cluster.work.current_task import enter
 from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.core.control.commands import Completion
@@ -15,7 +17,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.executors import perform
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.virtual import VirtualDriver
+from agentflow.runtime.virtual import Reports, VirtualDriver
 
 __all__ = ["VirtualBench"]
 
@@ -40,24 +42,60 @@ class VirtualBench:
         driver.perform = self.perform
         driver.lasting = self.lasting
 
-    def lasting(self, order: Order) -> float:
-        """Say how many virtual seconds an order takes."""
-        slept = self._bench.sleeps(order)
-        return order.duration if slept is None else slept
+    def lasting(self, work: Order | Sequence[Order]) -> float:
+        """Say after how many virtual seconds an order ends, or a batch ends or is cut short."""
+        if not isinstance(work, Order):
+            return min(sum(map(self.lasting, work)), patience_secs(work))
+        slept = self._bench.sleeps(work)
+        return work.duration if slept is None else slept
 
-    def perform(self, node_id: NodeId, attempt: AttemptId, order: Order) -> Completion:
-        """Do what an order says, now that its time is over."""
-        # How long it really took is nothing that a seed fixes, so only what came of it is kept.
-        call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order)
-        done = perform(call, clock=lambda: self._driver.now)
+    def perform(
+        self, node_id: NodeId, attempt: AttemptId, work: Order | Sequence[Order]
+    ) -> Completion | Reports:
+        """Do what an order or a batch says, now that its time is over."""
         now = self._driver.now
-        outcome = CallOutcome(
-            value=done.value, error=done.error, started=now - self.lasting(order), finished=now
-        )
-        return self._bench.complete(order, outcome)
+        if isinstance(work, Order):
+            return self._bench.complete(
+                work, self._outcome(node_id, work, None, now - self.lasting(work), now)
+            )
+        return self._perform_batch(node_id, work)
 
-    def _perform(self, node_id: NodeId, order: Order) -> Any:
+    def _perform_batch(self, node_id: NodeId, orders: Sequence[Order]) -> Reports:
+        """Run a batch at once. The task during which it is cut short reports its end later, by itself."""
+        now = self._driver.now
+        began = clock = now - self.lasting(orders)
+        parts: list[tuple[float, list[Completion]]] = []
+
+        def perform_one(order: Order, given: Given | None) -> CallOutcome:
+            nonlocal clock
+            started, clock = clock, clock + self.lasting(order)
+            if clock > began + patience_secs(orders):
+                batch.cut()
+            return self._outcome(node_id, order, given, started, clock)
+
+        def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
+            completion = self._bench.complete(order, outcome)
+            return completion, completion.has_value
+
+        batch = BatchRun(
+            orders, perform_one, finish, lambda ends: parts.append((0.0, ends)), self._bench.max_result_bytes
+        )
+        rest = batch.run(timed=False)
+        parts.append((max(clock - now, 0.0), rest))
+        return Reports(
+            tuple((delay, tuple((each.attempt, each) for each in ends)) for delay, ends in parts if ends)
+        )
+
+    def _outcome(
+        self, node_id: NodeId, order: Order, given: Given | None, started: float, finished: float
+    ) -> CallOutcome:
+        # How long it really took is nothing that a seed fixes, so only what came of it is kept.
+        call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
+        done = perform(call, clock=lambda: self._driver.now)
+        return CallOutcome(done.value, done.error, started, finished)
+
+    def _perform(self, node_id: NodeId, order: Order, given: Given | None) -> Any:
         if order.locks:  # of a workflow that a task returned; what is submitted is refused before
             raise InvalidConfig(f"{order.id!r} declares locks, and {NO_LOCKS}", field="locks")
         enter(order, node_id)
-        return None if self._bench.sleeps(order) is not None else self._bench.perform(order)
+        return None if self._bench.sleeps(order) is not None else self._bench.perform(order, given)

@@ -26,6 +26,7 @@ from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.injector import Injector, faulty
 from agentflow.runtime.nemesis import Fault, Nemesis
 from agentflow.runtime.trace import Trace
+from agentflow.runtime.virtual import Reports
 from agentflow.simulation.agents import VirtualBus
 from agentflow.simulation.bench import VirtualBench
 from agentflow.simulation.journal import Journal, noted
@@ -82,7 +83,7 @@ class World:
         self.sim: Owner | None = None
         self.journal = journal
         self.acted = 0
-        self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion] = {}
+        self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | Reports] = {}
         self.remembers = False
         self.unstarted: list[NodeId] = []
         self.bus: VirtualBus | None = None
@@ -357,11 +358,13 @@ class World:
 
     # --- tasks --------------------------------------------------------------------------------------------
 
-    def lasting(self, order: Order) -> float:
+    def lasting(self, order: Order | Sequence[Order]) -> float:
         """Say how many virtual seconds a task takes."""
         return self._orders.lasting(order)
 
-    def perform(self, node_id: NodeId, attempt: AttemptId, order: Order) -> Completion:
+    def perform(
+        self, node_id: NodeId, attempt: AttemptId, order: Order | Sequence[Order]
+    ) -> Completion | Reports:
         """Do a task, or remember how it went when this run went through here before.
 
         A user's function may print, write files or be random: going back must not do it again.

@@ -27,7 +27,9 @@ from agentflow.paths import path_of
 from agentflow.storage.base import check_stored, check_write, damaged, failed, pack, unpack
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
-_VERSION = 1
+_VERSION = 2
+"""Format 2 has the tables of format 1. Its log holds commands that older releases would replay to other placements."""
+
 _SCHEMA = (
     "CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID",
     "CREATE TABLE entries (idx INTEGER PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL)",
@@ -80,6 +82,8 @@ class SqliteDisk:
         self.node_id = node_id
         self._lock = threading.Lock()
         self._broken = ""
+        self._is_outdated = False
+        """Whether the file has an older format; it gets this one with the first write."""
         self._connection: sqlite3.Connection | None = None
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True)
@@ -120,6 +124,8 @@ class SqliteDisk:
                 follows = write.snapshot is not None and self._follows(connection, write.snapshot)
                 last = check_write(write, self._base, self._last, follows)
                 connection.execute("BEGIN IMMEDIATE")
+                if self._is_outdated:
+                    connection.execute(f"PRAGMA user_version = {_VERSION}")
                 if write.snapshot is not None:
                     up_to = write.snapshot.index if follows else self._last
                     connection.execute("DELETE FROM entries WHERE idx <= ?", (up_to,))
@@ -134,7 +140,7 @@ class SqliteDisk:
                 raise
             if write.snapshot is not None:
                 self._base, self._base_term = write.snapshot.index, write.snapshot.term
-            self._last = last
+            self._last, self._is_outdated = last, False
 
     def load_stable(self) -> dict[str, Any]:
         """Return the values stored last."""
@@ -182,6 +188,7 @@ class SqliteDisk:
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
             if application == _APPLICATION:
                 self._recognise(connection)
+                self._is_outdated = version < _VERSION
             else:
                 self._create(connection)
         except sqlite3.OperationalError as error:

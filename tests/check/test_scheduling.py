@@ -103,3 +103,16 @@ def test_a_failed_task_may_be_submitted_anew():
 def test_a_kind_nobody_knows_is_refused():
     with pytest.raises(InvalidConfig, match="no fact 'done'"):
         judge_scheduling([TaskFact(0, "done", "run-1", "a")])
+
+
+def test_a_task_may_start_in_the_batch_of_its_input_but_not_be_completed_before_it():
+    def told(batch, *completed):
+        starts = [
+            TaskFact(2, "started", "run-1", "load", 1, batch=1),
+            TaskFact(2, "started", "run-1", "clean", 2, batch=batch),
+        ]
+        ends = [TaskFact(3, "completed", "run-1", ("load", "clean")[each - 1], each) for each in completed]
+        return [part.promise for part in judge_scheduling([*facts(*GOOD[:2]), *starts, *ends]).violations()]
+
+    assert told(1, 1, 2) == []
+    assert told(1, 2, 1) == told(2, 1, 2) == ["inputs first"]

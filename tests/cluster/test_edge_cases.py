@@ -31,7 +31,6 @@ def fail(*_):
 
 @pytest.fixture
 def processes():
-    pytest.importorskip("loky")
     with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
         yield cluster
 

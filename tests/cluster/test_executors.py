@@ -55,7 +55,6 @@ EXPECTED = {"end": 15, "nested": {"nested": [14, (14,)]}, "squares": [0, 1, 4, 9
 
 @pytest.fixture
 def processes():
-    pytest.importorskip("loky", reason="executor='processes' needs loky")
     with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
         yield cluster
 
@@ -213,25 +212,6 @@ def test_a_killed_workers_processes_end_with_it(processes):
     processes.add_worker()
     assert processes.submit(pid_of).result(timeout=SOON) != pid
     run.cancel()
-
-
-def test_brief_tasks_behind_long_ones_are_given_to_who_is_free(eventually):
-    """What a worker took ahead must not wait for tasks that take long while another worker is idle."""
-    gate = threading.Event()
-    with af.Cluster(masters=1, workers=2) as cluster:
-        cluster.map(abs, range(400)).wait(60)
-        assert any(worker.pace for worker in cluster.plane().workers.values())
-        flow = af.Workflow("mixed")
-        for i in range(4):
-            flow.add(gate.wait, 120, id=f"long{i}")
-        flow.map(abs, range(200), id="brief")
-        run = cluster.submit(flow)
-        try:
-            assert run.result(flow["brief"], timeout=60) == list(range(200))
-        finally:
-            gate.set()
-        assert run.wait(60).ok
-        assert set(run.frames.attempts()["state"]) == {"COMPLETED"}
 
 
 def test_a_worker_takes_as_many_tasks_as_its_executor_has_places_unless_told():

@@ -47,7 +47,6 @@ def runners():
             case "pool":
                 runner = ExecutorRunner("w1", ThreadPoolExecutor(slots), slots, owns=True, **keywords)
             case "processes":
-                pytest.importorskip("loky")
                 runner = ProcessRunner("w1", slots, **keywords)
             case "inline":
                 runner = InlineRunner("w1", **keywords)

@@ -18,7 +18,6 @@ def test_words_name_our_own_runners():
 
 
 def test_processes_are_found_when_asked_for():
-    pytest.importorskip("loky")
     runner = make("processes")
     assert type(runner).__name__ == "ProcessRunner"
     assert runner.close(1) == []

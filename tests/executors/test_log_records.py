@@ -13,8 +13,6 @@ import pytest
 from agentflow.executors import ExecutorRunner, ProcessRunner, log_records
 from agentflow.monitoring.logs import TaskRecords
 
-pytest.importorskip("loky")
-
 
 class Keep(logging.Handler):
     def __init__(self):

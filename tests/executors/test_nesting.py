@@ -9,8 +9,6 @@ import pytest
 
 from agentflow.executors import ProcessRunner
 
-pytest.importorskip("loky")
-
 PROGRAM = """
 from concurrent.futures import ProcessPoolExecutor
 import multiprocessing

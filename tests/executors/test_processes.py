@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 import traceback
-from concurrent.futures import Future
 from functools import partial
 from queue import Empty
 
@@ -17,8 +16,7 @@ import pytest
 
 from agentflow.errors import PeerDown, TaskCancelled, Unpicklable
 from agentflow.executors import ProcessRunner
-
-pytest.importorskip("loky")
+from agentflow.executors.worker_process import WorkerProcess
 
 
 @pytest.fixture
@@ -134,8 +132,6 @@ def test_a_process_that_died_while_idle_costs_no_task(runner, ends):
     process = psutil.Process(pid)
     os.kill(pid, signal.SIGKILL)
     process.wait(20)
-    pool = runner._idle[0]
-    pool._executor_manager_thread.join(20)
     runner.start(2, os.getpid, ends)
     assert ends.outcome().value != pid
 
@@ -156,24 +152,22 @@ def test_replace_kills_the_process_and_its_children(runner, ends, wait_for_file)
 
 
 def test_a_process_that_is_still_starting_is_left_to_the_next_call(runner, ends, monkeypatch):
-    made, asked, start = [], threading.Event(), Future()
-    new_pool = runner._new_pool
+    made, asked, is_up = set(), threading.Event(), threading.Event()
+    await_ready = WorkerProcess.await_ready
 
-    def slow_to_start():
-        made.append(new_pool())
-        runner._starts[made[-1]] = start
+    def slow_to_start(process):
+        made.add(process.pid)
         asked.set()
-        return made[-1]
+        return is_up.wait(0.01) and await_ready(process)
 
-    monkeypatch.setattr(runner, "_new_pool", slow_to_start)
+    monkeypatch.setattr(WorkerProcess, "await_ready", slow_to_start)
     runner.start(1, os.getpid, ends)
     assert asked.wait(100)
     assert runner.replace(1) is None
     assert isinstance(ends.outcome().error, TaskCancelled)
     runner.start(2, os.getpid, ends)
-    start.set_result(0)
-    assert ends.outcome().value not in (None, os.getpid())
-    assert len(made) == 1
+    is_up.set()
+    assert made == {ends.outcome().value}
 
 
 def test_work_that_waits_can_be_taken_back(ends, wait_for_file):
@@ -242,14 +236,6 @@ with open(path) as pipe:
     assert (child.returncode, child.stderr) == (0, "")
     with contextlib.suppress(psutil.NoSuchProcess):  # killed, and perhaps not buried yet
         psutil.Process(int(child.stdout)).wait(60)
-
-
-def test_without_loky_the_pip_line_is_named(monkeypatch):
-    from agentflow.errors import MissingExtra
-
-    monkeypatch.setitem(sys.modules, "loky", None)
-    with pytest.raises(MissingExtra, match=r"pip install .loky"):
-        ProcessRunner("w1", 1)
 
 
 def _announce_and_wait(path):

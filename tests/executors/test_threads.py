@@ -12,7 +12,6 @@ import pytest
 
 from agentflow.errors import InvalidConfig
 from agentflow.executors import ThreadRunner
-from agentflow.executors.threads import BRIEF_SECS, BRISK, BRISKEST, Brigade
 
 
 def test_threads_start_as_they_are_needed_and_bear_the_workers_name(runners, ends):
@@ -155,7 +154,6 @@ def test_a_task_that_never_ends_does_not_keep_the_interpreter_from_exiting():
     code = """
 import threading
 from agentflow.executors import ThreadRunner
-from agentflow.executors.threads import BRISK, Brigade
 begun = threading.Event()
 runner = ThreadRunner("w1", 2)
 runner.start(1, lambda: (begun.set(), threading.Event().wait()), print)
@@ -201,110 +199,3 @@ def test_a_task_costs_little(runners):
             runner.start(key, int, done)
         assert last.wait(60)
         spent.append((time.process_time() - begin) / 20_000)
-
-
-class TestBrigade:
-    """Runners whose threads help one another while tasks are brief."""
-
-    @pytest.fixture
-    def brigade(self):
-        brigade = Brigade()
-        members = [ThreadRunner(f"w{i}", slots=2, brigade=brigade) for i in (1, 2)]
-        yield members
-        for runner in members:
-            assert runner.close(5.0) == []
-
-    def brisk(self, runner, ends):
-        while runner._pace < BRISKEST:  # a thread that had to wait for the processor was not brief
-            runner.start(-1, lambda: None, ends)
-            ends.outcome()
-
-    def test_brief_work_in_a_burst_is_done_whoever_is_awake(self, brigade, ends):
-        for runner in brigade:
-            self.brisk(runner, ends)
-        for key in range(200):
-            brigade[key % 2].start(key, lambda: None, ends)
-        assert sorted(ends.next()[0] for _ in range(200)) == list(range(200))
-
-    def test_who_joins_can_be_helped_at_once(self):
-        class Roll(list):
-            def append(self, runner):
-                super().append(runner)
-                looked.append(brigade.in_need())  # as a thread of another does, at any moment
-
-        looked, brigade = [], Brigade()
-        brigade.runners = Roll()
-        assert ThreadRunner("w1", slots=1, brigade=brigade).close(0.0) == []
-        assert looked == [None]
-
-    def test_work_behind_a_task_that_blocks_goes_on_after_a_nudge(self, brigade, ends):
-        runner = brigade[0]
-        self.brisk(runner, ends)
-        gate = threading.Event()
-        runner.start(1, lambda: gate.wait(20), ends)
-        runner.start(2, lambda: "free", ends)
-        while runner.nudge() is not None:
-            pass
-        assert ends.outcome().value == "free"
-        gate.set()
-        assert ends.outcome().value is True
-
-    def test_a_nudge_leaves_those_alone_who_get_on(self, brigade, ends):
-        runner, gates, begun = brigade[0], [threading.Event() for _ in range(3)], threading.Semaphore(0)
-        self.brisk(runner, ends)
-        for key, gate in enumerate(gates):
-            runner.start(key, lambda gate=gate: begun.release() or gate.wait(20), ends)
-        for key in range(2):
-            assert begun.acquire(timeout=20)
-            assert runner.nudge() == key + 1, "another is the first than at the last look: no thread is added"
-            assert not begun.acquire(timeout=0.05)
-            gates[key].set()
-        assert begun.acquire(timeout=20)
-        gates[2].set()
-        assert sorted(ends.next()[0] for _ in range(3)) == [0, 1, 2]
-
-    def test_tasks_that_turn_out_long_get_threads_of_their_own_without_a_nudge(self, brigade, ends):
-        runner, both = brigade[0], threading.Barrier(2)
-        self.brisk(runner, ends)
-        for key in range(BRISK):
-            runner.start(key, lambda: threading.Event().wait(10 * BRIEF_SECS), ends)
-        for key in (-1, -2):
-            runner.start(key, lambda: both.wait(20), ends)
-        ended = dict(ends.next() for _ in range(BRISK + 2))
-        assert {ended[-1].value, ended[-2].value} == {0, 1}
-
-    def test_what_no_thread_took_up_is_given_back_once(self, brigade, ends):
-        runner = brigade[0]
-        self.brisk(runner, ends)
-        gate, begun = threading.Event(), threading.Semaphore(0)
-        for key in (1, 2):
-            runner.start(key, lambda: begun.release() or gate.wait(20), ends)
-            while runner.nudge() is not None:
-                pass
-            assert begun.acquire(timeout=20)
-        for key in (3, 4, 5):
-            runner.start(key, lambda: "never", ends)
-        assert runner.abandon(4)
-        assert [key for key, _ in runner.take_back()] == [3, 5]
-        assert runner.take_back() == []
-        gate.set()
-        assert sorted(ends.next()[0] for _ in range(2)) == [1, 2]
-
-    def test_a_slot_is_replaced_whoever_helps_with_its_work(self, brigade, ends):
-        runner = brigade[0]
-        gate, begun = threading.Event(), threading.Event()
-        runner.start(1, lambda: begun.set() or gate.wait(20), ends)
-        assert begun.wait(20)
-        assert brigade[1].replace(1) == "w1/0"
-        gate.set()
-        assert ends.next()[0] == 1
-
-    def test_a_slot_is_replaced_while_another_runner_closes(self, brigade, ends, monkeypatch):
-        leaving, runner = brigade[:2]
-        gate, begun = threading.Event(), threading.Event()
-        runner.start(1, lambda: begun.set() or gate.wait(20), ends)
-        assert begun.wait(20)
-        monkeypatch.setattr(leaving, "_replace", lambda key: leaving.close(0) and None)
-        assert runner.replace(1) == f"{runner.name}/0"
-        gate.set()
-        assert ends.next()[0] == 1

@@ -13,7 +13,6 @@ from agentflow.objects import lending
 from agentflow.objects import shared_memory as paging
 from agentflow.objects.copying import LARGE
 from agentflow.objects.lending import SMALL_PART
-from agentflow.objects.shared_memory import Pages
 
 LARGE_ARRAY = np.arange(SMALL_PART // 8 + 5, dtype=float)
 
@@ -122,25 +121,12 @@ def test_files_are_few_and_go_with_the_value():
 
 
 def test_without_a_file_a_large_array_is_copied(monkeypatch):
-    def full(*_):
-        raise OSError("no room")
-
     kept = keep(LARGE_ARRAY)
-    monkeypatch.setattr(paging, "_check_files", full)
+    monkeypatch.setattr(paging, "can_map", lambda: False)
     for each in (kept, keep(LARGE_ARRAY)):
         mine = each.lend()
         mine[0] = 7
         assert each.lend()[0] == 0
-
-
-def test_a_system_without_files_in_memory_takes_files_on_disk(monkeypatch):
-    monkeypatch.delattr(os, "memfd_create", raising=False)
-    pages = Pages(100_000)
-    at = pages.reserve(3)
-    pages.shared[at : at + 3] = b"abc"
-    one, other = pages.private(), pages.private()
-    one[at] = 0
-    assert other[at : at + 3] == b"abc"
 
 
 @pytest.mark.parametrize("mode", ["r", "r+", "c"])

@@ -212,7 +212,7 @@ def test_nothing_of_a_life_that_ended_reaches_the_next(kit):
     driver.run_for(0.001)
     host.restart("a")
     assert abandoned == [("a", 1, 9)]
-    started[0](9, "late")
+    started[0]([(9, "late")])
     host.saved("a", 1, 1)
     driver.run_for(1)
     assert [event for _, event in host.machine("a").seen] == []
@@ -446,7 +446,7 @@ def test_ends_that_come_together_are_one_event_a_node(kit):
     stage.host.ask("b", (4,), lambda *_: None)
     stage.driver.run_for(0)
     for attempt in (2, 1, 4, 3):
-        done[attempt](attempt, f"{attempt} is done")
+        done[attempt]([(attempt, f"{attempt} is done")])
     stage.driver.run_for(0)
     assert stage.seen("a")[-2:] == [
         Finished(((2, "2 is done"), (1, "1 is done"))),

@@ -68,7 +68,7 @@ class Processes:
                     break
                 if what == "done":
                     attempt, ended = rest
-                    life.dones.pop(attempt)(attempt, ended)
+                    life.dones[attempt](ended)
                 else:
                     self.cluster._ask(node_id, *rest, nobody)
         if self.alive.pop((node_id, incarnation), None) is not None:

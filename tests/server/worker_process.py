@@ -28,22 +28,18 @@ def main(folder, settings):
             pickle.dump(news, sink)
             sink.flush()
 
-    def later(seconds, fn):
-        loop.call_soon_threadsafe(loop.call_later, seconds, fn)
-
     launcher = worker_launcher(
         shared_values(folder),
         clock=lambda: time.monotonic() - began,
-        later=later,
         tell=lambda worker, wait: say("wait", wait),
         **settings,
     )
 
     def launch(node_id, incarnation, attempt, order):
         try:
-            launcher.launch(node_id, incarnation, attempt, order, lambda *ended: say("done", *ended))
+            launcher.launch(node_id, incarnation, attempt, order, lambda ends: say("done", attempt, ends))
         except Exception as error:
-            say("done", attempt, error)
+            say("done", attempt, [(attempt, error)])
 
     while True:
         try:

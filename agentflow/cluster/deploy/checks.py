@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import math
 import warnings
 from collections.abc import Mapping
@@ -9,13 +10,14 @@ from typing import Any
 
 import msgspec
 
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WorkerSpec
+from agentflow.cluster.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.executors.choose import ENGINES
+from agentflow.executors.cores import core_count
 from agentflow.numeric import number, seconds, whole
 from agentflow.tracebacks import level_of_caller
 from agentflow.transport.network import Network
@@ -131,17 +133,24 @@ def check_parts(*, config: Any, health: Any, network: Any, name: Any) -> None:
         raise InvalidConfig(f"name must be a non-empty string, not {name!r}", field="name")
 
 
-def worker_specs(workers: Any, *, max_tasks: int = MAX_TASKS, engines: bool = False) -> list[WorkerSpec]:
+def worker_specs(
+    workers: Any, *, max_tasks: int = MAX_TASKS, executor: Any = None, engines: bool = False
+) -> list[WorkerSpec]:
     """Turn `workers=4` or `workers={"default": 4, "gpu": 1}` into one specification a worker.
 
     Where there may be `engines`, a group may name an executor of its own: it is one worker, of as many tasks at
-    once as the executor says it has places.
+    once as the executor says it has places. If the cluster's `executor` is "processes", numbers that were left at
+    their defaults are chosen so that there is one process for each core.
 
     Examples
     --------
     >>> [spec.group for spec in worker_specs({"default": 1, "gpu": 2})]
     ['default', 'gpu', 'gpu']
     """
+    has_processes = isinstance(executor, str) and executor == "processes"
+    if has_processes and isinstance(workers, Default):
+        slots = 1 if isinstance(max_tasks, Default) else whole(max_tasks) or 1
+        workers = max(min(workers, core_count() // slots), 1)
     groups = workers if isinstance(workers, Mapping) else {"default": workers}
     specs = []
     for group, count in groups.items():
@@ -158,6 +167,17 @@ def worker_specs(workers: Any, *, max_tasks: int = MAX_TASKS, engines: bool = Fa
         if amount < 0:
             raise InvalidConfig(f"workers must be ≥ 0, not {workers!r}", field="workers")
         specs += [checked_spec(WorkerSpec(group, max_tasks))] * amount
+    if has_processes and isinstance(max_tasks, Default):
+        return _sharing_cores(specs)
+    return specs
+
+
+def _sharing_cores(specs: list[WorkerSpec]) -> list[WorkerSpec]:
+    """Divide the cores among the workers that have no executor of their own; each gets at least one slot."""
+    sharing = [at for at, spec in enumerate(specs) if spec.executor is None]
+    for i, at in enumerate(sharing):
+        slots = (core_count() + len(sharing) - 1 - i) // len(sharing)
+        specs[at] = dataclasses.replace(specs[at], max_tasks=max(slots, 1))
     return specs
 
 
@@ -169,11 +189,13 @@ def _is_engine(value: Any) -> bool:
 
 def places_of(executor: Any) -> int:
     """How many calls an executor runs at once, as far as it says."""
+    if isinstance(executor, str) and executor == "processes":
+        return core_count()
     places = getattr(executor, "_max_workers", None)
     client: Any = executor if hasattr(executor, "nthreads") else getattr(executor, "_client", None)
     if places is None and callable(getattr(client, "nthreads", None)):
         places = sum(client.nthreads().values())  # Dask's threads, of all its workers
-    return places if isinstance(places, int) and places > 0 else MAX_TASKS
+    return places if isinstance(places, int) and places > 0 else int(MAX_TASKS)
 
 
 def checked_spec(spec: WorkerSpec) -> WorkerSpec:

@@ -34,8 +34,8 @@ class Deployment(MasterNodes):
     ----------
     host, raft, health, masters, seed, compact_after, disk, patience
         As of `MasterNodes`; by default a master's disk is in memory and outlives a kill.
-    ahead : int
-        How many times the tasks that it runs at once a worker takes ahead, while they are brief.
+    executor : optional
+        What runs the tasks of workers that name no executor of their own.
     """
 
     starts_nodes: ClassVar[bool] = True
@@ -53,7 +53,7 @@ class Deployment(MasterNodes):
         seed: int,
         compact_after: int | None = None,
         disk: Callable[[NodeId], Any] = MemoryDisk,
-        ahead: int = 0,
+        executor: Any = None,
         patience: float = 0.0,
     ) -> None:
         super().__init__(
@@ -66,7 +66,7 @@ class Deployment(MasterNodes):
             disk=disk,
             patience=patience,
         )
-        self.ahead = ahead
+        self.executor = executor
         self.health = health
         self.changes = MembershipChanges(self)
         self.worker_specs: dict[NodeId, WorkerSpec] = {}
@@ -124,11 +124,17 @@ class Deployment(MasterNodes):
 
     def _make_worker(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
         epoch = incarnation * EPOCHS_PER_LIFE
-        spec = self.worker_specs[node_id]
-        registration = spec.registration(
-            node_id, epoch, self.ahead * spec.max_tasks if spec.executor is None else 0
-        )
+        registration = self.worker_specs[node_id].registration(node_id, epoch, self.executor)
         return Worker(registration, self.master_ids, self.health.heartbeat_interval_secs, now)
+
+    def executor_of(self, spec: WorkerSpec) -> Any:
+        """Return what runs the tasks of a worker."""
+        return self.executor if spec.executor is None else spec.executor
+
+    def process_count(self) -> int:
+        """Count the slots of all workers whose tasks run in processes of our own."""
+        specs = list(self.worker_specs.values())
+        return sum(spec.max_tasks for spec in specs if self.executor_of(spec) == "processes")
 
     def remove_worker(self, worker_id: NodeId) -> None:
         """Take a worker off the host."""

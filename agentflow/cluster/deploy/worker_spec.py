@@ -11,8 +11,16 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.numeric import number, whole
 
-MAX_TASKS: Final = 4
+
+class Default(int):
+    """A number that nobody chose, so that it can be fitted to the machine."""
+
+
+MAX_TASKS: Final = Default(4)
 """How many tasks a worker runs at once, unless it is told otherwise."""
+
+WORKERS: Final = Default(4)
+"""How many workers a cluster has, unless it is told otherwise."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -38,7 +46,7 @@ class WorkerSpec:
     """
 
     group: str = "default"
-    max_tasks: int = MAX_TASKS
+    max_tasks: int = int(MAX_TASKS)
     cpu_cores: float = 4.0
     gpu_count: int = 0
     resources: Mapping[str, float] = dataclasses.field(default_factory=dict)
@@ -70,8 +78,9 @@ class WorkerSpec:
             if found is None or not found >= 0:
                 raise InvalidConfig(f"resource {name!r} must be ≥ 0, not {amount!r}", field="resources")
 
-    def registration(self, worker_id: NodeId, epoch: int, ahead: int = 0) -> RegisterWorker:
-        """The command by which a worker of this kind registers."""
+    def registration(self, worker_id: NodeId, epoch: int, executor: Any = None) -> RegisterWorker:
+        """The command by which a worker of this kind registers; `executor` is the cluster's."""
+        executor = executor if self.executor is None else self.executor
         resources = dict(self.resources)
         if self.gpu_count:
             resources["gpu"] = float(self.gpu_count)
@@ -83,5 +92,6 @@ class WorkerSpec:
             cpu_cores=float(self.cpu_cores),
             resources=tuple(sorted((name, float(amount)) for name, amount in resources.items())),
             attributes=tuple(sorted(self.attributes.items())),
-            ahead=ahead,
+            # Only our own threads and processes can return the tasks of a batch that they have not begun.
+            takes_batches=isinstance(executor, str) and executor in ("threads", "processes"),
         )

@@ -64,6 +64,10 @@ class AnnouncedValues:
         """Return the value to lend from; raise `ObjectLost` if it is not there."""
         return self._found().kept(key)
 
+    def take(self, key: Key) -> Kept:
+        """Return the value for its last reader."""
+        return self._found().take(key)
+
     def delete(self, key: Key) -> bool:
         """Remove a value; return whether there was one."""
         return self._found().delete(key)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from agentflow.cluster.deploy.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.cluster.deploy.masters import master_names
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS
+from agentflow.cluster.deploy.worker_spec import MAX_TASKS, Default
 from agentflow.cluster.processes.home import FORMAT, HomeSettings, new_cluster_id
 from agentflow.cluster.processes.home_deployment import settings_of
 from agentflow.cluster.processes.usual_settings import HEALTH, raft_config
@@ -55,7 +55,8 @@ def founding_settings(
     names = master_names(masters)
     raft, watch = config or raft_config(thrifty=True), health or HEALTH
     specs = [
-        dataclasses.replace(spec, executor=executor) for spec in worker_specs(workers, max_tasks=max_tasks)
+        dataclasses.replace(spec, executor=executor)
+        for spec in worker_specs(workers, max_tasks=max_tasks, executor=executor)
     ]
     return HomeSettings(
         format=FORMAT,
@@ -63,9 +64,9 @@ def founding_settings(
         began=time.time(),
         asked={
             "masters": masters,
-            "workers": dict(workers) if isinstance(workers, Mapping) else workers,
+            "workers": dict(workers) if isinstance(workers, Mapping) else _plain(workers),
             "executor": executor,
-            "max_tasks": max_tasks,
+            "max_tasks": _plain(max_tasks),
         },
         raft={**{each: getattr(raft, each) for each in raft.__dataclass_fields__}, "peers": names},
         health={each: getattr(watch, each) for each in watch.__dataclass_fields__},
@@ -79,6 +80,10 @@ def founding_settings(
         lock_ttl_secs=ClusterLocks(locks, lock_ttl_secs).ttl_s,
         trace_limit=100_000,
     )
+
+
+def _plain(number: Any) -> Any:
+    return int(number) if isinstance(number, Default) else number
 
 
 def _checked_linger(linger_secs: Any) -> float:

@@ -23,8 +23,8 @@ from agentflow.ids import NodeId
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
-FORMAT: Final = 1
-"""The format of `cluster.json` and of the folder."""
+FORMAT: Final = 2
+"""The format of `cluster.json` and of the folder. Format 1 differs only in the format of the masters' disks."""
 
 
 class WorkerSettings(msgspec.Struct, frozen=True):
@@ -142,6 +142,22 @@ class Home:
                 field="home",
             )
         return found
+
+    def check_release(self) -> None:
+        """Refuse a home whose processes run a release that this one cannot talk to."""
+        settings = self.settings()
+        if settings.format < FORMAT and any(map(self.is_alive, (*settings.masters, *settings.workers))):
+            raise InvalidConfig(
+                f"the processes at {self.folder} run an older release of agentflow, which places tasks by other rules; "
+                f"end them with `agentflow stop {self.folder}` and open it again. Its runs and values stay",
+                field="home",
+            )
+
+    def upgrade(self) -> None:
+        """Give a home this format before this release starts a node there: older ones then refuse it."""
+        if self.settings().format < FORMAT:
+            self.check_release()
+            self.change(lambda settings: msgspec.structs.replace(settings, format=FORMAT))
 
     def change(self, change: Callable[[HomeSettings], HomeSettings]) -> HomeSettings:
         """Change the settings, one process at a time; return the new ones."""

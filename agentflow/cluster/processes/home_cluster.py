@@ -18,7 +18,7 @@ import msgspec
 
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.deploy.checks import check_parts, checked_masters
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS
+from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.cluster.explaining import Situation
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.agent_registry import AgentRegistry
@@ -91,7 +91,7 @@ class HomeCluster(ProcessCluster):
     def __init__(
         self,
         masters: int = 3,
-        workers: int | Mapping[str, Any] = 4,
+        workers: int | Mapping[str, Any] = WORKERS,
         *,
         home: str | os.PathLike[str],
         max_tasks: int = MAX_TASKS,
@@ -133,6 +133,7 @@ class HomeCluster(ProcessCluster):
         self._reopening = f"af.Cluster(home={str(self.home.folder)!r})"
         settings, is_new = self.home.found(lambda: wanted)
         if not is_new:
+            self.home.check_release()
             given = {field: value for field, value in asked.items() if value != usual[field].default}
             check_fits(self.home, settings, wanted, given)
         certify(self.home, settings.cluster, USER, Role.CLIENT)

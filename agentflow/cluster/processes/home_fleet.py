@@ -128,6 +128,7 @@ class HomeFleet(ProcessFleet):
 
     def start(self, *nodes: NodeId) -> None:
         """Begin to start processes; those that live already stay."""
+        self.home.upgrade()
         self._begun = nodes
         for node_id in nodes:
             self._certify(node_id)

@@ -178,7 +178,7 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
 def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
     # The masters call a worker offline that they do not hear; the host knows that it is down.
     status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker)
-    running = len(worker.running)
+    running = worker.active
     return WorkerStatus(
         worker.id, worker.group, status, running, worker.slots, worker.load, age, worker.reason or ""
     )

@@ -186,7 +186,7 @@ def standing_of(worker: WorkerState) -> str:
         return "OFFLINE"
     if worker.draining:
         return "DRAINING"
-    return "BUSY" if len(worker.running) >= worker.slots else "ACTIVE"
+    return "BUSY" if worker.active >= worker.slots else "ACTIVE"
 
 
 def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
@@ -197,7 +197,7 @@ def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
             worker.id,
             standing_of(worker),
             worker.group,
-            len(worker.running),
+            worker.active,
             worker.slots,
             worker.load,
             ages.get(worker.id) if worker.alive else None,

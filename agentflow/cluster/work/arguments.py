@@ -81,14 +81,20 @@ def keep_calls(
     return kept, lent
 
 
-def keep_again(calls: list[Call | None], changeable: Collection[int]) -> dict[int, Notes]:
-    """Keep calls that were read from a file, in their places; return how those are copied that a task could change."""
+def keep_again(
+    calls: list[Call | None], changeable: Collection[int], *, is_writable: bool = False
+) -> dict[int, Notes]:
+    """Keep calls that were read from a file, in their places; return how those are copied that a task could change.
+
+    Large arrays that many of them take are lent read-only, unless every argument `is_writable`.
+    """
     keeper = ValueKeeper()
     for at in changeable:
         call = calls[at]
         assert call is not None, "a task without a function takes nothing"
         calls[at] = _keep(keeper, call)
-    keeper.done((call.args, call.kwargs) for call in map(calls.__getitem__, changeable) if call is not None)
+    takers = () if is_writable else map(calls.__getitem__, changeable)
+    keeper.done((call.args, call.kwargs) for call in takers if call is not None)
     return dict.fromkeys(changeable, keeper.notes)
 
 

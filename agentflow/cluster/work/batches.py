@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.map_items import items_of
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.numeric import whole
@@ -64,6 +65,6 @@ def map_in_batches(
         )
     if isinstance(items, str | bytes) or not isinstance(items, Iterable):
         raise InvalidConfig(f"chunksize= divides a list or a range, not {items!r}", field="chunksize")
-    items = list(items)
+    items = items_of(items, count)
     parts = flow.map(InBatches(fn), [items[at : at + count] for at in range(0, len(items), count)], **options)
     flow.add(joined, parts, id=f"{parts.id}/all")

@@ -9,20 +9,21 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Collection
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.cluster.work.failures import report_of, shorten, without_frames
+from agentflow.core.control.batching import CALLS
 from agentflow.core.control.commands import Completion, ErrorReport, Settlement, TaskKind
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.clock import sleeper
-from agentflow.core.scheduling.handles import items_of
+from agentflow.core.scheduling.map_items import items_of
 from agentflow.errors import (
     AgentflowError,
     NotYet,
@@ -35,10 +36,14 @@ from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import Key, ObjectStore
 from agentflow.objects.copying import Copying
-from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, together
+from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
+from agentflow.objects.temporary_values import TemporaryValue
 
-CALL, ITEM, COMPLETED = TaskKind.CALL, TaskKind.ITEM, Settlement.COMPLETED
+CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
 """By name, an enumeration's member costs more than the call of an empty function."""
+
+_STORED_AS_IT_IS: Final = IMMUTABLE | {Kept, TemporaryValue}
 
 READ_ONLY = (
     f"Arrays of {MUCH >> 20} MiB and more that over {MANY_TAKERS} tasks take are lent to them to read only; to change "
@@ -48,6 +53,9 @@ READ_ONLY = (
 
 Refer: TypeAlias = Callable[[Key], Any]
 """Gives what a value can be read by elsewhere, or None."""
+
+Given: TypeAlias = dict[AttemptId, Kept]
+"""Inputs that a task gets from its batch and not from the store, by the attempts that made them."""
 
 
 class Missing(msgspec.Struct, frozen=True):
@@ -78,7 +86,17 @@ BELIEVED_SECS: Final = 0.01
 
 
 class GivenBack(Exception):
-    """The worker gives back an order that it had ahead and has not begun; see `core.control.prefetch`."""
+    """The worker returns an order of a batch that it has not begun."""
+
+
+class BatchLost(Exception):
+    """The outcome of a task went with its batch; the text says how."""
+
+
+class Unstored(NamedTuple):
+    """In place of a result that a later task of the batch has consumed."""
+
+    size: int
 
 
 class CallRunner:
@@ -94,6 +112,8 @@ class CallRunner:
         Gives the seconds of the cluster.
     prepare : callable
         Called before the calls of a run are read.
+    speed : callable
+        Gives the cluster's seconds per real second.
     """
 
     def __init__(
@@ -102,28 +122,27 @@ class CallRunner:
         max_result_bytes: int | None = None,
         clock: Callable[[], float] = time.monotonic,
         prepare: Callable[[], object] = lambda: None,
+        speed: Callable[[], float] = lambda: 1.0,
     ) -> None:
         self.objects = objects
         self.clock = clock
+        self.speed = speed
         self.max_result_bytes = max_result_bytes
         self._prepare = prepare
         self._latest: tuple[str, CallTable | None, float] = ("", None, 0.0)
         """A payload, its table, and until when that is believed without a look at the store."""
 
-    def perform(self, order: Order) -> Any:
-        """Do what an order says, on the thread that calls.
+    def perform(self, order: Order, given: Given | None = None) -> Any:
+        """Do what an order says, on the thread that calls; `given` is emptied.
 
         What is put together of other tasks' values comes as it is to be kept: see `here`.
         """
         kind = order.kind
-        if kind is not CALL and kind is not ITEM:
-            if kind is TaskKind.GATHER:
-                return self._gather(order)
-            if kind is TaskKind.EXPAND:
-                return self._expand(order)
-            if kind is TaskKind.JOIN:
-                return self._join(order)
-        fn, args, kwargs = self._resolve(order)
+        if kind is not CALL and kind not in CALLS:
+            return self._combine(order)
+        fn, args, kwargs = self._resolve(order, given=given)
+        if given:
+            given.clear()  # a task may return its input, which is then stored without a copy only if nothing refers to it
         spans = spans_here()
         try:
             if spans is not None and fn is not None:
@@ -157,15 +176,13 @@ class CallRunner:
 
     def is_users(self, order: Order) -> bool:
         """Whether the order is a call of a function of the user's."""
-        if order.kind in (TaskKind.GATHER, TaskKind.EXPAND, TaskKind.JOIN):
-            return False
-        return self._table(order).calls[order.call] is not None
+        return order.kind in CALLS and self.table(order).calls[order.call] is not None
 
     def sleeps(self, order: Order) -> float | None:
         """How many seconds the order's call sleeps, if that is all it does; else None."""
         if not self.is_kept(order) or not self.is_users(order):
             return None
-        call = self._table(order).calls[order.call]
+        call = self.table(order).calls[order.call]
         assert call is not None, "a call of the user's"
         if call.fn is not time.sleep and call.fn is not sleeper():
             return None
@@ -184,9 +201,10 @@ class CallRunner:
 
     def traceparent(self, order: Order) -> str:
         """Name the span of the order's run; empty if nobody traces it."""
-        return self._table(order).traceparent
+        return self.table(order).traceparent
 
-    def _table(self, order: Order) -> CallTable:
+    def table(self, order: Order) -> CallTable:
+        """Return the calls of the workflow that an order's task came with."""
         payload, table, until = self._latest
         if table is None or payload != order.payload or time.monotonic() > until:
             if payload != order.payload:
@@ -197,43 +215,68 @@ class CallRunner:
         return table
 
     def _resolve(
-        self, order: Order, refer: Refer | None = None, *, lends: bool = True
+        self, order: Order, refer: Refer | None = None, *, lends: bool = True, given: Given | None = None
     ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
         """The function of an order, and its arguments with values in the handles' places.
 
         They are the attempt's own, unless nobody `lends` them: then they are only looked at, or pickled.
         """
-        table = self._table(order)
+        table = self.table(order)
         call = table.calls[order.call]
         if call is None:
             return None, (), {}
         notes = table.lent.get(order.call)
-        is_item = order.kind is ITEM
-        if not is_item and not call.has_handles:
+        if not call.has_handles:
             if notes is None or not lends:
                 return call.fn, call.args, call.kwargs
             lent: tuple[Any, Any, Any] = Copying((notes,)).copy_all((call.fn, call.args, call.kwargs))
             return lent
         loan = Loan((notes,))
+        inputs = _Inputs(self.objects, order, table, loan, given, refer, consumes=lends)
+        args = call.args
+        if order.kind is CALL:
+            lookup = inputs.lookup
+            args = tuple(
+                [lookup(each) if type(each) is TaskHandle else substitute(each, lookup) for each in args]
+            )
+        else:
+            first = inputs.borrow(*order.inputs[0], is_shared=False)
+            args = (first[order.item] if order.kind is ITEM else first, *substitute(args[1:], inputs.lookup))
+        parts = (call.fn, args, substitute(call.kwargs, inputs.lookup) if call.kwargs else {})
+        if not lends or (notes is None and not loan.known):  # nothing in it is stored and changeable
+            return parts
         if notes is None:
             loan.own(call.fn)
-        lookup = self._lookup(order, table, loan, refer)
-        args, kwargs = call.args, call.kwargs
-        if is_item:
-            items = self._value(order, *order.inputs[0])
-            args = (loan.borrow(items)[order.item], *substitute(args[1:], lookup))
-        else:
-            args = substitute(args, lookup)
-        parts = (call.fn, args, substitute(kwargs, lookup))
-        return loan.copy_all(parts) if lends else parts
+        lent = loan.copy_all(parts)
+        return lent
+
+    def _combine(self, order: Order) -> Any:
+        """Do what is no call of the user's: list the items of a map, or put values together."""
+        match order.kind:
+            case TaskKind.EXPAND:
+                return self._expand(order)
+            case TaskKind.GATHER:
+                return self._gather(order)
+            case TaskKind.JOIN:
+                return self._join(order)
+            case TaskKind.OPTIONAL_GATHER:
+                try:
+                    return self._gather(order)
+                except InputsLost:
+                    return Unstored(0)
+        assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
+        return None
 
     def _expand(self, order: Order) -> Kept:
-        table = self._table(order)
+        table = self.table(order)
         call = table.calls[order.call]
         assert call is not None, "an expander has the call of its map"
-        loan = Loan()
-        items = items_of(self._lookup(order, table, loan)(call.args[0]))
-        return Kept(items, loan.notes_of_all())
+        at, name = table.position[call.args[0].id], call.args[0].id
+        attempt = dict(order.inputs).get(at)
+        source = Kept(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
+        items = together([source], lambda values: items_of(values[0]))
+        items.is_large = False  # each item has one reader
+        return items
 
     def _gather(self, order: Order) -> Kept:
         found = dict(order.inputs[1:])
@@ -241,7 +284,7 @@ class CallRunner:
 
     def _join(self, order: Order) -> Kept:
         """The value of the workflow that a task returned: that of its only end, or of each by name."""
-        made_by, table = dict(order.inputs), self._table(order)
+        made_by, table = dict(order.inputs), self.table(order)
 
         def value_of(name: TaskId) -> Kept:
             at = table.position[name]
@@ -259,35 +302,10 @@ class CallRunner:
         try:
             return self.objects.kept(("value", attempt))
         except ObjectLost:
-            lost = [each for each, maker in order.inputs if ("value", maker) not in self.objects]
-            raise InputsLost(tuple(each + order.base for each in lost or [task])) from None
-
-    def _lookup(
-        self, order: Order, table: CallTable, loan: Loan, refer: Refer | None = None
-    ) -> Callable[[TaskHandle | MapHandle], Any]:
-        made_by = dict(order.inputs)
-        position = table.position
-
-        def value_of(name: TaskId) -> Any:
-            at = position[name]
-            attempt = made_by.get(at)
-            if attempt is None:
-                return Missing(name, StateCode(dict(order.missing).get(at, StateCode.PENDING)).name)
-            if refer is not None and (found := refer(("value", attempt))) is not None:
-                return found
-            kept = self._value(order, at, attempt)
-            is_for_many = kept.is_large and (order.kind is ITEM or table.takers_of(at) > MANY_TAKERS)
-            return loan.borrow(kept, is_for_many=is_for_many)
-
-        def lookup(handle: TaskHandle | MapHandle) -> Any:
-            if isinstance(handle, MapHandle) and handle.static:
-                return [value_of(each.id) for each in handle]
-            return value_of(handle.id)
-
-        return lookup
+            raise _inputs_lost(self.objects, order, task) from None
 
     def complete(self, order: Order, outcome: CallOutcome, *, keep: bool = True) -> Completion:
-        """Keep what an attempt made, and say in the log's words how it ended."""
+        """Keep what an attempt made, and say in the log's words how it ended. The value is taken out of `outcome`."""
         try:
             return self._completion(order, outcome, keep)
         except Exception as error:
@@ -300,32 +318,12 @@ class CallRunner:
         if stdout:
             stdout = sendable(stdout)
         if error is None:
-            grown, kind = None, order.kind
-            if isinstance(outcome.value, Workflow) and kind in (CALL, ITEM):
-                grown, table = compile_growth(outcome.value)
-                table.traceparent = self.traceparent(order)
-                size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
-            else:
-                size = self.objects.put(("value", order.attempt), outcome.value) if keep else 0
-                if self.max_result_bytes is not None and size > self.max_result_bytes:
-                    self.objects.delete(("value", order.attempt))
-                    raise _too_large(order, size, self.max_result_bytes)
-            items = -1 if kind is CALL or kind is not TaskKind.EXPAND else len(outcome.value.value)
-            return Completion(
-                order.attempt,
-                COMPLETED,
-                outcome.started,
-                outcome.finished,
-                outcome.cpu_s,
-                size,
-                None,
-                stdout,
-                items,
-                (),
-                grown,
-            )
+            return self._store(order, outcome, stdout, keep)
         if isinstance(error, GivenBack):
             return Completion(order.attempt, Settlement.RETURNED, outcome.started, outcome.finished)
+        if isinstance(error, BatchLost):
+            report = ErrorReport("BatchLost", sendable(shorten(str(error), 500)))
+            return Completion(order.attempt, Settlement.LOST, outcome.started, outcome.finished, error=report)
         if isinstance(error, ObjectLost):
             error = self._lost_elsewhere(order, error)
         if isinstance(error, InputsLost):
@@ -357,6 +355,45 @@ class CallRunner:
             stdout,
         )
 
+    def _store(self, order: Order, outcome: CallOutcome, stdout: str, keep: bool) -> Completion:
+        """Store the value of an attempt that returned, or the workflow that it returned in place of one."""
+        value, outcome.value = outcome.value, None
+        kind, grown, size = type(value), None, 0
+        items = len(value.value) if order.kind is EXPAND else -1
+        if kind is Unstored:
+            size = value.size
+        elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
+            grown, table = compile_growth(value)
+            table.traceparent = self.traceparent(order)
+            size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
+        elif keep:
+            if kind not in _STORED_AS_IT_IS:
+                value = Result(value, functools.partial(self._count_readers, order))
+            size = self.objects.put(("value", order.attempt), value)
+            if self.max_result_bytes is not None and size > self.max_result_bytes:
+                self.objects.delete(("value", order.attempt))
+                raise _too_large(order, size, self.max_result_bytes)
+        started, finished, is_unstored = outcome.started, outcome.finished, kind is Unstored
+        return Completion(
+            order.attempt,
+            COMPLETED,
+            started,
+            finished,
+            outcome.cpu_s,
+            size,
+            None,
+            stdout,
+            items,
+            (),
+            grown,
+            0.0,
+            is_unstored,
+        )
+
+    def _count_readers(self, order: Order) -> int:
+        """Count the tasks that take an order's result among their arguments; those of an item are not known here."""
+        return self.table(order).takers_of(order.call) if order.kind is CALL else 0
+
     def _lost_elsewhere(self, order: Order, error: ObjectLost) -> Exception:
         """Whether who carried out the call did not find an input of it: then that is made again."""
         lost = tuple(task + order.base for task, maker in order.inputs if error.key == ("value", maker))
@@ -367,10 +404,90 @@ class CallRunner:
 
     def _worth_retrying(self, order: Order, error: BaseException) -> bool:
         try:
-            wanted = self._table(order).retry_on.get(order.call)
+            wanted = self.table(order).retry_on.get(order.call)
         except (ObjectLost, Unpicklable):
             return False  # the run was released, or its functions cannot be read here: another try ends no better
         return is_worth_retrying(wanted, error)
+
+
+class _Inputs:
+    """The results of other tasks among the arguments of one attempt; each is looked up once.
+
+    Parameters
+    ----------
+    objects, order, table
+        Where values are, whose inputs these are, and its run's calls.
+    loan : Loan
+        Copies them afterwards.
+    given : dict, optional
+        Values that are not in the store.
+    refer : callable, optional
+        Gives references to put in the values' places.
+    consumes : bool
+        Whether the attempt may have a value itself that it is the last to read.
+    """
+
+    __slots__ = ("_found", "_given", "_last", "_loan", "_made_by", "_objects", "_order", "_refer", "_table")
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        order: Order,
+        table: CallTable,
+        loan: Loan,
+        given: Given | None,
+        refer: Refer | None,
+        *,
+        consumes: bool,
+    ) -> None:
+        self._objects = objects
+        self._order = order
+        self._table = table
+        self._loan = loan
+        self._given = given
+        self._refer = refer
+        self._last = order.last if consumes else ()
+        self._made_by = dict(order.inputs)
+        self._found: dict[AttemptId, Any] = {}
+
+    def lookup(self, handle: TaskHandle | MapHandle) -> Any:
+        """Return what takes the place of a handle."""
+        if type(handle) is MapHandle and handle.static:
+            return [self.lookup(each) for each in handle]
+        at = self._table.position[handle.id]
+        attempt = self._made_by.get(at)
+        if attempt is None:
+            return _missing(self._order, handle.id, at)
+        if self._refer is not None and (reference := self._refer(("value", attempt))) is not None:
+            return reference
+        return self.borrow(at, attempt)
+
+    def borrow(self, task: int, attempt: AttemptId, *, is_shared: bool = True) -> Any:
+        """Return the value that an attempt made; it may be read-only if it `is_shared` with many other tasks."""
+        if attempt in self._found:
+            return self._found[attempt]
+        kept = self._given.get(attempt) if self._given else None
+        if kept is None:
+            key = ("value", attempt)
+            try:
+                kept = self._objects.take(key) if attempt in self._last else self._objects.kept(key)
+            except ObjectLost:
+                raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
+        is_for_many = is_shared and kept.is_large and self._table.takers_of(task) > MANY_TAKERS
+        value = self._found[attempt] = self._loan.borrow(kept, is_for_many=is_for_many)
+        return value
+
+
+def _missing(order: Order, name: TaskId, at: int) -> Missing:
+    return Missing(name, StateCode(dict(order.missing).get(at, StateCode.PENDING)).name)
+
+
+def _inputs_lost(
+    objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
+) -> InputsLost:
+    """Name all inputs of an order that are gone, of which `task` is the first that was noticed."""
+    lost = [each for each, maker in order.inputs if maker not in given and ("value", maker) not in objects]
+    return InputsLost(tuple(each + order.base for each in lost or [task]))
 
 
 def _told_by_task(order: Order, outcome: CallOutcome, error: NotYet | TaskSkipped, stdout: str) -> Completion:

@@ -6,9 +6,9 @@ the submission carries positions, options and that reference.
 
 from __future__ import annotations
 
+import functools
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from itertools import chain
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -22,10 +22,13 @@ from agentflow.cluster.work.unchanged import CodeMarks
 from agentflow.core.control.commands import Grown, RetryDelay, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
 from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.memory_order import memory_order
+from agentflow.core.scheduling.task_options import ids_of, name_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import Notes
+from agentflow.objects.lending import MANY_TAKERS
 
 ITEMS_SUFFIX = "/items"
 
@@ -64,9 +67,21 @@ class CallTable:
         them.
     traceparent : str
         The span of the run, if somebody traces it: the attempts' are its children.
+    shipped : object
+        What `CallShipper` has prepared of it for worker processes; None makes it start over.
     """
 
-    __slots__ = ("_takers", "about", "calls", "ends", "lent", "position", "retry_on", "traceparent")
+    __slots__ = (
+        "_takers",
+        "about",
+        "calls",
+        "ends",
+        "lent",
+        "position",
+        "retry_on",
+        "shipped",
+        "traceparent",
+    )
 
     def __init__(
         self,
@@ -83,20 +98,29 @@ class CallTable:
         self.lent = lent
         self.about: tuple[Workflow, CodeMarks] | bytes | None = None
         self.traceparent = ""
+        self.shipped: Any = None
         self._takers: Counter[int] | None = None
 
     def takers_of(self, at: int) -> int:
-        """How many tasks take the value of one among their arguments."""
+        """How many tasks take the value of one among their arguments; a map that expands later counts as many."""
         if self._takers is None:
-            calls = [call for call in self.calls if call is not None and call.has_handles]
-            handles = [find_handles((call.args, call.kwargs)) for call in calls]
-            tasks = [self._tasks_of(handle) for each in handles for handle in each]
-            self._takers = Counter(chain.from_iterable(tasks))
+            late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            takers: Counter[int] = Counter()
+            for each in range(len(self.calls)):
+                count = MANY_TAKERS + 1 if each in late else 1
+                takers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
+            self._takers = takers
         return self._takers[at]
 
-    def _tasks_of(self, handle: Any) -> list[int]:
-        is_map = isinstance(handle, MapHandle) and handle.static
-        return [self.position[each.id] for each in (handle if is_map else [handle])]
+    def taken_by(self, at: int, *, is_item: bool = False) -> dict[TaskId, int]:
+        """The tasks whose values a call takes, with their positions; for an item of a map, besides the item."""
+        call = self.calls[at]
+        if call is None or not call.has_handles:
+            return {}
+        names: list[TaskId] = []
+        for value in (*call.args[is_item:], *call.kwargs.values()):
+            names += [value.id] if type(value) is TaskHandle else ids_of(find_handles(value))
+        return {name: self.position[name] for name in names}
 
     def call_of(self, task: TaskId) -> Call | None:
         """Give a task's call as it was submitted, to look at and not to change; None if it has no function."""
@@ -139,6 +163,20 @@ class Parts(msgspec.Struct, frozen=True):
     option_of: tuple[int, ...]
     expands: tuple[tuple[int, int], ...]
     ends: tuple[int, ...]
+    functions: tuple[int, ...]
+    streams: tuple[tuple[int, int], ...]
+
+    def order(self) -> tuple[int, ...]:
+        """Give each task its place in an order that keeps few values alive.
+
+        It is empty if durations were given: the masters then start the critical path first.
+        """
+        if any(each.duration != DEFAULT_DURATION_SECS for each in self.options):
+            return ()
+        places = [0] * len(self.ids)
+        for place, task in enumerate(memory_order(self.dependencies), 1):
+            places[task] = place
+        return tuple(places)
 
 
 _PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
@@ -233,11 +271,36 @@ def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
         ends=tuple(
             position[each] for end in ends.values() for each in (end if isinstance(end, list) else [end])
         ),
+        functions=function_numbers(calls),
+        streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
     )
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     again = {i for i, node in nodes.items() if node.retries}
     kept, lent = keep_calls(calls, ids, again, flow.expansions)
     return parts, CallTable(kept, position, retry_on, ends, lent)
+
+
+def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
+    """Number the functions of calls from 0; empty if all have the same. Closures and partials of one function count as one."""
+    functions = [None if call is None else call.fn for call in calls]
+    numbers: dict[object, int] = {}
+    by_id: dict[int, int] = {}
+    for key, fn in dict(zip(map(id, functions), functions, strict=True)).items():
+        while type(fn) is functools.partial:
+            fn = fn.func
+        code = getattr(getattr(fn, "__func__", fn), "__code__", None)
+        by_id[key] = numbers.setdefault((type(fn), id(code) if code else name_of(fn)), len(numbers))
+    return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
+
+
+def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
+    """Yield the pairs of a map that expands later and a map over it whose items need only their own item of the first."""
+    for task, source in flow.expansions.items():
+        if isinstance(source, MapHandle) and task not in flow._barriers:
+            call = flow.calls[task]
+            is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
+            if not is_taken_whole and flow.tasks[task].when == _PLAIN.when:
+                yield source.id, task
 
 
 def compile_flow(
@@ -265,6 +328,9 @@ def compile_flow(
     """
     parts, table = take_apart(flow)
     kept, budget = _kept(table.position, parts, keep)
+    passes_values = any(parts.dependencies) and any(
+        call is not None and call.has_handles for call in table.calls
+    )
     submission = SubmitRun(
         key=key,
         name=flow.name,
@@ -279,6 +345,9 @@ def compile_flow(
         taken=tuple((table.position[task], attempt) for task, attempt in (taken or {}).items()),
         sources=tuple((table.position[task], out.run, out.task) for task, out in flow.sources.items()),
         origin=flow.origin,
+        order=parts.order() if passes_values else (),
+        functions=parts.functions,
+        streams=parts.streams,
     )
     return submission, table
 
@@ -290,7 +359,17 @@ def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
     parts, table = take_apart(flow)
-    grown = Grown(parts.ids, parts.dependencies, parts.options, parts.option_of, parts.expands, parts.ends)
+    grown = Grown(
+        parts.ids,
+        parts.dependencies,
+        parts.options,
+        parts.option_of,
+        parts.expands,
+        parts.ends,
+        parts.order(),
+        parts.functions,
+        parts.streams,
+    )
     return grown, table
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.locks import ClusterLocks
@@ -20,9 +20,7 @@ from agentflow.core.nodes.worker import Wait
 from agentflow.errors import LockHeld
 from agentflow.executors import Runner
 from agentflow.ids import AttemptId, NodeId, RunId
-
-NUDGE_SECS = 0.002
-"""How often runners are looked after while work waits there."""
+from agentflow.runtime.ports import Report
 
 _log = logging.getLogger("agentflow")
 
@@ -42,8 +40,6 @@ class RunnerLauncher:
         `make(worker id)` gives a runner, and whether it ends with that life of the worker.
     locks : ClusterLocks, optional
         Where the locks are that tasks declare.
-    later : callable, optional
-        `later(seconds, fn)` calls on the loop; without it nobody is nudged.
     tell : callable, optional
         `tell(worker id, wait)` tells a worker which attempt waits for a run; without it no place is lent.
     """
@@ -53,12 +49,9 @@ class RunnerLauncher:
         bench: CallRunner,
         make: Callable[[NodeId], tuple[Runner, bool]],
         locks: ClusterLocks | None = None,
-        later: Callable[[float, Callable[[], None]], None] | None = None,
         tell: Callable[[NodeId, Wait], None] | None = None,
     ) -> None:
         self._tell = tell
-        self._later = later
-        self._is_nudging = False
         self._bench = bench
         self._make = make
         self.locks = locks
@@ -112,36 +105,20 @@ class RunnerLauncher:
         node_id: NodeId,
         incarnation: int,
         attempt: AttemptId,
-        work: Order,
-        done: Callable[[AttemptId, Completion | LockHeld], None],
+        work: Order | Sequence[Order],
+        done: Report,
     ) -> None:
-        """Start an order on its worker's runner."""
+        """Start an order, or those of a batch, on its worker's runner."""
         born, life = self._lives.get(node_id, _NO_LIFE)
         if life is None or born != incarnation:
             life = self._begin(node_id, incarnation, done)
         life.start(work)
-        if self._later is not None and not self._is_nudging:
-            self._is_nudging = True
-            self._later(NUDGE_SECS, self._nudge)
 
-    def _ended(
-        self,
-        done: Callable[[AttemptId, Completion | LockHeld], None],
-        attempt: AttemptId,
-        completion: Completion | LockHeld,
-    ) -> None:
+    def _ended(self, done: Report, ends: Sequence[tuple[AttemptId, Completion | LockHeld]]) -> None:
         if self._overdue:
-            self._overdue.pop(attempt, None)
-        done(attempt, completion)
-
-    def _nudge(self) -> None:
-        self._is_nudging = False
-        if self.is_closing or self._later is None:
-            return
-        waiting = [life for _, life in self._lives.values() if life.nudge()]
-        if waiting:
-            self._is_nudging = True
-            self._later(NUDGE_SECS, self._nudge)
+            for attempt, _ in ends:
+                self._overdue.pop(attempt, None)
+        done(ends)
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Take an attempt out of its runner's queue, or want its result no more."""
@@ -162,9 +139,7 @@ class RunnerLauncher:
             level = logging.WARNING if len(self.overdue_of(order.run)) == 1 else logging.DEBUG
             _log.log(level, fact, order.id, order.run, left, extra={"node": node_id, "attempt": attempt})
 
-    def _begin(
-        self, node_id: NodeId, incarnation: int, done: Callable[[AttemptId, Completion | LockHeld], None]
-    ) -> WorkerRunner:
+    def _begin(self, node_id: NodeId, incarnation: int, done: Report) -> WorkerRunner:
         self.retire(node_id)
         ended = functools.partial(self._ended, done)
         tell = None if self._tell is None else functools.partial(self._tell, node_id)

@@ -9,22 +9,26 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from agentflow.cluster.tracing.here import InContext, spans_here
-from agentflow.cluster.work.call_runner import CallRunner, GivenBack, InputsLost
+from agentflow.cluster.work.batch_run import BatchRun
+from agentflow.cluster.work.call_runner import BatchLost, CallRunner, Given, GivenBack, InputsLost
 from agentflow.cluster.work.current_task import CurrentTask, InTask, enter
 from agentflow.cluster.work.locks import ClusterLocks, LockedWork
+from agentflow.cluster.work.process_batch import ProcessBatch
+from agentflow.cluster.work.shipping import Shipper
 from agentflow.cluster.work.slot_lending import follow_threads, take_place
 from agentflow.core.control.commands import Completion
-from agentflow.core.control.prefetch import PATIENCE_NUDGES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
 from agentflow.errors import InvalidConfig, LockHeld
-from agentflow.executors import InlineRunner, Runner, ThreadRunner
-from agentflow.executors.base import Call, CallOutcome
+from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunner, captured_output
+from agentflow.executors.base import Call, CallOutcome, perform
 from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.objects import MemoryStore
+from agentflow.objects.throttle import Throttle
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock
@@ -46,7 +50,7 @@ class WorkerRunner:
     worker : str
         Whose life.
     done : callable
-        Is told each attempt with its completion, or what kept it from beginning; from any thread.
+        Takes attempts, each with its completion or what kept it from beginning; from any thread.
     locks : ClusterLocks, optional
         Where the locks are that tasks declare.
     tell : callable, optional
@@ -71,7 +75,7 @@ class WorkerRunner:
         bench: CallRunner,
         *,
         worker: NodeId,
-        done: Callable[[AttemptId, Completion | LockHeld], None],
+        done: Callable[[Sequence[tuple[AttemptId, Completion | LockHeld]]], None],
         locks: ClusterLocks | None,
         tell: Callable[[Wait], None] | None = None,
     ) -> None:
@@ -98,43 +102,112 @@ class WorkerRunner:
         self._spans: dict[AttemptId, Any] = {}
         """The spans of attempts that were sent elsewhere."""
         self._helper: Runner | None = None
-        self._first: int | None = None
-        self._waits = 0
+        self._batches: dict[AttemptId, BatchRun[Completion] | ProcessBatch] = {}
+        """What runs in our own threads and processes, by its first attempt."""
+        self._throttle = bench.objects.throttle if isinstance(bench.objects, MemoryStore) else Throttle()
+        self._shipper = Shipper(bench.objects) if isinstance(runner, ProcessRunner) else None
 
-    def nudge(self) -> bool:
-        """Help work along that waits beside threads at rest, or behind tasks that take long; say if any waits.
-
-        Tasks that were given ahead and have waited for a while go back to the leader: another worker may be free.
-        """
-        runner = self.runner
-        if not isinstance(runner, ThreadRunner):
-            return False
-        first = runner.nudge()
-        self._waits = self._waits + 1 if first is not None and first == self._first else 0
-        self._first = first
-        if self._waits >= PATIENCE_NUDGES:
-            self._waits, now = 0, self._bench.clock()
-            for key, done in runner.take_back():
-                done(key, CallOutcome(None, GivenBack(), now, now))
-        return first is not None
-
-    def start(self, order: Order) -> None:
-        """Start an order; its end is told to `done`."""
-        attempt, orders = order.attempt, self.orders
-        orders[attempt] = order
+    def start(self, work: Order | Sequence[Order]) -> None:
+        """Start an order, or the orders of a batch; their ends are told to `done`."""
+        orders = (work,) if isinstance(work, Order) else work
+        first = orders[0]
+        self.orders.update({order.attempt: order for order in orders})
         try:
-            if order.locks:
-                self._start_locked(order)
+            if first.locks:
+                self._start_locked(first)
             elif self._is_here:
-                self.runner.start(attempt, functools.partial(self._perform, order), self._finish)
+                self._start_here(orders)
+            elif self._shipper is not None and self._can_ship(orders):
+                self._start_in_process(orders, self._shipper)
             else:
-                self._runner_of(order).start(attempt, self._call_of(order, {}), self._finish)
+                self._start_alone(first, orders[1:])
+        except Exception as error:
+            if not first.batch:
+                self.orders.pop(first.attempt, None)
+                raise
+            self._fail(orders, error)
+
+    def _start_here(self, orders: Sequence[Order]) -> None:
+        """Run orders in a thread of our own."""
+        key, bench = orders[0].attempt, self._bench
+
+        def perform_one(order: Order, given: Given | None) -> CallOutcome:
+            call = functools.partial(self._perform, order, given)
+            return perform(call, bench.clock, captured_output.current())
+
+        def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
+            completion = bench.complete(order, outcome, keep=key not in self._unwanted)
+            return completion, completion.has_value
+
+        def ended(key: int, outcome: CallOutcome) -> None:
+            self._forget(key)
+            if outcome.error is None:
+                self._report(outcome.value)
+            else:
+                self._fail(orders, outcome.error)
+
+        batch = self._batches[key] = BatchRun(
+            orders, perform_one, finish, self._report, bench.max_result_bytes
+        )
+
+        def run() -> list[Completion]:
+            self._throttle.enter(key)
+            try:
+                return batch.run()
+            finally:
+                self._throttle.leave(key)
+
+        self.runner.start(key, run, ended)
+
+    def _can_ship(self, orders: Sequence[Order]) -> bool:
+        """Whether a process can run orders by itself; the span of a traced attempt is made here, around its call."""
+        first = orders[0]
+        return (len(orders) > 1 or self._bench.is_users(first)) and not self._bench.traceparent(first)
+
+    def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
+        assert isinstance(self.runner, ProcessRunner), "only that has a shipper"
+        key = orders[0].attempt
+        whole_call = functools.partial(self._call_of, held={})
+        batch = self._batches[key] = ProcessBatch(
+            orders, self._bench, shipper, worker=self._worker, whole_call=whole_call, report=self._report
+        )
+
+        def ended(key: int, outcome: CallOutcome) -> None:
+            self._forget(key)
+            batch.finish(key, outcome)
+
+        self.runner.start_prepared(key, batch.prepare, batch.receive, ended)
+
+    def _start_alone(self, order: Order, rest: Sequence[Order]) -> None:
+        """Give the runner an order's complete call, and return the rest of its batch."""
+        now = self._bench.clock()
+        if rest:
+            self._report(
+                [self._bench.complete(each, CallOutcome(None, GivenBack(), now, now)) for each in rest]
+            )
+        try:
+            self._runner_of(order).start(order.attempt, self._call_of(order, {}), self._finish)
         except InputsLost as lost:
-            now = self._bench.clock()
-            self._finish(attempt, CallOutcome(None, lost, now, now))
-        except BaseException:
-            orders.pop(attempt, None)
-            raise
+            self._finish(order.attempt, CallOutcome(None, lost, now, now))
+
+    def _report(self, completions: Sequence[Completion]) -> None:
+        """Pass on the completions of attempts that nobody has taken back."""
+        orders = self.orders
+        ends = [(each.attempt, each) for each in completions if orders.pop(each.attempt, None) is not None]
+        if ends:
+            self._done(ends)
+
+    def _fail(self, orders: Sequence[Order], error: BaseException) -> None:
+        """End the unfinished orders of a slot with an error that is none of their functions'."""
+        now = self._bench.clock()
+        if len(orders) > 1:
+            error = BatchLost(f"its batch of {len(orders)} tasks failed ({error!r}); each runs again alone")
+        left = [each for each in orders if each.attempt in self.orders]
+        self._report([self._bench.complete(each, CallOutcome(None, error, now, now)) for each in left])
+
+    def _forget(self, key: AttemptId) -> None:
+        self._batches.pop(key, None)
+        self._unwanted.discard(key)
 
     def _call_of(self, order: Order, held: Mapping[str, BlockingLock]) -> Call:
         if self._is_here or not self._bench.is_users(order):
@@ -168,14 +241,14 @@ class WorkerRunner:
             self.begun.discard(key)
         order = self.orders.pop(key, None)
         if order is not None:  # else it was taken back while its locks' thread had its end to tell
-            self._done(key, self._bench.complete(order, outcome, keep=keep))
+            self._done([(key, self._bench.complete(order, outcome, keep=keep))])
 
-    def _perform(self, order: Order) -> Any:
+    def _perform(self, order: Order, given: Given | None = None) -> Any:
         self._last[threading.get_ident()] = order
         take_place(self, order)
         if not order.locks:
             enter(order, self._worker)
-        return self._bench.perform(order)
+        return self._bench.perform(order, given)
 
     def _perform_there(self, order: Order, call: Call) -> Any:
         """Call, on a thread of somebody's pool, what knows nothing of where it runs."""
@@ -191,9 +264,13 @@ class WorkerRunner:
             waits = self.waits.setdefault(attempt, [])
             waits.append(run)
             is_first = len(waits) == 1
-        if is_first and self.lends and attempt in self.orders:
+        if is_first and self.lends and (order := self.orders.get(attempt)) is not None:
             assert self._tell is not None, "who lends can tell"
-            self.runner.replace(attempt)
+            batch = self._batches.get(order.batch)
+            if isinstance(batch, BatchRun):
+                batch.cut()  # what it waits for may need the tasks behind it
+            self._throttle.leave(order.batch or attempt)
+            self.runner.replace(order.batch or attempt)
             self._tell(Wait(attempt, run))
 
     def is_of(self, home: object) -> bool:
@@ -237,7 +314,7 @@ class WorkerRunner:
                 self._finish(attempt, outcome)
             else:
                 self.orders.pop(attempt, None)
-                self._done(attempt, outcome)
+                self._done([(attempt, outcome)])
 
         def gone() -> None:
             self.locked.pop(attempt, None)
@@ -261,13 +338,14 @@ class WorkerRunner:
         locked = self.locked.get(attempt)
         if not ((locked is not None and locked.take_back()) or self._runner_of(order).abandon(attempt)):
             return False
+        self._forget(attempt)
         self.orders.pop(attempt, None)
         if locked is not None:
             locked.withdraw()
         return True
 
     def _runner_of(self, order: Order) -> Runner:
-        if self._is_here or self._bench.is_users(order):
+        if self._is_here or (order.batch or order.attempt) in self._batches or self._bench.is_users(order):
             return self.runner
         if self._helper is None:
             name = f"{getattr(self.runner, 'name', 'runner')}/here"
@@ -283,8 +361,17 @@ class WorkerRunner:
         # It ends on a thread of its own, at any moment.
         if order is None or self._take_back(order):
             return None
-        self._unwanted.add(attempt)
-        return self._runner_of(order).replace(attempt)
+        key = order.batch or attempt
+        batch = self._batches.get(key)
+        if batch is None and key != attempt:  # its batch was taken back, or has just ended
+            self.orders.pop(attempt, None)
+            return None
+        self._unwanted.add(key)
+        if batch is not None and batch.cancel() != attempt:
+            self.orders.pop(attempt, None)
+            return None
+        self._throttle.leave(key)
+        return self._runner_of(order).replace(key)
 
     def forsake(self) -> None:
         """The worker has died: its locks are neither renewed nor given back."""
@@ -296,7 +383,11 @@ class WorkerRunner:
         for attempt, order in list(self.orders.items()):
             self._unwanted.add(attempt)
             self._take_back(order)
+        for batch in list(self._batches.values()):
+            batch.cancel()
         left = self.runner.close(timeout_secs) if self.owned else []
+        if self._shipper is not None:
+            self._shipper.close()
         if self._helper is not None:
             left += self._helper.close(timeout_secs)
         waiting = list(self.locked.values())

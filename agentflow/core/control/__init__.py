@@ -15,7 +15,8 @@ A task, from its submission to its end:
 1. `Plane._submit` makes the run's columns (`runs.start_run`). Tasks that wait for nothing enter the `ReadyQueue` of
    `placement` by `Tables._ready_all`; the others are PENDING.
 2. At the end of every batch `Plane._place` gives ready tasks to free workers. Each becomes RUNNING and gets a `Live`
-   attempt, and a `Start` is left for the leader, which fetches it with `Plane.take_effects`.
+   attempt, and a `Start` is left for the leader, which fetches it with `Plane.take_effects`. If the task is brief,
+   `batching.BatchPlan` chooses others to follow it in the same slot.
 3. The worker's `Report` comes through the log to `Plane._report`. Ordinary completions are settled together by
    `Tables._complete_all`; everything else goes through `TaskLife._finish`.
 4. `TaskLife._settle` marks the end, and `TaskLife._go_on` counts it for each task behind: `triggers.decide` says whether
@@ -28,6 +29,6 @@ A task, from its submission to its end:
 time), `Plane` (commands, workers, placement).
 
 Beside them: `gate` (locks), `graph` and `ranks` (the longest chain behind a task), `added_tasks` (tasks added during a
-run), `retry` (running settled tasks again), `retention` (which values may be released), `prefetch` (brief tasks are
-handed out ahead), `snapshot` (the plane as bytes), `command_words` (a command in words).
+run), `retry` (running settled tasks again), `retention` (which values may be released), `prefetch` (only to replay
+logs of disk format 1), `snapshot` (the plane as bytes), `command_words` (a command in words).
 """

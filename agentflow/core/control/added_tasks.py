@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from agentflow.core.control.commands import Grown, TaskKind
 from agentflow.core.control.ranks import rank_graft, rank_items
-from agentflow.core.control.retention import note_need
+from agentflow.core.control.retention import drop_needs, note_need
 from agentflow.core.control.runs import (
     SETTLED,
     Graft,
@@ -41,6 +41,17 @@ def _extend(run: RunState, ids: Sequence[TaskId], dependencies: Sequence[tuple[i
     return list(range(first, first + count))
 
 
+def _extend_order(run: RunState, first: int, places: Sequence[int]) -> None:
+    """Give the tasks from `first` on their places in the run's order, where 0 is none."""
+    if run.order or any(places):
+        run.order = longer(run.order or [0] * first, places)
+
+
+def _before_all(first: int, order: Sequence[int]) -> list[int]:
+    """Turn an order of new tasks into places before those of all tasks so far: the newest work is finished first."""
+    return [place - 1 - first - len(order) for place in order]
+
+
 def _wait_also(run: RunState, task: int, others: Iterable[int]) -> None:
     """Note that a task waits for others too."""
     dependencies = run.dependencies = owned(run.dependencies)
@@ -66,21 +77,74 @@ def add_items(run: RunState, expander: int, items: int) -> str:
             f"{run.ids[gather]!r} has {len(there)} tasks from before, and there are {items} items now; submit the "
             "workflow again to have a task for each"
         )
-    stem = run.ids[gather]
     # The values that the expander itself was given are there for its items too.
     needs = [(expander, *run.dependencies[expander])] * items
-    added = _extend(run, [f"{stem}[{i}]" for i in range(items)], needs)
-    for before in needs[0] if needs else ():
-        run.later.setdefault(before, []).extend(added)
-    run.later.update((task, [gather]) for task in added)
-    run.option_of = longer(run.option_of, [run.item_options[expander]] * items)
-    run.waiting.extend([1 + _under_way(run, expander)] * items)
+    waiting = [1 + _under_way(run, expander)] * items
+    _append_items(run, expander, TaskKind.ITEM, needs, waiting, [run.place(expander)] * items)
+    return ""
+
+
+def stream_items(run: RunState, gather: int) -> list[int]:
+    """Expand the maps over a map before that has finished: item i waits for item i only. Return those that are ready.
+
+    This is done for a map whose results are large. Waiting for the whole list would keep all of them at once.
+    """
+    sources = run.dependencies[gather][1:]
+    ready: list[int] = []
+    for expander in tuple(run.streams.get(gather, ())):
+        others = [each for each in run.dependencies[expander] if each != gather]
+        if any(run.state[each] != StateCode.COMPLETED for each in others):
+            continue  # the next large result tries again
+        run.streams[gather].remove(expander)
+        if run.state[expander] != StateCode.PENDING or run.tries[expander]:
+            continue
+        if any(run.state[each] in SETTLED and run.state[each] != StateCode.COMPLETED for each in sources):
+            continue
+        waiting = [int(run.state[each] != StateCode.COMPLETED) for each in sources]
+        places = _before_all(len(run.ids), range(1, len(sources) + 1)) if run.order else [0] * len(sources)
+        needs = [(each, *others) for each in sources]
+        added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, places)
+        ready += [task for task in added if not run.waiting[task]]
+        _give_up_inputs(run, expander, TaskKind.STREAMED_EXPAND)
+        is_unread = all(run.kind(each) is TaskKind.STREAMED_EXPAND for each in run.after(gather))
+        if is_unread and gather not in run.keep:
+            _give_up_inputs(run, gather, TaskKind.OPTIONAL_GATHER)
+    return ready
+
+
+def _give_up_inputs(run: RunState, task: int, kind: TaskKind) -> None:
+    """Turn an unsettled task into one for which no value is kept."""
+    if run.needed:
+        drop_needs(run, task)
+    run.kinds[task] = kind
+
+
+def _append_items(
+    run: RunState,
+    expander: int,
+    kind: TaskKind,
+    needs: Sequence[tuple[int, ...]],
+    waiting: Sequence[int],
+    places: Sequence[int],
+) -> list[int]:
+    """Add the items of an expander's map, each with its dependencies, the number of unsettled ones, and its place."""
+    gather, first, count = run.gather_of[expander], len(run.ids), len(needs)
+    stem = run.ids[gather]
+    added = _extend(run, [f"{stem}[{i}]" for i in range(count)], needs)
+    run.option_of = longer(run.option_of, [run.item_options[expander]] * count)
+    run.waiting.extend(waiting)
+    _extend_order(run, first, places)
+    if run.functions:
+        run.functions = longer(run.functions, [run.functions[expander]] * count)
     _wait_also(run, gather, added)
-    run.waiting[gather] += items
-    rank_items(run, expander, items)
+    run.waiting[gather] += count
+    rank_items(run, expander, count)
     priority = run.priority(expander)
     for i, task in enumerate(added):
-        run.kinds[task] = TaskKind.ITEM
+        for before in needs[i]:
+            run.later.setdefault(before, []).append(task)
+        run.later[task] = [gather]
+        run.kinds[task] = kind
         run.item_of[task] = (expander, i)
         if priority != run.option(task).priority:
             run.lifted[task] = priority
@@ -88,7 +152,7 @@ def add_items(run: RunState, expander: int, items: int) -> str:
     if run.needed:
         for task in added:
             run.needed[task] += 1
-    return ""
+    return added
 
 
 def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[list[int], str]:
@@ -111,6 +175,11 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     option_of = [offset + each for each in grown.option_of or [0] * len(ids)]
     run.option_of = longer(run.option_of, option_of)
     run.waiting.extend(map(len, needs))
+    _extend_order(run, base, _before_all(base, grown.order) or [0] * len(ids))
+    functions = [base + each for each in grown.functions or [0] * len(ids)]
+    run.functions = longer(run.functions or [0] * base, functions)
+    for gather, expander in grown.streams:
+        run.streams.setdefault(base + gather, []).append(base + expander)
     for expander, gather in grown.expands:
         expand(run, base + expander, base + gather)
     for each in added:

@@ -34,6 +34,11 @@ class Settlement(IntEnum):
     """Its function says that the time has not come, and how long to wait (`NotYet`)."""
     SKIPPED = 5
     """Its function says that there is nothing to do (`TaskSkipped`)."""
+    LOST = 6
+    """The outcome of its batch is lost, for example because the process died. The task runs again, alone."""
+
+
+_COMPLETED = Settlement.COMPLETED
 
 
 class AttemptState(IntEnum):
@@ -104,6 +109,12 @@ class TaskKind(IntEnum):
     """Take over the value of the tasks that it grew into."""
     INPUT = 5
     """Stand for a task of another run; no worker sees it."""
+    STREAMED_ITEM = 6
+    """Call the expander's function on the result of an item of the map before; see `added_tasks.stream_items`."""
+    STREAMED_EXPAND = 7
+    """Do nothing: the items were added without this expander."""
+    OPTIONAL_GATHER = 8
+    """Collect the results of the items if all are still there. No task takes the list, so none is kept for it."""
 
 
 class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict=True):
@@ -119,6 +130,10 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
 
     `level` is 0 for what people submit, and one more than its own for what a task submits. `origin` is where a workflow
     from git comes from.
+
+    `order` gives each task its place, from 1, in the order in which the run's ready tasks start; without it they start
+    as they became ready. `functions` numbers the function of each task, and is empty if all have the same. `streams` pairs
+    the gatherer of a map with the expander of a map over it. Logs of disk format 1 have none of the three.
     """
 
     key: str
@@ -135,6 +150,9 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     sources: tuple[tuple[int, RunId, TaskId], ...] = ()
     level: int = 0
     origin: Origin | None = None
+    order: tuple[int, ...] = ()
+    functions: tuple[int, ...] = ()
+    streams: tuple[tuple[int, int], ...] = ()
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:
@@ -143,8 +161,10 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
 
     @cached_property
     def ranks(self) -> tuple[float, ...]:
-        """How far each task is from the end, empty without estimates; shared like `dependents`."""
+        """How far each task is from the end, empty without estimates or with an `order`; shared like `dependents`."""
         options, size = self.options, len(self.ids)
+        if self.order:
+            return ()
         if size == 1:
             return (options[0].duration,) if options[0].duration else ()
         if not any(each.duration for each in options):
@@ -185,7 +205,8 @@ class ForgetRun(msgspec.Struct, frozen=True, tag="forget", array_like=True):
 class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=True):
     """A worker offers its slots. A higher `epoch` is a new life: what the old one ran is lost.
 
-    While its tasks are brief it may be given `ahead` more than it runs at once: see `prefetch`.
+    `takes_batches` says that a slot can be given several brief tasks at once; see `batching`. `ahead` is set only in
+    logs of disk format 1; see `prefetch`.
     """
 
     worker: NodeId
@@ -197,6 +218,7 @@ class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=Tru
     resources: tuple[tuple[str, float], ...] = ()
     attributes: tuple[tuple[str, str | float | bool], ...] = ()
     ahead: int = 0
+    takes_batches: bool = False
 
 
 class WorkerLost(msgspec.Struct, frozen=True, tag="lost", array_like=True):
@@ -222,7 +244,7 @@ class RemoveWorker(msgspec.Struct, frozen=True, tag="remove", array_like=True):
 class Grown(msgspec.Struct, frozen=True, array_like=True):
     """Tasks that a task added while it ran: a workflow that it returned in the place of a value.
 
-    Positions are the workflow's own; the value of its `ends` becomes the task's.
+    Positions are the workflow's own; the value of its `ends` becomes the task's. The other fields are those of `SubmitRun`.
     """
 
     ids: tuple[TaskId, ...]
@@ -231,6 +253,9 @@ class Grown(msgspec.Struct, frozen=True, array_like=True):
     option_of: tuple[int, ...]
     expands: tuple[tuple[int, int], ...]
     ends: tuple[int, ...]
+    order: tuple[int, ...] = ()
+    functions: tuple[int, ...] = ()
+    streams: tuple[tuple[int, int], ...] = ()
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
@@ -238,7 +263,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
 
     `items` is the number of items an expander found, -1 for every other task. `lost` names dependencies
     whose values were not there; the attempt failed for no other reason. `grown` are tasks that it added.
-    `pause` is how many seconds a postponed task waits.
+    `pause` is how many seconds a postponed task waits. `is_unstored` says that the value never reached the store,
+    because a later task of the batch consumed it.
     """
 
     attempt: AttemptId
@@ -253,6 +279,12 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     lost: tuple[int, ...] = ()
     grown: Grown | None = None
     pause: float = 0.0
+    is_unstored: bool = False
+
+    @property
+    def has_value(self) -> bool:
+        """Whether the attempt returned a value, and not a workflow."""
+        return self.settlement is _COMPLETED and self.grown is None
 
 
 class Report(msgspec.Struct, frozen=True, tag="report", array_like=True, gc=False):

@@ -5,6 +5,9 @@ that tie, which is to say that became ready in one instant, the one with the lon
 seconds before it, and of those the first to enter. All tasks age at one rate, so the order of two tasks is
 fixed when they enter: one lane a (demand, priority, retries) and a choice among the heads serves any depth.
 
+Law (order): the tasks of a run that has an order share their places in the queue. The score says which run is served,
+and the order which of its ready tasks. So a run finishes what it has started, and other runs wait no longer for that.
+
 Law (workers): of the workers that can take it, the least loaded one gets it, ties to the one with the
 fewest running, then by id.
 
@@ -15,8 +18,10 @@ same tasks in the same order. `tests/core/test_policy.py` holds them to it.
 from __future__ import annotations
 
 import math
-from collections import deque
+from bisect import insort
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -26,12 +31,15 @@ from agentflow.core.control.commands import RegisterWorker, TaskOptions
 from agentflow.core.control.prefetch import BRISK
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, MEMORY_WEIGHT, TASKS_WEIGHT, entry_score
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import AttemptId, NodeId, RunId
 
 READY = int(StateCode.READY)
 
 TOLERANCE = 1e-9
 """Ten tenths of a GPU are a whole one."""
+
+POOLED = -1
+"""In place of a task in the queue: whichever of its run's ready tasks comes first in the run's order."""
 
 DEEPEST = 64
 """How many levels of runs there may be that tasks of other runs submitted."""
@@ -54,7 +62,8 @@ def demand_of(options: TaskOptions, level: int = 0) -> Demand:
 class WorkerState(msgspec.Struct):
     """A registered worker, as the plane sees it.
 
-    `lent` has those of its attempts that wait for runs, with the least level of what may have their places. For `ahead`
+    `lent` has those of its attempts that wait for runs, with the least level of what may have their places. `batches`
+    counts the unfinished attempts of each batch, and `queued` those of them that wait for their batch's slot. For `ahead`
     and `pace` see `prefetch`.
     """
 
@@ -76,24 +85,36 @@ class WorkerState(msgspec.Struct):
     ahead: int = 0
     pace: int = 0
     lent: dict[AttemptId, int] = {}
+    takes_batches: bool = False
+    batches: dict[AttemptId, int] = {}
+    queued: int = 0
+
+    @property
+    def active(self) -> int:
+        """How many attempts it executes at once: a batch counts as one."""
+        return len(self.running) - self.queued
 
     @property
     def busy(self) -> int:
-        """How many attempts it has that do not wait for runs."""
-        return len(self.running) - len(self.lent)
+        """How many of these do not wait for runs."""
+        return len(self.running) - self.queued - len(self.lent)
+
+    def leave_batch(self, batch: AttemptId, count: int = 1) -> None:
+        """Count attempts out of a batch; its slot is free when none is left."""
+        left = self.batches[batch] = self.batches[batch] - count
+        self.queued -= count
+        if not left:
+            del self.batches[batch]
+            self.queued += 1
 
     @property
     def load(self) -> float:
         """The load score: lower is better."""
-        return self.load_with(self.busy)
-
-    def load_with(self, busy: int) -> float:
-        """The load score that it would have with so many attempts."""
-        return MEMORY_WEIGHT * self.memory_load + TASKS_WEIGHT * busy / self.cpu_cores
+        return MEMORY_WEIGHT * self.memory_load + TASKS_WEIGHT * self.busy / self.cpu_cores
 
     @property
     def limit(self) -> int:
-        """How many attempts it is given: more than it runs at once while its tasks are brief; see `prefetch`."""
+        """How many attempts or batches it is given; more than its slots only by `prefetch`."""
         return self.slots + self.ahead if self.pace >= BRISK else self.slots
 
     @property
@@ -142,11 +163,12 @@ def enlist(command: RegisterWorker, at: float) -> WorkerState:
         attributes=dict(command.attributes),
         registered_at=at,
         ahead=command.ahead,
+        takes_batches=command.takes_batches,
     )
 
 
 class Waiting(msgspec.Struct, frozen=True, gc=False):
-    """A task in the queue."""
+    """A place in the queue, and its task or `POOLED`."""
 
     at: float
     order: int
@@ -162,17 +184,70 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
 class Lane(msgspec.Struct):
     """Tasks that differ only in when they entered and in how much comes after them, in order of `place`.
 
-    While a command is applied, those that entered at its instant may stand in any order.
+    While a command is applied, those that entered at its instant may stand in any order. `pools` has, for each run with
+    `POOLED` places in `tasks`, as many tasks: a heap of (place in the run's order, task).
     """
 
     priority: int
     handicap: float
     tasks: deque[Waiting]
     is_sorted: bool = True
+    pools: dict[RunId, list[tuple[int, int]]] = {}
 
     def head(self) -> Waiting | None:
-        """The first task."""
-        return self.tasks[0] if self.tasks else None
+        """The first place, with the task that would be served there."""
+        if not self.tasks:
+            return None
+        first = self.tasks[0]
+        if first.task != POOLED:
+            return first
+        return Waiting(first.at, first.order, first.run, self.pools[first.run.id][0][1], first.rank)
+
+    def pop(self) -> Waiting:
+        """Remove the head and return it."""
+        first = self.tasks.popleft()
+        if first.task != POOLED:
+            return first
+        pool = self.pools[first.run.id]
+        task = heappop(pool)[1]
+        if not pool:
+            del self.pools[first.run.id]
+        return Waiting(first.at, first.order, first.run, task, first.rank)
+
+    def entry(self, run: RunState, task: int, at: float, order: int) -> Waiting:
+        """Make the place of a task that enters; one that has a place in its run's order joins the run's pool."""
+        place = run.order[task] if run.order else 0
+        if not place:
+            return Waiting(at, order, run, task, run.ranks[task] if run.ranks else 0.0)
+        heappush(self.pools.setdefault(run.id, []), (place, task))
+        return Waiting(at, order, run, POOLED, 0.0)
+
+    def waiting(self) -> Iterator[Waiting]:
+        """Every place, with the task that would be served there if no other entered."""
+        pools = {run: iter(sorted(pool)) for run, pool in self.pools.items()}
+        for each in self.tasks:
+            is_pooled = each.task == POOLED
+            yield msgspec.structs.replace(each, task=next(pools[each.run.id])[1]) if is_pooled else each
+
+    def purge(self) -> None:
+        """Drop the tasks that are not ready any more; a run keeps the oldest of its pooled places."""
+        kept: deque[Waiting] = deque()
+        pools: dict[RunId, list[tuple[int, int]]] = {}
+        room: dict[RunId, int] = {}
+        for each in self.tasks:
+            run = each.run
+            if each.task != POOLED:
+                if run.state[each.task] == READY:
+                    kept.append(each)
+                continue
+            if run.id not in room:
+                pool = pools[run.id] = [one for one in self.pools[run.id] if run.state[one[1]] == READY]
+                heapify(pool)
+                room[run.id] = len(pool)
+            if room[run.id]:
+                room[run.id] -= 1
+                kept.append(each)
+        self.tasks, self.pools = kept, {run: pool for run, pool in pools.items() if pool}
 
 
 class ReadyQueue:
@@ -205,7 +280,7 @@ class ReadyQueue:
     def restore(self, run: RunState, task: int, at: float, order: int, retries: int) -> None:
         """Put a task in as the one that entered `order`-th; those of earlier instants are in by then."""
         lane = self._lane(run, task, retries)
-        self._append(lane, Waiting(at, order, run, task, run.ranks[task] if run.ranks else 0.0))
+        self._append(lane, lane.entry(run, task, at, order))
 
     def enter_all(self, run: RunState, tasks: Sequence[int], at: float) -> None:
         """Add tasks in this order, as `enter` does one by one."""
@@ -213,13 +288,7 @@ class ReadyQueue:
             for task in tasks:
                 self.enter(run, task, at)
             return
-        options, option_of, ranks, depth, order = (
-            run.options,
-            run.option_of,
-            run.ranks,
-            self.depth,
-            self.entered,
-        )
+        options, option_of, depth, order = run.options, run.option_of, self.depth, self.entered
         lanes: dict[int, Lane] = {}
         for task in tasks:
             order += 1
@@ -228,7 +297,7 @@ class ReadyQueue:
             if lane is None:
                 asked = options[option]
                 lane = lanes[option] = self._lane_of(asked, asked.priority, 0, run.level)
-            self._append(lane, Waiting(at, order, run, task, ranks[task] if ranks else 0.0))
+            self._append(lane, lane.entry(run, task, at, order))
             depth[lane.priority] += 1
         self.entered = order
 
@@ -258,12 +327,8 @@ class ReadyQueue:
     def put_back(self, run: RunState, task: int, at: float, order: int) -> None:
         """Put a task that did not begin where it was: before those that would have come after it."""
         retries = run.failures.get(task, 0) if run.failures else 0
-        tasks = self._lane(run, task, retries).tasks
-        entry = Waiting(at, order, run, task, run.rank(task))
-        place = entry.place()
-        # Near the front: only others that were put back, or came in the same instant, can be before it.
-        behind = next((i for i, other in enumerate(tasks) if place < other.place()), len(tasks))
-        tasks.insert(behind, entry)
+        lane = self._lane(run, task, retries)
+        insort(lane.tasks, lane.entry(run, task, at, order), key=Waiting.place)
 
     def _lane(self, run: RunState, task: int, retries: int) -> Lane:
         """The FIFO that a task enters; it is counted as waiting."""
@@ -287,17 +352,17 @@ class ReadyQueue:
 
     def serve(self, waiting: Waiting, lane: Lane) -> None:
         """Take the head of a lane out: it goes to a worker."""
-        first = lane.tasks.popleft()
-        assert first is waiting, "a lane is served from its head"
+        first = lane.pop()
+        assert first.order == waiting.order, "a lane is served from its head"
         self.depth[lane.priority] -= 1
 
     def purge(self) -> None:
         """Drop the tasks that are not to run any more: cancelled, or waiting for others again."""
         for lanes in self._lanes.values():
             for (priority, _), lane in lanes.items():
-                kept = deque(each for each in lane.tasks if each.run.state[each.task] == READY)
-                self.depth[priority] -= len(lane.tasks) - len(kept)
-                lane.tasks = kept
+                before = len(lane.tasks)
+                lane.purge()
+                self.depth[priority] -= before - len(lane.tasks)
 
     def oldest(self) -> float:
         """When the task entered that waits longest; `inf` if none waits."""
@@ -327,17 +392,37 @@ class ReadyQueue:
 
     def best(self, demands: Iterable[Demand]) -> tuple[Waiting, Demand, Lane] | None:
         """The task that should go first among those with one of these demands."""
-        found: tuple[Waiting, Demand, Lane] | None = None
-        top = 0.0
-        for demand in demands:
-            for lane in self._lanes[demand].values():
-                head = lane.head()
-                if head is None:
-                    continue
-                score = lane.handicap - AGEING_PER_SECOND * head.at
-                if found is None or score > top or (score == top and _goes_before(head, found[0])):
-                    found, top = (head, demand, lane), score
-        return found
+        heads = [
+            (head, demand, lane)
+            for demand in demands
+            for lane in self._lanes[demand].values()
+            if (head := lane.head()) is not None
+        ]
+        if len(heads) < 2:
+            return heads[0] if heads else None
+        found = min(heads, key=_merit)
+        run, handicap = found[0].run, found[2].handicap
+        if not run.place(found[0].task):
+            return found
+        # The run's order also decides between its tasks that ask for different resources or workers.
+        return min(
+            (
+                (head, demand, lane)
+                for head, demand, lane in heads
+                if head.run is run and lane.handicap == handicap and run.place(head.task)
+            ),
+            key=lambda each: (run.place(each[0].task), each[0].task),
+        )
+
+    def overtaken_after(self, lane: Lane, worker: WorkerState) -> float:
+        """The latest time of entry at which a task of this lane goes before all others that the worker could take."""
+        rivals = [
+            other.handicap - AGEING_PER_SECOND * other.tasks[0].at
+            for demand, lanes in self._lanes.items()
+            for other in lanes.values()
+            if other.tasks and other is not lane and worker.meets(demand)
+        ]
+        return (lane.handicap - max(rivals)) / AGEING_PER_SECOND if rivals else math.inf
 
     def check_invariants(self) -> None:
         """Assert what must hold between any two commands."""
@@ -346,21 +431,24 @@ class ReadyQueue:
             for lane in lanes.values():
                 places = [each.place() for each in lane.tasks]
                 assert places == sorted(places), "a lane is in order"
+                pooled = Counter(each.run.id for each in lane.tasks if each.task == POOLED)
+                assert pooled == {run: len(pool) for run, pool in lane.pools.items()}, "a task for each place"
 
     def waiting(self) -> Iterator[tuple[Waiting, int, int]]:
         """Every waiting task with its priority and retries, in no particular order."""
         for lanes in self._lanes.values():
             for (priority, retries), lane in lanes.items():
-                for entry in lane.tasks:
+                for entry in lane.waiting():
                     yield entry, priority, retries
 
 
 _ORDER, _RANK = attrgetter("order"), attrgetter("rank")
 
 
-def _goes_before(one: Waiting, other: Waiting) -> bool:
-    """Which of two with the same score is served first."""
-    return (-one.rank, one.order) < (-other.rank, other.order)
+def _merit(candidate: tuple[Waiting, Demand, Lane]) -> tuple[float, float, int]:
+    """The least goes first: the highest score, then the highest rank, then the first to enter."""
+    head, _, lane = candidate
+    return -(lane.handicap - AGEING_PER_SECOND * head.at), -head.rank, head.order
 
 
 def least_loaded(workers: Iterable[WorkerState], demand: Demand) -> WorkerState | None:

@@ -14,6 +14,7 @@ import heapq
 import math
 from typing import Any, TypeAlias
 
+from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.commands import (
     AttemptState,
     Batch,
@@ -36,9 +37,10 @@ from agentflow.core.control.commands import (
     Waits,
     WorkerLost,
 )
-from agentflow.core.control.placement import Demand, WorkerState, enlist, least_loaded
+from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
 from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.ranks import rank_all
+from agentflow.core.control.retention import keep_value
 from agentflow.core.control.retry import unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
 from agentflow.core.control.tables import Live, Start, Stop, is_plain
@@ -190,7 +192,8 @@ class Plane(TaskLife):
                 if run.state[position[name]] not in SETTLED:
                     return Denied("Refused", f"{name!r} of {run.id} is under way; wait for its end")
             tasks = [position[name] for name in command.tasks]
-            run.keep.update(dict.fromkeys(tasks))  # who names a task wants its value
+            for task in tasks:
+                keep_value(run, task)  # who names a task wants its value
         else:
             tasks = unfinished(run, command.everything)
         run.cancelled = False
@@ -291,6 +294,8 @@ class Plane(TaskLife):
                     f"{deaths} workers died while they ran {run.ids[task]!r}, the last one {worker.id} ({reason})",
                 )
                 self._settle(run, task, StateCode.FAILED)
+            elif live.batch:
+                self._try_batched_again(run, task)
             else:
                 self._try_again(run, task)
 
@@ -303,6 +308,7 @@ class Plane(TaskLife):
             self._take_back_places(worker, [each.attempt for each in report.completions])
         under_way, running = self.live, worker.running
         ends: list[tuple[Live, Completion]] = []
+        wanted: list[Live] = []
         run: RunState | None = None
         is_ordinary, room = False, 0.0
         for completion in report.completions:
@@ -317,7 +323,7 @@ class Plane(TaskLife):
                     ends = []
                 run = live.run
                 is_ordinary = is_plain(run)
-                room = run.budget - run.held if run.budget >= 0 else math.inf
+                room = run.budget - run.held if run.budget >= 0 and not run.needed else math.inf
             room -= completion.bytes
             if (
                 is_ordinary
@@ -325,6 +331,7 @@ class Plane(TaskLife):
                 and completion.settlement is DONE
                 and completion.items < 0
                 and completion.grown is None
+                and not completion.is_unstored
             ):
                 del under_way[attempt], running[attempt]
                 ends.append((live, completion))
@@ -333,9 +340,15 @@ class Plane(TaskLife):
                 self._complete_all(live.run, worker, ends)
                 ends = []
             self._finish(completion)
+            if completion.is_unstored and live.task in live.run.keep:
+                wanted.append(live)
             run = None  # it may be of another kind now
         if run is not None and ends:
             self._complete_all(run, worker, ends)
+        for live in wanted:
+            # Another run asked for the value after its batch was sent.
+            if live.task in live.run.released:
+                self._reopen(live.run, [live.task])
 
     # --- placing ------------------------------------------------------------------------------------------
 
@@ -368,8 +381,7 @@ class Plane(TaskLife):
                 if takes and waiting.at + PATIENCE_SECS <= self.at:
                     self._reserve(demand, takes, reserved)
                 continue
-            queue.serve(waiting, lane)
-            self._assign(waiting, worker)
+            self._serve(waiting, demand, lane, worker)
             if demand[3]:
                 demands = self._admitted(demands)
 
@@ -403,22 +415,30 @@ class Plane(TaskLife):
             if worker.meets(demand) and worker.admits(demand[4])
         ]
         heapq.heapify(heap)
-        if len(lanes := queue.lanes_of(demand)) == 1:
-            self._deal(lanes[0], heap)
-            return
         while heap:
             best = queue.best((demand,))
             if best is None:
                 return
             waiting, _, lane = best
             worker = heap[0][3]
-            queue.serve(waiting, lane)
-            self._assign(waiting, worker)
+            self._serve(waiting, demand, lane, worker)
             running = worker.busy
             if running < worker.limit:
                 heapq.heapreplace(heap, (worker.load, running, worker.id, worker))
             else:
                 heapq.heappop(heap)
+
+    def _serve(self, waiting: Waiting, demand: Demand, lane: Lane, worker: WorkerState) -> None:
+        """Give the head of a lane to a free slot, alone or as the first task of a batch."""
+        self.queue.serve(waiting, lane)
+        if worker.takes_batches and cost_of(waiting.run, waiting.task) is not None:
+            slots = sum(each.slots for each in self.workers.values() if each.alive and each.meets(demand))
+            until = self.queue.overtaken_after(lane, worker)
+            tasks = BatchPlan(waiting, lane, slots=slots, now=self.at, overtaken_after=until).choose()
+            if len(tasks) > 1:
+                self._assign_batch(waiting, tasks, lane, worker)
+                return
+        self._assign(waiting, worker)
 
 
 def _unknown_run(run_id: RunId) -> Denied:

@@ -53,7 +53,7 @@ def reopen(
         task = stack.pop()
         if task not in back:
             back[task] = None
-            stack += [each for each in run.dependencies[task] if each in run.released]
+            stack += [each for each in run.inputs(task) if each in run.released]
     order = sorted(back)
     reopened: list[tuple[float, AttemptId, int]] = []
     for task in order:

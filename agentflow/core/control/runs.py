@@ -46,9 +46,11 @@ NO_COUNTS = [0] * len(StateCode)
 
 SETTLED = frozenset({StateCode.COMPLETED, StateCode.FAILED, StateCode.CANCELLED, StateCode.SKIPPED})
 
+_WITHOUT_INPUTS = (TaskKind.STREAMED_EXPAND, TaskKind.OPTIONAL_GATHER)
+
 
 class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One finished try at a task: a row of the attempts table."""
+    """One finished try at a task: a row of the attempts table. `batch` is as in `Live`."""
 
     attempt: AttemptId
     task: int
@@ -62,6 +64,15 @@ class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     bytes: int = 0
     error: ErrorReport | None = None
     stdout: str = ""
+    batch: AttemptId = 0
+
+
+class Cost(msgspec.Struct, array_like=True, gc=False):
+    """What a call of one function costs in a run: moving averages over `count` calls."""
+
+    count: int = 0
+    secs: float = 0.0
+    bytes: float = 0.0
 
 
 class Tally(msgspec.Struct):
@@ -90,7 +101,8 @@ class RunState(msgspec.Struct):
     The tasks that wait for task `t` are `targets[offsets[t] : offsets[t + 1]]`, and `later[t]` of those that
     were added while the run went on: a list a task would be a burden to the garbage collector.
 
-    `ranks` are by position too, and empty where no duration was estimated; see `ranks.py`.
+    `ranks` are by position too, and empty where no duration was estimated; see `ranks.py`. `order`, `functions` and
+    `streams` are those of the submission; a task whose place in `order` is 0 has none. `costs` is by function.
 
     What a submission tells (`ids`, `dependencies`, `options`, `option_of`, `offsets`, `targets`, `ranks`) is shared
     with it, and with the other masters of the process; a run that grows makes it its own first: see `owned`.
@@ -100,6 +112,7 @@ class RunState(msgspec.Struct):
 
     `left` counts tasks that have not settled. `held` counts the bytes of values made and not released, and
     `needed`, once there are more of them than `budget`, for each task those that still need its value.
+    `unstored` has the completed tasks whose values are in the hands of a batch; see `retention.py`.
     """
 
     id: RunId
@@ -154,6 +167,11 @@ class RunState(msgspec.Struct):
     ranks: Sequence[float] = ()
     level: int = 0
     origin: Origin | None = None
+    order: Sequence[int] = ()
+    functions: Sequence[int] = ()
+    streams: dict[int, list[int]] = {}
+    costs: dict[int, Cost] = {}
+    unstored: dict[int, None] = {}
 
     @property
     def done(self) -> bool:
@@ -177,7 +195,19 @@ class RunState(msgspec.Struct):
 
     def rank(self, task: int) -> float:
         """The seconds that it and the longest chain of tasks behind it take; 0 where nothing is known."""
-        return self.ranks[task] if self.ranks else 0.0
+        return self.ranks[task] if self.ranks and not self.place(task) else 0.0
+
+    def place(self, task: int) -> int:
+        """Its place in the run's order, where lower goes first; 0 if it has none."""
+        return self.order[task] if self.order else 0
+
+    def function(self, task: int) -> int:
+        """The number of the function that it calls."""
+        return self.functions[task] if self.functions else 0
+
+    def inputs(self, task: int) -> Sequence[int]:
+        """The dependencies whose values are kept for it."""
+        return () if self.kinds and self.kinds.get(task) in _WITHOUT_INPUTS else self.dependencies[task]
 
     def option(self, task: int) -> TaskOptions:
         """What the task asks for."""
@@ -196,10 +226,10 @@ class RunState(msgspec.Struct):
     def is_excused(self, task: int, before: int) -> bool:
         """Whether a task may run although one before it failed: its rule has been asked already.
 
-        An item of a map needs no more than its expander then, and a task that returned a workflow the ends of that.
+        An item of a map needs no more than its first dependency then, and a task that returned a workflow the ends of that.
         """
         if task in self.item_of:
-            return self.item_of[task][0] != before
+            return self.dependencies[task][0] != before
         return task in self.grafts and before not in self.grafts[task].ends
 
     def move(self, task: int, state: StateCode) -> None:
@@ -217,6 +247,9 @@ class RunState(msgspec.Struct):
             assert self.counts[state] == self.state.count(state), f"the count of {state.name} is true"
         assert self.left == sum(1 for state in self.state if state not in SETTLED), "what is left is true"
         assert len(self.ranks) in (0, size), "all tasks are ranked, or none"
+        assert len(self.order) in (0, size), "the order covers every task"
+        assert len(self.functions) in (0, size), "every task has a function, or all have the same"
+        assert self.unstored.keys() <= self.released.keys(), "an unstored value cannot be read"
         told = set(self.changes)
         assert all(task in told for task in range(size) if self.state[task] in SETTLED), "an end is told"
         assert all(self.state[task] == StateCode.COMPLETED for task in self.released), (
@@ -271,7 +304,11 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         budget=command.budget,
         level=command.level,
         origin=command.origin,
+        order=command.order,
+        functions=command.functions,
     )
+    for gather, expander in command.streams:
+        run.streams.setdefault(gather, []).append(expander)
     for task, source, name in command.sources:
         run.borrowed[task] = (source, name)
         run.kinds[task] = TaskKind.INPUT

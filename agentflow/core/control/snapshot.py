@@ -18,7 +18,10 @@ from agentflow.core.control.tables import Live, Probe
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId
 
-VERSION = 2
+VERSION = 3
+
+READABLE = (2, VERSION)
+"""Format 2 lacks orders, costs and batches; their defaults describe a plane that has none."""
 
 
 class PlaneImage(msgspec.Struct, frozen=True):
@@ -40,6 +43,8 @@ class PlaneImage(msgspec.Struct, frozen=True):
     timeouts: list[tuple[float, AttemptId]]
     held_up: list[tuple[tuple[str, ...], HeldUp]] = []
     probe: tuple[RunId, int, AttemptId] | None = None
+    batches: list[tuple[AttemptId, AttemptId]] = []
+    """The live attempts that are part of a batch, each with its batch."""
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -85,6 +90,7 @@ def save(plane: Plane) -> bytes:
             timeouts=sorted(each for each in plane.timeouts if each[1] in plane.live),
             held_up=list(plane.gate.held_up.items()),
             probe=None if (probe := plane.probe) is None else (probe.run.id, probe.task, probe.attempt),
+            batches=[(attempt, each.batch) for attempt, each in plane.live.items() if each.batch],
         )
     )
 
@@ -103,10 +109,10 @@ def load(data: bytes) -> Plane:
     0.0
     """
     version = _versions.decode(data).version
-    if version != VERSION:
+    if version not in READABLE:
         raise InvalidConfig(
-            f"the state of the masters is stored in format {version}, this agentflow reads format {VERSION}; use the "
-            "agentflow that stored it, and one release on all nodes"
+            f"the state of the masters is stored in format {version}, this agentflow reads formats "
+            f"{READABLE[0]} to {VERSION}; use the agentflow that stored it, and one release on all nodes"
         )
     image = _decoder.decode(data)
     plane = Plane()
@@ -118,8 +124,11 @@ def load(data: bytes) -> Plane:
                 plane.takers.setdefault(source, {})[taker.id] = None
     plane.keys = image.keys
     plane.workers = {worker.id: worker for worker in image.workers}
+    batches = dict(image.batches)
     plane.live = {
-        attempt: Live(plane.runs[run], task, number, plane.workers[worker], assigned, order)
+        attempt: Live(
+            plane.runs[run], task, number, plane.workers[worker], assigned, order, batches.get(attempt, 0)
+        )
         for attempt, run, task, number, worker, assigned, order in image.live
     }
     waiting = [

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from heapq import heappop, heappush, heapreplace
+from heapq import heappush
 from typing import Any, NamedTuple
 
 import msgspec
 
+from agentflow.core.control.batching import CALLS, note_costs
 from agentflow.core.control.commands import AttemptState, Completion, TaskOptions
 from agentflow.core.control.gate import Gate
-from agentflow.core.control.placement import Lane, ReadyQueue, Waiting, WorkerState
+from agentflow.core.control.placement import POOLED, Lane, ReadyQueue, Waiting, WorkerState
 from agentflow.core.control.prefetch import pace_after
+from agentflow.core.control.retention import note_end, note_value
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.core.control.sessions import Sessions
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -34,7 +36,10 @@ DONE = AttemptState.COMPLETED
 
 
 class Live(msgspec.Struct, frozen=True, gc=False):
-    """An attempt under way; `order` is the place in the queue that its task had."""
+    """An attempt under way.
+
+    `order` is the place in the queue that its task had. `batch` is the first attempt of its batch, or 0 if it runs alone.
+    """
 
     run: RunState
     task: int
@@ -42,6 +47,7 @@ class Live(msgspec.Struct, frozen=True, gc=False):
     worker: WorkerState
     assigned: float
     order: int
+    batch: AttemptId = 0
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
@@ -178,10 +184,16 @@ class Tables:
         at, worker_id = self.at, worker.id
         states, values, waiting, settled_at = run.state, run.value, run.waiting, run.settled_at
         offsets, targets, options, option_of = run.offsets, run.targets, run.options, run.option_of
-        history, changes, held = run.history, run.changes, 0
+        history, changes, held, is_counting = run.history, run.changes, 0, bool(run.needed)
+        batch, batched = 0, 0
         ready: list[int] = []
         for live, completion in ends:
             task, attempt = live.task, completion.attempt
+            if live.batch != batch:
+                if batch:
+                    worker.leave_batch(batch, batched)
+                batch, batched = live.batch, 0
+            batched += 1
             asked = options[option_of[task]]
             if asked.resources or asked.locks:
                 self._give_back(asked, worker)
@@ -202,17 +214,26 @@ class Tables:
                     size,
                     completion.error,
                     completion.stdout,
+                    batch,
                 )
             )
             values[task] = attempt
-            held += size
             states[task] = COMPLETED
             settled_at[task] = at
             changes.append(task)
+            if is_counting:
+                note_value(run, task, size)
+                changes += note_end(run, task)
+            else:
+                held += size
             for after in targets[offsets[task] : offsets[task + 1]]:
                 left = waiting[after] = waiting[after] - 1
                 if not left and not states[after]:
                     ready.append(after)
+        if batch:
+            worker.leave_batch(batch, batched)
+        if worker.takes_batches:
+            self._measure(run, ends)
         if worker.ahead:
             worker.pace = pace_after(worker.pace, [each.finished - each.started for _, each in ends])
         if run.budget >= 0:
@@ -228,43 +249,54 @@ class Tables:
         if self.directing:
             self.changed[run.id] = run
 
-    def _deal(self, lane: Lane, heap: list[tuple[float, int, NodeId, WorkerState]]) -> None:
-        """Give the tasks of a lane, which take no resources, to the workers of a heap by their loads."""
-        tasks, live, at, attempt = lane.tasks, self.live, self.at, self._attempts_made
-        starts = self.starts if self.directing else None
-        run: RunState | None = None
-        dealt = count = 0
-        while tasks and heap:
-            waiting = tasks.popleft()
-            dealt += 1
-            if waiting.run is not run:
-                if run is not None:
-                    run.counts[READY] -= count
-                    run.counts[RUNNING] += count
-                run, count = waiting.run, 0
-                states, tries, options, option_of = run.state, run.tries, run.options, run.option_of
-            count += 1
-            attempt += 1
-            task, (_, running, worker_id, worker) = waiting.task, heap[0]
+    def _measure(self, run: RunState, ends: Sequence[tuple[Live, Completion]]) -> None:
+        """Add completed attempts to the costs of their functions."""
+        if run.kinds:
+            ends = [each for each in ends if run.kind(each[0].task) in CALLS]
+        by_function: dict[int, list[Completion]] = {}
+        if run.functions:
+            for live, completion in ends:
+                by_function.setdefault(run.functions[live.task], []).append(completion)
+        elif ends:
+            by_function[0] = [completion for _, completion in ends]
+        for function, completions in by_function.items():
+            note_costs(run, function, completions)
+
+    def _assign_batch(self, first: Waiting, tasks: Sequence[int], lane: Lane, worker: WorkerState) -> None:
+        """Give one slot the tasks that `BatchPlan` chose; the first has left the lane, and none takes resources."""
+        run, queue, live, at = first.run, self.queue, self.live, self.at
+        states, tries, running = run.state, run.tries, worker.running
+        batch = attempt = self._attempts_made + 1
+        order, unblocked = first.order, 0
+        for task in tasks:
+            if states[task] == PENDING:
+                # It enters the queue and is served at once. Like any task it uses up the oldest place of its run, and
+                # leaves its own behind: otherwise a run of chains would go before other runs for longer.
+                unblocked += 1
+                run.ready_at[task] = at
+                order = queue.entered = queue.entered + 1
+                if lane.tasks:
+                    lane.tasks.append(Waiting(at, order, run, POOLED, 0.0))
+                    order = lane.tasks.popleft().order
+            elif attempt != batch:
+                served = lane.pop()
+                assert served.task == task, "a batch takes ready tasks in the order of the lane"
+                order = served.order
             states[task] = RUNNING
             number = tries[task] = tries[task] + 1
-            worker.running[attempt] = None
-            timeout = options[option_of[task]].timeout
-            if timeout is not None:
-                heappush(self.timeouts, (at + timeout, attempt))
-            live[attempt] = Live(run, task, number, worker, at, waiting.order)
-            if starts is not None:
-                starts.append(Start(worker_id, attempt, run, task))
-            running += 1
-            if running < worker.slots or running < worker.limit:
-                heapreplace(heap, (worker.load_with(running), running, worker_id, worker))
-            else:
-                heappop(heap)
-        if run is not None:
-            run.counts[READY] -= count
-            run.counts[RUNNING] += count
-        self._attempts_made = attempt
-        self.queue.depth[lane.priority] -= dealt
+            running[attempt] = None
+            live[attempt] = Live(run, task, number, worker, at, order, batch)
+            attempt += 1
+        count = len(tasks)
+        self._attempts_made += count
+        worker.batches[batch] = count
+        worker.queued += count - 1
+        run.counts[PENDING] -= unblocked
+        run.counts[READY] -= count - unblocked
+        run.counts[RUNNING] += count
+        queue.depth[lane.priority] -= count - unblocked - 1
+        if self.directing:
+            self.starts += [Start(worker.id, batch + i, run, task) for i, task in enumerate(tasks)]
 
     def _give_back(self, asked: TaskOptions, worker: WorkerState) -> None:
         """Let others have what an attempt occupied."""
@@ -276,4 +308,4 @@ class Tables:
 
 def is_plain(run: RunState) -> bool:
     """Whether a task's completion concerns only those that wait for it, each counted as it was submitted."""
-    return not (run.tallies or run.feeds or run.needed or run.later) and len(run.offsets) > len(run.ids)
+    return not (run.tallies or run.feeds or run.later) and len(run.offsets) > len(run.ids)

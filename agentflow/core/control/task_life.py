@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import heapq
 import zlib
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
 
-from agentflow.core.control.added_tasks import add_items, graft
+from agentflow.core.control.added_tasks import add_items, graft, stream_items
+from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.control.commands import (
     AttemptState,
     Completion,
@@ -21,7 +23,7 @@ from agentflow.core.control.endings import blame, count, has_failed, lacks_one
 from agentflow.core.control.placement import DEEPEST
 from agentflow.core.control.poison import Probing
 from agentflow.core.control.prefetch import pace_after
-from agentflow.core.control.retention import note_end, note_value
+from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import beyond_recovery, recount, reopen
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally
 from agentflow.core.control.tables import COMPLETED, Live, Stop
@@ -41,7 +43,9 @@ class TaskLife(Probing):
         if self.gate.held_up:
             self.gate.served(run.option(task).locks)
         if completion is None:
-            row = AttemptRow(attempt, task, number, worker.id, state, assigned, assigned, self.at)
+            row = AttemptRow(
+                attempt, task, number, worker.id, state, assigned, assigned, self.at, batch=live.batch
+            )
         else:
             row = AttemptRow(
                 attempt,
@@ -56,6 +60,7 @@ class TaskLife(Probing):
                 completion.bytes,
                 completion.error,
                 completion.stdout,
+                live.batch,
             )
         run.history.append(row)
         if self.directing:
@@ -69,6 +74,8 @@ class TaskLife(Probing):
             self._take_back_places(live.worker, (attempt,))
         del self.live[attempt]
         del live.worker.running[attempt]
+        if live.batch:
+            live.worker.leave_batch(live.batch)
         self._give_back(live.run.option(live.task), live.worker)
         return live
 
@@ -93,6 +100,8 @@ class TaskLife(Probing):
             if live.worker.ahead:
                 took = completion.finished - completion.started
                 live.worker.pace = pace_after(live.worker.pace, (took,))
+            if live.worker.takes_batches and completion.grown is None:
+                self._measure(run, [(live, completion)])
             trouble = ""
             if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:
                 trouble = add_items(run, task, completion.items)
@@ -105,7 +114,12 @@ class TaskLife(Probing):
                 run.errors[task] = ErrorReport("DuplicateTask", trouble)
                 self._settle(run, task, StateCode.FAILED)
                 return
-            if run.budget >= 0:
+            if run.streams and completion.bytes >= LARGE_BYTES and task in run.item_of:
+                for item in stream_items(run, run.gather_of[run.item_of[task][0]]):
+                    self._ready(run, item)
+            if completion.is_unstored:
+                note_unstored(run, task)
+            elif run.budget >= 0:
                 note_value(run, task, completion.bytes)
             self._settle(run, task, StateCode.COMPLETED)
         elif completion.settlement is Settlement.RETURNED:
@@ -118,6 +132,10 @@ class TaskLife(Probing):
         elif completion.settlement is Settlement.SKIPPED:
             live = self._end(completion.attempt, AttemptState.SKIPPED, completion)
             self._skip_itself(live.run, live.task, completion.error)
+        elif completion.settlement is Settlement.LOST:
+            live = self._end(completion.attempt, AttemptState.LOST, completion)
+            live.run.deaths.setdefault(live.task, 0)
+            self._try_batched_again(live.run, live.task)
         elif completion.lost:
             live = self._end(completion.attempt, AttemptState.LOST, completion)
             self._recover(live.run, live.task, completion.lost)
@@ -129,11 +147,22 @@ class TaskLife(Probing):
         """Let somebody else run what a worker was given and did not begin."""
         live = self._take_off(attempt)
         run, task = live.run, live.task
-        # It had the task ahead, and its tasks are not brief after all; see `prefetch`.
+        # The estimate was wrong, so the cost is measured anew.
         live.worker.pace = 0
+        run.costs.pop(run.function(task), None)
         run.tries[task] -= 1
+        if live.batch and any(run.value[each] < 0 or each in run.unstored for each in run.dependencies[task]):
+            self._try_batched_again(run, task)
+            return
         run.move(task, StateCode.READY)
         self.queue.put_back(run, task, run.ready_at[task], live.order)
+
+    def _try_batched_again(self, run: RunState, task: int) -> None:
+        """Run a task of a batch again. Its dependencies in the batch may be unfinished, failed, or unstored."""
+        if run.unstored and not run.unstored.keys().isdisjoint(run.dependencies[task]):
+            self._reopen(run, [task])
+        else:
+            self._follow(run, task, recount(run, task))
 
     def _graft(self, run: RunState, task: int, attempt: AttemptId, grown: Grown) -> str:
         """Let a task wait for the workflow that it returned."""
@@ -176,7 +205,10 @@ class TaskLife(Probing):
 
     def _try_again(self, run: RunState, task: int) -> None:
         """Let a task that was under way run once more, unless what it takes is being made again meanwhile."""
-        decision = recount(run, task) if run.reopened else Decision.RUN
+        self._follow(run, task, recount(run, task) if run.reopened else Decision.RUN)
+
+    def _follow(self, run: RunState, task: int, decision: Decision) -> None:
+        """Queue, skip or hold back a task that was under way, as its trigger rule decided."""
         if decision is Decision.RUN:
             self._bring_back(run, task)
         elif decision is Decision.SKIP:
@@ -319,7 +351,7 @@ class TaskLife(Probing):
             return
         at = source.ids.index(name)
         # Its value must stay for this run, whoever else still needs it.
-        source.keep[at] = None
+        keep_value(source, at)
         source.feeds.setdefault(at, []).append((run.id, task))
         self.takers.setdefault(source_id, {})[run.id] = None
         if source.state[at] in SETTLED:
@@ -327,6 +359,8 @@ class TaskLife(Probing):
 
     def _feed(self, source: RunState, task: int) -> None:
         """Tell the runs that wait for a task how it ended."""
+        if source.order and source.state[task] not in SETTLED:
+            return  # its value was not stored, and is being computed again for them
         for run_id, place in source.feeds.pop(task, ()):
             run = self.runs.get(run_id)
             if run is None or run.state[place] != StateCode.PENDING:
@@ -361,7 +395,10 @@ class TaskLife(Probing):
         for worker in self.workers.values():
             assert worker.lent.keys() <= worker.running.keys(), "only what runs can wait"
             most = (worker.slots + worker.ahead) * (1 + DEEPEST)
-            assert len(worker.running) <= most, "a worker holds no more than it takes"
+            assert worker.active <= most, "a worker holds no more than it takes"
+            batches = Counter(batch for each in worker.running if (batch := self.live[each].batch))
+            assert batches == worker.batches, "the sizes of its batches are true"
+            assert worker.queued == batches.total() - len(batches), "a batch takes one slot"
         wanted = [key for live in self.live.values() for key in live.run.option(live.task).locks]
         assert sorted(wanted) == sorted(self.gate.wanted), "one attempt at most is under way for a lock"
         self.queue.check_invariants()

@@ -18,8 +18,8 @@ Reading a key takes a shorter way, without a log entry: see `key_reads.py`. `com
 
 An order to a worker, and the way back:
 
-1. After each turn `Leadership.direct` fetches what the plane has placed. `orders.order_for` describes each attempt,
-   and each worker gets its share in one `Orders`.
+1. After each turn `Leadership.direct` fetches what the plane has placed. `orders.orders_for` describes the attempts
+   of each slot, and each worker gets its share in one `Orders`.
 2. `Worker._obey` asks its host to run the attempts (`Execute`). Their ends come back as `Finished`.
 3. `Worker.ready` sends the completions of a turn as one `Report`, which the leader puts into the log.
 4. When that entry is applied, `Leadership.acknowledge` lets the worker forget the attempts, and `run_followers.py` sends

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -18,7 +19,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.tables import Start
 from agentflow.core.machine import Effect, Note, Send
 from agentflow.core.nodes.messages import Enrol, Greet, Order, Orders, Pulse, Stranger
-from agentflow.core.nodes.orders import order_for
+from agentflow.core.nodes.orders import orders_for
 from agentflow.core.nodes.run_followers import RunFollowers
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 
@@ -196,17 +197,26 @@ class Leadership:
         """Compare what a worker says it has with what it should have, and set it right."""
         running = plane.workers[source].running
         has = set(pulse.attempts)
-        for attempt in running:
-            if attempt not in has and self._sent.get(attempt, -math.inf) <= sent_before:
-                live = plane.live[attempt]
-                self._sent[attempt] = now
-                order = order_for(Start(source, attempt, live.run, live.task))
-                self._orders.setdefault(source, []).append(order)
+        missing = [
+            Start(source, attempt, (live := plane.live[attempt]).run, live.task)
+            for attempt in running
+            if attempt not in has and self._sent.get(attempt, -math.inf) <= sent_before
+        ]
+        self._send_soon(plane, missing, now)
         for attempt in pulse.attempts:
             if attempt not in running:
                 self._stop.setdefault(source, []).append(attempt)
 
     # --- what is owed -------------------------------------------------------------------------------------
+
+    def _send_soon(self, plane: Plane, starts: Iterable[Start], now: float) -> None:
+        """Owe the workers the orders of live attempts; those of a batch follow one another."""
+        live = plane.live
+        for _, group in groupby(starts, lambda start: live[start.attempt].batch or start.attempt):
+            together = list(group)
+            self._sent.update(dict.fromkeys([each.attempt for each in together], now))
+            first = together[0]
+            self._orders.setdefault(first.worker, []).extend(orders_for(together, live[first.attempt].batch))
 
     def acknowledge(self, batch: Batch, effects: list[Effect]) -> None:
         """Owe each worker the word that what it reported is kept."""
@@ -231,12 +241,9 @@ class Leadership:
         if not (plane.starts or plane.stops or plane.changed or orders or stops or self._acknowledge):
             return
         started, stopped, changed = plane.take_effects()
-        live, sent = plane.live, self._sent
-        for start in started:
-            if start.attempt in live:
-                sent[start.attempt] = now
-                orders.setdefault(start.worker, []).append(order_for(start))
         if started:
+            live = plane.live
+            self._send_soon(plane, [start for start in started if start.attempt in live], now)
             placed = [Placed(s.attempt, s.run.id, s.run.ids[s.task], s.worker) for s in started]
             effects.append(Note("assign", placed))
         for stop in stopped:

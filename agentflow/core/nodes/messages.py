@@ -164,6 +164,10 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     one with its state, for tasks whose trigger rule lets them run all the same. Positions count from `base`,
     where the workflow begins that the task came with. `locks` are to be held around the attempt. `level` is
     that of its run.
+
+    `batch` is the first attempt of the batch that it belongs to, or 0; a batch's orders are sent together and in order.
+    `expected_secs` is how long the whole batch should take, in its first order. `last` names the attempts among `inputs`
+    whose values are large, are not kept, and have no reader after this one: it may consume them.
     """
 
     attempt: AttemptId
@@ -181,6 +185,9 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     base: int = 0
     locks: tuple[str, ...] = ()
     level: int = 0
+    batch: AttemptId = 0
+    expected_secs: float = 0.0
+    last: tuple[AttemptId, ...] = ()
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", array_like=True, gc=False):

@@ -5,7 +5,13 @@ Law: positions in it count from the beginning of the workflow that the task came
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
 from agentflow.core.control.added_tasks import origin_of
+from agentflow.core.control.batching import LARGE_BYTES, expected_secs
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
@@ -14,65 +20,124 @@ from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.errors import NoSuchTask, Refused
 from agentflow.ids import AttemptId, RunId
 
+CALL = TaskKind.CALL
 
-def order_for(start: Start) -> Order:
-    """What a worker must know to start this attempt.
 
-    Positions are those of the workflow that the task came with: a task may have returned it.
-    """
-    run, task = start.run, start.task
-    if not (run.kinds or run.within or run.tallies):
-        return _plain(start.attempt, run, task)
+def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
+    """Describe the attempts of one slot: a single one, or those of a batch."""
+    run = starts[0].run
+    made_here = {each.task: each.attempt for each in starts} if batch and run.order else {}
+    if run.kinds or run.within or run.tallies:
+        orders = [_order(each.attempt, run, each.task, batch, made_here) for each in starts]
+    else:
+        orders = _plain_orders(starts, run, batch, made_here)
+    if batch:
+        counts = Counter([run.functions[each.task] for each in starts]) if run.functions else {0: len(starts)}
+        secs = sum(
+            count * expected_secs(run.costs[each]) for each, count in counts.items() if each in run.costs
+        )
+        orders[0] = msgspec.structs.replace(orders[0], expected_secs=secs)
+    if run.budget == 0 and run.needed:
+        for at, last in _last_reads(starts, run, made_here).items():
+            orders[at] = msgspec.structs.replace(orders[at], last=tuple(last))
+    return orders
+
+
+def _order(
+    attempt: AttemptId, run: RunState, task: int, batch: AttemptId, made_here: Mapping[int, AttemptId]
+) -> Order:
+    """Describe one attempt. Positions are those of the workflow that the task came with: a task may have returned it."""
     kind = run.kind(task)
     base, maker = origin_of(run, task) if run.within else (0, -1)
     needs = run.dependencies[task]
     if kind is TaskKind.JOIN:
         base, maker, needs = (grafted := run.grafts[task]).base, grafted.attempt, grafted.ends
-    value = run.value
     # A value that is being made again has no attempt: the worker finds nothing there, and says so.
     strict = kind is TaskKind.JOIN or run.option(task).when == "all_success"
+    value = run.value
+    if strict:
+        inputs = [(each - base, made_here.get(each) or value[each]) for each in needs]
+    else:
+        inputs = [(each - base, value[each]) for each in needs if value[each] >= 0]
+    call, item = run.item_of.get(task, (task, -1))
     return Order(
-        attempt=start.attempt,
+        attempt=attempt,
         run=run.id,
         task=task,
         id=run.ids[task],
         number=run.tries[task],
         payload=run.payload if maker < 0 else growth_of(maker),
         kind=kind,
-        call=(run.item_of[task][0] if kind is TaskKind.ITEM else task) - base,
-        item=run.item_of[task][1] if kind is TaskKind.ITEM else -1,
+        call=call - base,
+        item=item,
         duration=run.option(task).duration,
-        inputs=tuple([(each - base, value[each]) for each in needs if strict or value[each] >= 0]),
+        inputs=tuple(inputs),
         missing=missing_of(run, task, base) if not strict else (),
         base=base,
         locks=run.option(task).locks,
         level=run.level,
+        batch=batch,
     )
 
 
-CALL = TaskKind.CALL
+def _plain_orders(
+    starts: Sequence[Start], run: RunState, batch: AttemptId, made_here: Mapping[int, AttemptId]
+) -> list[Order]:
+    """Describe attempts of a run in which every task is a call with all its inputs: flat, for it is the usual one."""
+    value, options, option_of, dependencies = run.value, run.options, run.option_of, run.dependencies
+    orders = []
+    for start in starts:
+        task = start.task
+        asked, needs = options[option_of[task]], dependencies[task]
+        inputs = tuple([(each, made_here.get(each) or value[each]) for each in needs]) if needs else ()
+        orders.append(
+            Order(
+                start.attempt,
+                run.id,
+                task,
+                run.ids[task],
+                run.tries[task],
+                run.payload,
+                CALL,
+                task,
+                -1,
+                asked.duration,
+                inputs,
+                (),
+                0,
+                asked.locks,
+                run.level,
+                batch,
+            )
+        )
+    return orders
 
 
-def _plain(attempt: AttemptId, run: RunState, task: int) -> Order:
-    """The order for a task of a run in which every task is a call with all its inputs: flat, for it is the usual one."""
-    value, asked = run.value, run.options[run.option_of[task]]
-    return Order(
-        attempt,
-        run.id,
-        task,
-        run.ids[task],
-        run.tries[task],
-        run.payload,
-        CALL,
-        task,
-        -1,
-        asked.duration,
-        tuple([(each, value[each]) for each in run.dependencies[task]]),
-        (),
-        0,
-        asked.locks,
-        run.level,
-    )
+def _last_reads(
+    starts: Sequence[Start], run: RunState, made_here: Mapping[int, AttemptId]
+) -> dict[int, list[AttemptId]]:
+    """Find the large values that each of these attempts is the last to read, by the attempt's position.
+
+    A reader that may well need the value again gets none: one with retries or a timeout, or on its second try.
+    """
+    if run.held < LARGE_BYTES and all(cost.bytes < LARGE_BYTES for cost in run.costs.values()):
+        return {}
+    found: dict[int, list[AttemptId]] = {}
+    reads: Counter[int] = Counter()
+    for at, start in enumerate(starts):
+        asked = run.option(start.task)
+        if asked.retries or asked.timeout is not None or run.tries[start.task] > 1:
+            continue
+        for each in run.inputs(start.task):
+            reads[each] += 1
+            if reads[each] != run.needed[each] or each in run.keep:
+                continue
+            if each in made_here:
+                found.setdefault(at, []).append(made_here[each])
+            elif run.sizes.get(each, 0) >= LARGE_BYTES and not run.deaths:
+                # Losing this attempt means computing all before it again, which a run should suffer only once.
+                found.setdefault(at, []).append(run.value[each])
+    return found
 
 
 def missing_of(run: RunState, task: int, base: int) -> tuple[tuple[int, int], ...]:
@@ -91,4 +156,4 @@ def order_again(plane: Plane, run_id: RunId, task: int) -> Order:
     waits = [run.ids[each] for each in run.dependencies[task] if run.value[each] < 0]
     if waits and run.option(task).when == "all_success":
         raise Refused(f"{name!r} cannot be called: {waits[0]!r} before it has no value")
-    return order_for(Start("here", -1, run, task))
+    return _order(-1, run, task, 0, {})

@@ -3,6 +3,8 @@
 Law: an attempt starts once. Orders may come twice (a leader that does not know whether the first arrived
 sends again); what is running, finished or already acknowledged is not started again.
 
+Law: a batch starts once and as a whole, and the leader learns of its attempts' ends in their order.
+
 Law: orders are for one of its lives. What comes late for an earlier one is not carried out in this.
 
 Law: a worker obeys its masters alone, of them the highest term it has seen, and no lower one.
@@ -12,7 +14,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Iterable
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -37,7 +40,7 @@ from agentflow.errors import LockHeld
 from agentflow.ids import AttemptId, NodeId, RunId
 
 REMEMBERED = 4096
-"""Acknowledged attempts kept, so that an order that was delayed on the way is not carried out again."""
+"""Acknowledged attempts and batches kept, so that an order that was delayed on the way is not carried out again."""
 
 _OF_A_LEADER = frozenset({Orders, Greet, Stranger})
 """What is said in the name of a term."""
@@ -79,6 +82,8 @@ class Worker:
         self.waits: dict[AttemptId, RunId] = {}
         self._has_news = False
         self._unreported: list[Completion] = []
+        self._batch_of: dict[AttemptId, AttemptId] = {}
+        """The batch of each finished attempt that has one."""
         self._settled: dict[AttemptId, None] = {}
         self._settled_order: deque[AttemptId] = deque()
         self._next_master = 0
@@ -162,43 +167,76 @@ class Worker:
     def _obey(self, orders: Orders) -> None:
         running, finished, settled = self.running, self.finished, self._settled
         if orders.acknowledge:
-            self._remember([each for each in orders.acknowledge if finished.pop(each, None) is not None])
+            self._forget([each for each in orders.acknowledge if each in finished])
         for attempt in orders.stop:
-            if running.pop(attempt, None) is not None:
+            if (order := running.pop(attempt, None)) is not None:
                 self.waits.pop(attempt, None)
                 self._effects.append(Abandon(attempt))
-                self._remember((attempt,))
-            elif finished.pop(attempt, None) is not None:
-                self._remember((attempt,))
+                self._remember((order.batch or attempt,))
+            elif attempt in finished:
+                self._forget([attempt])
         if not orders.start:
             return
-        works: list[tuple[AttemptId, Order]] = []
-        for order in orders.start:
-            attempt = order.attempt
-            if attempt in running or attempt in finished or attempt in settled:
+        works: list[tuple[AttemptId, Order | tuple[Order, ...]]] = []
+        along: list[AttemptId] = []
+        for name, group in groupby(orders.start, lambda order: order.batch or order.attempt):
+            first, *rest = group
+            # What remains of a batch may be sent again without its first attempt, which was acknowledged.
+            if first.attempt != name or name in running or name in finished or name in settled:
                 continue
-            running[attempt] = order
-            works.append((attempt, order))
+            running[name] = first
+            running.update({order.attempt: order for order in rest})
+            works.append((name, (first, *rest) if first.batch else first))
+            along += [order.attempt for order in rest]
         if works:
-            self._effects.append(Execute(tuple(works)))
+            self._effects.append(Execute(tuple(works), tuple(along)))
 
-    def _remember(self, attempts: Collection[AttemptId]) -> None:
+    def _forget(self, attempts: list[AttemptId]) -> None:
+        """Drop the completions of finished attempts, and remember that these were started."""
+        finished, batch_of = self.finished, self._batch_of
+        for attempt in attempts:
+            finished.pop(attempt, None)
+        self._remember(dict.fromkeys([batch_of.pop(attempt, attempt) for attempt in attempts]))
+
+    def _remember(self, names: Iterable[AttemptId]) -> None:
         settled, order = self._settled, self._settled_order
-        settled.update(dict.fromkeys(attempts))
-        order.extend(attempts)
+        for name in names:
+            if name not in settled:
+                settled[name] = None
+                order.append(name)
         while len(order) > REMEMBERED:
             del settled[order.popleft()]
 
     def _finish(self, event: Finished, now: float) -> None:
-        running, finished, unreported = self.running, self.finished, self._unreported
+        running, finished, unreported, batch_of = (
+            self.running,
+            self.finished,
+            self._unreported,
+            self._batch_of,
+        )
+        batch = 0
         for attempt, outcome in event.ends:
-            if running.pop(attempt, None) is None:
+            order = running.pop(attempt, None)
+            if order is None:
                 self._effects.append(Note("unwanted", attempt))
                 continue
-            self.waits.pop(attempt, None)
-            completion = outcome if isinstance(outcome, Completion) else never_ran(attempt, outcome, now)
+            if order.batch:
+                if order.batch != batch:
+                    batch = order.batch
+                    self._repeat(batch)
+                batch_of[attempt] = batch
+            if self.waits:
+                self.waits.pop(attempt, None)
+            completion = outcome if type(outcome) is Completion else never_ran(attempt, outcome, now)
             finished[attempt] = completion
             unreported.append(completion)
+
+    def _repeat(self, batch: AttemptId) -> None:
+        """Report the unacknowledged ends of a batch again: the report that has them may be lost or overtaken."""
+        earlier = [attempt for attempt, its in self._batch_of.items() if its == batch]
+        if earlier:
+            waiting = {each.attempt for each in self._unreported}
+            self._unreported += [self.finished[attempt] for attempt in earlier if attempt not in waiting]
 
     def _report(self, completions: tuple[Completion, ...]) -> Report:
         return Report(self.id, self.epoch, completions)
@@ -229,7 +267,8 @@ class Worker:
             return
         self._effects.append(Send(self.leader, self._pulse()))
         # A report may have been lost on the way; until it is acknowledged it goes out with every beat.
-        reported = [c for c in self.finished.values() if c not in self._unreported]
+        waiting = {each.attempt for each in self._unreported}
+        reported = [each for each in self.finished.values() if each.attempt not in waiting]
         if reported:
             self._effects.append(Send(self.leader, self._report(tuple(reported))))
 
@@ -239,9 +278,9 @@ class Worker:
             return
         for attempt in self.running:
             self._effects.append(Abandon(attempt))
-        self._remember((*self.running, *self.finished))
+        self._remember([order.batch or order.attempt for order in self.running.values()])
+        self._forget(list(self.finished))
         self.running.clear()
-        self.finished.clear()
         self.waits.clear()
         self._unreported.clear()
         epoch = max(self.epoch, message.newest) + 1

@@ -29,6 +29,7 @@ From a function to a ready task:
    READY and which SKIPPED.
 
 Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which do not need one another.
+`memory_order` is the order in which a cluster starts a graph's tasks, and `map_items` reads a map's items.
 `workflow_formats` lists the formats that a workflow can be read from: plain data, tables, recorded traces, networkx.
 """
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import itertools
 import operator
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, overload
 
@@ -240,23 +240,6 @@ def call_of(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any
     """Make a `Call`; find out whether it has handles, and whether its result is awaited."""
     found = any(find_handles(value) for value in (*args, *kwargs.values()))
     return Call(fn, args, kwargs, found, inspect.iscoroutinefunction(fn))
-
-
-def items_of(value: Any) -> list[Any]:
-    """List the items of a map.
-
-    Raises
-    ------
-    InvalidConfig
-        If the value is not iterable, or is text, which would make a task of each letter.
-    """
-    is_text = isinstance(value, str | bytes)
-    if is_text or not isinstance(value, Iterable):
-        why = "" if is_text else ", which is not iterable"
-        raise InvalidConfig(
-            f"a map needs a list, another iterable, or a handle, not {value!r}{why}", field="items"
-        )
-    return list(value)
 
 
 STANDING: Final = (TaskHandle, MapHandle, RunOutput, HasOutput)

@@ -23,9 +23,9 @@ from agentflow.core.scheduling.handles import (
     RunOutput,
     TaskHandle,
     find_handles,
-    items_of,
     replace_outputs,
 )
+from agentflow.core.scheduling.map_items import items_of
 from agentflow.core.scheduling.signatures import Function, look_at
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, Tasks, ids_of, name_of
 from agentflow.core.scheduling.tasks import TaskNode, check_id
@@ -53,6 +53,9 @@ class WorkflowBase:
 
     origin: Origin | None = None
     """The file and commit that it was read from by `Workflow.from_git`."""
+
+    _barriers: frozenset[TaskId] = frozenset()
+    """The maps that name their source in `after=` too: no item of theirs starts before all of the source has ended."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -132,6 +135,8 @@ class WorkflowBase:
             task = self._insert(fn, options, dependencies)
             self.calls[task] = call
             self.expansions[task] = items
+            if options.after is not None and items.id in self._after(options.after):
+                self._barriers |= {task}
             handle = MapHandle(flow, task, (), items)
             self.maps[task] = handle
             return handle

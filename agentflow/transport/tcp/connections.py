@@ -90,7 +90,7 @@ class Connections:
         self._rng = rng
         self._refusals = refusals
         self._turns = turns
-        hello = Hello(PROTOCOL, credentials.cluster, me.id, secrets.token_hex(8), reads_rosters=True)
+        hello = Hello(PROTOCOL, credentials.cluster, me.id, secrets.token_hex(8))
         self._hello = msgspec.msgpack.encode(hello)
         self._dialler = Dialler(self._call, self.connected, limits.retry_s, rng)
         self._links: set[Link] = set()
@@ -232,7 +232,6 @@ class Connections:
         elif len(self.connected) >= self._limits.peers and hello.id not in self.connected:
             reason = Reason.FULL
         else:
-            link.reads_rosters = hello.reads_rosters
             self._meet(link, Peer(hello.id, identity.role), hello.life)
             return
         link.refuse(reason)

@@ -113,7 +113,6 @@ class Link(asyncio.BufferedProtocol):
         """The link to the same peer that was there when this one was begun."""
         self.life = ""
         """What the other process calls this life of its."""
-        self.reads_rosters = False
         self.address = ""
         self.closing = False
         self.settled = asyncio.Event()

@@ -179,9 +179,9 @@ class Links:
         return link.send(whole)
 
     def send_roster(self, peer: NodeId, roster: Roster) -> bool:
-        """Tell a peer who the masters are; False if it was surely not sent, as to a release that reads no rosters."""
+        """Tell a peer who the masters are; False if it was surely not sent."""
         link = self._connected.get(peer)
-        return link is not None and link.reads_rosters and link.send(frame(Kind.ROSTER, self._write(roster)))
+        return link is not None and link.send(frame(Kind.ROSTER, self._write(roster)))
 
     async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes:
         """Ask a connected peer and return its answer.

@@ -14,8 +14,12 @@ from agentflow.transport.tcp.peer import Address
 
 __all__ = ["PROTOCOL", "Failure", "Hello", "Letter", "Roster", "Version"]
 
-PROTOCOL: Final = 1
-"""The version of this protocol; both ends must have the same."""
+PROTOCOL: Final = 2
+"""The version of this protocol; both ends must have the same.
+
+It also covers the rules by which tasks are placed. Masters and clients derive placements from the log, and would
+diverge without an error if their rules differed.
+"""
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
@@ -28,14 +32,12 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The first frame in both directions.
 
     `life` names this life of the process: a second connection in the same life is one that crossed or replaces the first.
-    `reads_rosters` is missing in the hello of a release that would end the connection at such a frame.
     """
 
     protocol: int
     cluster: str
     id: NodeId
     life: str
-    reads_rosters: bool = False
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):

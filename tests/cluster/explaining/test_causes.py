@@ -399,7 +399,7 @@ def test_tasks_in_threads_are_told_that_they_share_one_core_and_in_processes_not
         assert cluster._in_threads() == set(cluster.workers)
         go_on.set()
         run.wait(SOON)
-        cluster._executor = "processes"
+        cluster._deployment.executor = "processes"
         assert cluster._in_threads() == set()
     return said
 

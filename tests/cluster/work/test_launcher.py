@@ -58,8 +58,8 @@ def order(locks=()):
 
 
 def life_of(bench, told, locks=None):
-    def done(attempt, completion):
-        told.append((attempt, completion.settlement.name))
+    def done(ends):
+        told.extend((attempt, completion.settlement.name) for attempt, completion in ends)
         ended.set()
 
     ended = threading.Event()

@@ -19,7 +19,7 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.retry import LINEAGE_LIMIT
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import growth_of
-from agentflow.core.nodes.orders import order_for
+from agentflow.core.nodes.orders import orders_for
 
 BOOM = ErrorReport("ValueError", "boom")
 
@@ -162,7 +162,7 @@ def test_no_task_ever_starts_without_its_inputs_whatever_goes(bench_type, data):
     run = bench.submit(tasks, keep=(size - 1,), budget=data.draw(st.sampled_from((-1, 0, 15))))
     tables, losses, under_way = bench.plane.runs[run], 0, []
     for _ in range(400):
-        under_way += [(start, order_for(start)) for start in bench.take()]
+        under_way += [(start, orders_for([start])[0]) for start in bench.take()]
         if not under_way:
             assert tables.done
             if data.draw(st.booleans()):
@@ -326,11 +326,11 @@ def test_the_orders_of_tasks_that_were_brought_speak_of_their_own_workflow(bench
     (p,) = bench.take()
     bench.report(p)
     (q,) = bench.take()
-    order = order_for(q)
+    order = orders_for([q])[0]
     assert (order.payload, order.call, order.inputs) == (growth_of(a.attempt), 1, ((0, p.attempt),))
     bench.report(q)
     (join,) = bench.take()
-    assert order_for(join).inputs == ((1, q.attempt),)
+    assert orders_for([join])[0].inputs == ((1, q.attempt),)
 
 
 def test_a_failure_in_what_a_task_brought_is_its_failure(bench):
@@ -420,7 +420,7 @@ def test_values_taken_over_need_no_attempt(bench):
     bench.workers()
     run = bench.submit({"a": [], "b": ["a"]}, taken=((0, 99),))
     (b,) = bench.take()
-    assert order_for(b).inputs == ((0, 99),)
+    assert orders_for([b])[0].inputs == ((0, 99),)
     bench.report(b)
     assert bench.plane.runs[run].done
 

@@ -12,7 +12,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
-from agentflow.core.nodes.orders import order_for
+from agentflow.core.nodes.orders import orders_for
 
 
 def test_the_short_way_to_an_order_gives_the_order_of_the_long_one():
@@ -27,9 +27,9 @@ def test_the_short_way_to_an_order_gives_the_order_of_the_long_one():
     plane.apply(Batch(2.0, (Report("w", 1, ends),)))
     starts += plane.take_effects()[0]
     assert sorted(start.task for start in starts) == [0, 1, 2, 3]
-    short = [order_for(start) for start in starts]
+    short = [orders_for([start])[0] for start in starts]
     plane.runs["run-1"].kinds[99] = TaskKind.GATHER
-    assert short == [order_for(start) for start in starts]
+    assert short == [orders_for([start])[0] for start in starts]
     last = next(order for order in short if order.id == "t2")
     made_by = {start.task: start.attempt for start in starts}
     assert (last.inputs, last.payload, last.duration) == (((0, made_by[0]), (1, made_by[1])), "calls", 2.0)

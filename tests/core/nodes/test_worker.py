@@ -1,5 +1,7 @@
 """The worker, driven through its one door: orders in, work and reports out."""
 
+from msgspec.structs import replace
+
 from agentflow.core.control.commands import Completion, Report, Settlement, TaskKind
 from agentflow.core.machine import Abandon, Answer, Execute, Finished, Local, Note, Send, Stalled
 from agentflow.core.nodes.messages import Enrol, Greet, Order, Orders, Pulse, Redirect, Stranger
@@ -227,3 +229,28 @@ def test_a_wait_of_an_attempt_that_is_given_up_is_told_to_nobody(worker):
     w1.hear("m1", orders(4))
     w1.hear("m1", orders(stop=(4,)))
     assert w1.take(Local(1, Wait(4, "run-2"))) == [Answer(1, None)]
+
+
+def batch(*attempts, name=None):
+    return Orders(1, 7, tuple(replace(order(each), batch=name or attempts[0]) for each in attempts))
+
+
+def test_a_batch_is_one_piece_of_work_and_starts_once(worker):
+    w1 = worker()
+    w1.hear("m1", batch(1, 2, 3))
+    w1.hear("m1", batch(1, 2, 3))
+    w1.take(done(1))
+    w1.hear("m1", orders(acknowledge=(1,)))
+    w1.hear("m1", batch(2, 3, name=1))
+    [execute] = w1.all(Execute)
+    assert [[each.attempt for each in work] for _, work in execute.works] == [[1, 2, 3]]
+
+
+def test_an_end_in_a_batch_is_never_reported_without_the_unacknowledged_ends_before_it(worker):
+    w1 = worker()
+    w1.hear("m1", batch(1, 2, 3))
+    w1.take(done(1))
+    w1.take(done(2))
+    w1.hear("m1", orders(acknowledge=(1, 2)))
+    w1.take(done(3))
+    assert reported(w1) == [[1], [1, 2], [3]]

@@ -2,15 +2,12 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.control.commands import KeySet
 from agentflow.core.nodes.messages import Ask, Tell
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.core.record import Record
 from agentflow.transport.tcp import Limits, Reason, Roster
-from agentflow.transport.tcp.frames import Kind
 
 
 def vote(source, to):
@@ -36,7 +33,7 @@ def test_two_masters_talk_both_ways(net):
     asyncio.run(main())
 
 
-def test_a_roster_goes_only_to_a_release_that_reads_it(net, certs, stranger):
+def test_a_roster_goes_to_a_peer_that_is_connected(net):
     async def main():
         async with net() as start:
             heard, roster = asyncio.Queue(), Roster(7, {"m1": ("m1.lab", 6767), "m2": None})
@@ -46,12 +43,7 @@ def test_a_roster_goes_only_to_a_release_that_reads_it(net, certs, stranger):
             await m1.change()
             assert m1.links.send_roster("w1", roster)
             assert await asyncio.wait_for(heard.get(), 20) == ("m1", roster)
-
-            older = await stranger.come(start.addresses["m1"], certs("w2", "worker"))
-            older.say(Kind.HELLO, msgspec.msgpack.encode([1, "etl", "w2", "life"]))
-            assert await m1.change() == ("w2", True)
             assert not m1.links.send_roster("w2", roster)
-            await older.go()
 
     asyncio.run(main())
 

@@ -1,0 +1,206 @@
+"""One worker process: its main loop, and the handle by which the program talks to it.
+
+Law: a process runs one call at a time. It answers with any number of log records and messages, and then one outcome.
+
+loky starts the process: without `fork`, with the program's `sys.path`, and without running the program's script again.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import pickle
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from multiprocessing.connection import Connection, wait
+from typing import Any, Final
+
+from agentflow import janitor
+from agentflow.executors.cores import thread_limits
+from agentflow.executors.deaf_starts import listen_again, starting_deaf
+from agentflow.executors.log_records import deliver, settings
+from agentflow.executors.nested_processes import main_of, start_as
+from agentflow.executors.pickling import dumps, unpack
+from agentflow.executors.remote import Packed, carry_out, pack_outcome
+from agentflow.executors.threads import end_child
+from agentflow.forks import Birthplace
+
+__all__ = ["ProcessDied", "WorkerProcess", "on_idle", "send_to_program"]
+
+READY, RECORD, MESSAGE, OUTCOME = range(4)
+"""The first byte of what a process sends."""
+
+POLL_SECS: Final = 0.25
+"""How often a thread that waits for a process checks that it lives: a child of the task may keep the pipe open."""
+
+IDLE_SECS: Final = 1.0
+"""After how long without a call a process drops what it has cached."""
+
+
+class ProcessDied(Exception):
+    """The process has ended; the text says how."""
+
+
+class WorkerProcess:
+    """A process that runs calls; it is killed if the program ends without `stop`.
+
+    Parameters
+    ----------
+    processes : int
+        How many such processes share the machine's cores.
+    surroundings : object
+        What it was started in, for its owner to compare.
+    """
+
+    def __init__(self, processes: int, surroundings: object) -> None:
+        from loky.backend import get_context
+
+        self.surroundings = surroundings
+        self._is_ready = False
+        self._connection, theirs = multiprocessing.Pipe()
+        method = multiprocessing.get_start_method(allow_none=True)
+        self._process = get_context("loky").Process(
+            target=_serve, args=(theirs, method), name="agentflow-worker", env=thread_limits(processes)
+        )
+        with starting_deaf(), theirs:
+            self._process.start()
+        self.pid: int = self._process.pid
+        self._lock = threading.Lock()
+        self._is_stopped = False
+        janitor.register(self.pid)
+
+    def await_ready(self) -> bool:
+        """Wait a moment for the process to start; return whether it has, or raise `ProcessDied`."""
+        if self._is_ready:
+            if wait([self._process.sentinel], 0):
+                raise self._death()
+        else:
+            self._is_ready = self._receive() is not None
+        return self._is_ready
+
+    def run(self, call: bytes, capture: int, receive: Callable[[Any], None] | None) -> Packed:
+        """Run a pickled call and return its outcome, or raise `ProcessDied`.
+
+        Meanwhile its log records go to this program's handlers, and what it passes to `send_to_program` to `receive`.
+        """
+        try:
+            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()))))
+        except OSError:
+            raise self._death() from None
+        while True:
+            frame = self._receive()
+            if frame is None:
+                continue
+            body = frame[1:]
+            if frame[0] == OUTCOME:
+                packed: Packed = pickle.loads(body)
+                return packed
+            if frame[0] == RECORD:
+                deliver(body)
+            elif receive is not None:
+                receive(pickle.loads(body))
+
+    def kill(self) -> None:
+        """Kill the process and those that it started; the thread that waits for it gets `ProcessDied`."""
+        with self._lock:
+            # Until it is joined, its id cannot be another process's.
+            if not self._is_stopped and self._process.is_alive():
+                janitor.kill_tree(self.pid)
+
+    def stop(self) -> None:
+        """Kill the process, wait for its end and close the pipe; for the thread that uses it."""
+        self.kill()
+        with self._lock:
+            self._is_stopped = True
+            self._process.join()
+        self._connection.close()
+        janitor.unregister(self.pid)
+
+    def _receive(self) -> bytes | None:
+        """Return the next frame; None if none came for a moment."""
+        try:
+            if self._connection.poll(POLL_SECS):
+                return self._connection.recv_bytes()
+            with self._lock:
+                if self._process.is_alive() or self._connection.poll():
+                    return None
+        except (EOFError, OSError):
+            raise self._death() from None
+        raise self._death()
+
+    def _death(self) -> ProcessDied:
+        with self._lock:
+            self._process.join(POLL_SECS)
+            code = self._process.exitcode
+        if code is None:
+            return ProcessDied("it closed its pipe")
+        if code >= 0:
+            return ProcessDied(f"it exited with status {code}")
+        name = signal.Signals(-code).name if -code in set(signal.Signals) else f"signal {-code}"
+        hint = ", which the operating system sends when memory runs out" if name == "SIGKILL" else ""
+        return ProcessDied(f"it was ended by {name}{hint}")
+
+
+# --- in the process ---------------------------------------------------------------------------------------
+
+
+class _Program:
+    """The process's end of the pipe."""
+
+    connection: Connection
+    lock = threading.Lock()
+    idle_callbacks: Final[list[Callable[[], None]]] = []
+
+
+def send_to_program(message: Any) -> None:
+    """In a worker process, pass a picklable message to the `receive` of the running call; from any thread."""
+    _send(MESSAGE, pickle.dumps(message, protocol=5))
+
+
+def on_idle(callback: Callable[[], None]) -> None:
+    """In a worker process, call a function whenever no call has come for `IDLE_SECS`."""
+    _Program.idle_callbacks.append(callback)
+
+
+def _send(kind: int, body: bytes) -> None:
+    with _Program.lock:
+        _Program.connection.send_bytes(bytes([kind]) + body)
+
+
+def _serve(connection: Connection, start_method: str | None) -> None:
+    start_as(start_method)
+    # Jupyter sends an interrupt to the kernel's whole process group.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    listen_again()
+    if sys.platform != "win32":
+        os.set_inheritable(connection.fileno(), False)
+    _Program.connection, birthplace = connection, Birthplace("", "")
+    try:
+        _send(READY, b"")
+        while True:
+            if not connection.poll(IDLE_SECS):
+                for callback in _Program.idle_callbacks:
+                    callback()
+            _answer(birthplace, *pickle.loads(connection.recv_bytes()))
+    except (EOFError, ConnectionError):
+        # The program has ended. Threads and processes that tasks left behind must not keep this one alive.
+        janitor.kill_tree(os.getpid())
+
+
+def _answer(birthplace: Birthplace, data: bytes, capture: int, program: bytes) -> None:
+    """Unpack a call, run it, and send its outcome."""
+
+    def work() -> Any:
+        call = unpack(data)
+        with main_of(call):
+            return call()
+
+    name = f"process {os.getpid()}"
+    outcome, _ = carry_out(
+        work, capture, program, thread=name, owns_process=True, send=lambda record: _send(RECORD, record)
+    )
+    if not birthplace.is_here:
+        end_child(outcome)
+    _send(OUTCOME, pickle.dumps(pack_outcome(outcome)))

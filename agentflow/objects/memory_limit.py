@@ -1,0 +1,147 @@
+"""How much memory a cluster's process may use, and whether it uses too much.
+
+Law: the default is the least of what the machine has, what the process's control groups allow, and its resource limits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+from typing import Any, Final
+
+from agentflow.errors import InvalidConfig
+from agentflow.numeric import number
+
+__all__ = ["MemoryLimit", "allowed_bytes"]
+
+SPILL_AT: Final = 0.5
+"""The share of the limit above which values are spilled. The rest is for running tasks, whose memory cannot be."""
+
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+
+_UNITS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
+_SIZE: Final = re.compile(r"\s*(\d+(?:\.\d*)?)\s*(?:([kmgt])(i)?b?|b)?\s*", re.IGNORECASE)
+
+
+class MemoryLimit:
+    """The argument `memory_limit=` of a cluster.
+
+    Parameters
+    ----------
+    limit : int, str or None
+        Bytes, a size such as "4 GB" or "512 MiB", "auto" for `allowed_bytes`, or None for no limit.
+
+    Raises
+    ------
+    InvalidConfig
+        If it is none of these.
+
+    Examples
+    --------
+    >>> MemoryLimit("1.5 GB").bytes, MemoryLimit("1 KiB").bytes, MemoryLimit(None).bytes
+    (1500000000, 1024, None)
+    """
+
+    def __init__(self, limit: Any) -> None:
+        self._is_automatic = isinstance(limit, str) and limit == "auto"
+        self._bytes = None if limit is None or self._is_automatic else _parse(limit)
+
+    @property
+    def bytes(self) -> int | None:
+        """The limit; None if there is none."""
+        if self._is_automatic and self._bytes is None:
+            self._bytes = allowed_bytes()
+        return self._bytes
+
+    @property
+    def working_bytes(self) -> int:
+        """What is left for running tasks when results are spilled."""
+        return int((1 - SPILL_AT) * (self.bytes or 0))
+
+    def excess(self, stored_bytes: int) -> int:
+        """Return how many bytes should be spilled while the store holds so many in memory."""
+        if self.bytes is None:
+            return 0
+        excess = max(stored_bytes, _used_bytes()) - int(SPILL_AT * self.bytes)
+        if excess > 0:
+            _return_freed_memory()
+        return excess
+
+
+@functools.cache
+def _return_freed_memory() -> None:
+    """Make glibc give freed blocks back to the operating system from now on, as Dask's workers do.
+
+    By default it keeps up to 64 MiB for each thread, and spilling a value would free nothing.
+    """
+    if sys.platform == "linux" and hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
+        libc.mallopt(_M_MMAP_THRESHOLD, 1 << 20)
+        libc.mallopt(_M_TRIM_THRESHOLD, 1 << 21)
+        libc.malloc_trim(ctypes.c_size_t(0))
+
+
+def _parse(limit: Any) -> int:
+    size = number(limit)
+    if isinstance(limit, str) and (match := _SIZE.fullmatch(limit)):
+        digits, unit, is_binary = match.groups("")
+        size = float(digits) * (1024 if is_binary else 1000) ** _UNITS[unit.lower()]
+    if size is None or not 1000 <= size < 2**63:
+        raise InvalidConfig(
+            f"memory_limit must be a number of bytes from 1,000 up, a size such as '4 GB', 'auto' or None, not {limit!r}",
+            field="memory_limit",
+        )
+    return int(size)
+
+
+def _used_bytes() -> int:
+    """Return the memory of this process, without mapped files: the operating system can drop their pages."""
+    import psutil
+
+    used = psutil.Process().memory_info()
+    return int(used.rss - getattr(used, "shared", 0))
+
+
+def allowed_bytes() -> int:
+    """Return how much memory this process can have."""
+    import psutil
+
+    limits = [psutil.virtual_memory().total, *_cgroup_limits()]
+    if sys.platform != "win32":
+        import resource
+
+        used = psutil.Process().memory_info()
+        for kind, counted in (
+            (resource.RLIMIT_AS, used.vms),
+            (resource.RLIMIT_DATA, getattr(used, "data", 0)),
+        ):
+            if (soft := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+                # These limits also count address space that is reserved and never used, such as the stacks of threads.
+                limits.append(soft - max(counted - used.rss, 0))
+    return int(min(limits))
+
+
+def _cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """Yield the memory limits of this process's control groups and of their ancestors, in versions 1 and 2."""
+    groups = root / "proc/self/cgroup"
+    if not groups.exists():
+        return
+    for line in groups.read_text(errors="surrogateescape").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            mount, names = "sys/fs/cgroup", ("memory.max", "memory.high")
+        elif "memory" in controllers.split(","):
+            mount, names = "sys/fs/cgroup/memory", ("memory.limit_in_bytes", "memory.soft_limit_in_bytes")
+        else:
+            continue
+        # In a container the mount is the group itself, and the path leads nowhere.
+        group = PurePosixPath(path.lstrip("/"))
+        for folder in (group, *group.parents):
+            for name in names:
+                with contextlib.suppress(OSError, ValueError):  # there is no such file, or it says "max"
+                    yield int((root / mount / folder / name).read_text())

@@ -1,0 +1,151 @@
+"""Values in a cluster's temporary folder: spilled from memory, or on their way between processes.
+
+Law: a file is deleted when the last reference to its `TemporaryValue` goes, so whoever holds one can read it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import pickle
+import types
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final
+
+from agentflow.forks import Birthplace
+from agentflow.objects.copying import LARGE
+from agentflow.objects.lending import Kept, Result, keep
+from agentflow.objects.shared_memory import Pages
+from agentflow.objects.value_files import (
+    contents_of,
+    pack_value,
+    pickle_value,
+    read_value,
+    unpack_value,
+)
+
+__all__ = ["TemporaryValue", "plain_value", "spill", "write_value"]
+
+_BY_REFERENCE: Final = (type, types.FunctionType, types.ModuleType, types.CodeType)
+
+_pinned: ContextVar[list[Any]] = ContextVar("agentflow_pinned")
+
+
+class TemporaryValue:
+    """A value in a temporary file, which this object owns.
+
+    Parameters
+    ----------
+    path : str
+        The file, as `write_value` wrote it.
+    size : int
+        Its length in bytes.
+    pinned : list, optional
+        For a spilled value, the objects that stayed in memory. Only this process can read such a file.
+    """
+
+    def __init__(self, path: str, size: int, pinned: list[Any] | None = None) -> None:
+        self.path = path
+        self.size = size
+        self.pinned = pinned
+        self._contents: Any = None
+        weakref.finalize(self, _delete, path, Birthplace("", "")).atexit = False
+
+    def read(self) -> Any:
+        """Return the value, as the caller's own; errors are those of `read_value`."""
+        return self._read()[0]
+
+    def kept(self) -> Kept:
+        """Return the value for one reader; large arrays stay in the file, however often that reader lends them on."""
+        value, pages = self._read()
+        if pages is None:
+            return Kept(value)
+        pages.owner = self
+        return keep(value, LARGE)
+
+    def detach(self) -> None:
+        """Stay readable when the folder is deleted. A map holds the disk space until this object goes."""
+        with open(self.path, "rb") as file:
+            self._contents = contents_of(file, self.size)
+
+    def _read(self) -> tuple[Any, Pages | None]:
+        token = _pinned.set(self.pinned or [])
+        try:
+            if self._contents is not None:
+                return unpack_value(bytearray(self._contents), checked=False), None
+            value, _, pages = read_value(self.path, checked=False)
+            return value, pages
+        finally:
+            _pinned.reset(token)
+
+
+def plain_value(value: Any) -> Any:
+    """Return the value itself, in whichever form it was given to a store, for a store that pickles it at once."""
+    kind = type(value)
+    if kind is Kept or kind is Result:
+        return value.value
+    return value.read() if kind is TemporaryValue else value
+
+
+def write_value(path: str, pickled: bytes, buffers: list[memoryview]) -> int:
+    """Write what `pickle_value` returned to a new temporary file; return its length, or raise `OSError` and leave none."""
+    try:
+        with open(path, "xb") as file:
+            return sum([file.write(part) for part in pack_value(pickled, buffers, checked=False)])
+    except BaseException:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        raise
+
+
+def spill(kept: Kept, new_path: Callable[[], str]) -> TemporaryValue | None:
+    """Write a stored value to a file; None if it cannot be pickled, or would stay in memory all the same.
+
+    Classes, functions and the objects that readers share stay in memory and keep their identity, as if the value had not
+    been spilled.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be written.
+    """
+    shared = kept.pinned or {}
+    if id(kept.value) in shared:
+        return None
+    pinned: list[Any] = []
+
+    class Pickler(pickle.Pickler):
+        def reducer_override(self, obj: Any) -> Any:
+            if obj is _find_pinned or not (
+                id(obj) in shared or isinstance(obj, _BY_REFERENCE) or type(obj) is object
+            ):
+                return NotImplemented
+            pinned.append(obj)
+            return _find_pinned, (len(pinned) - 1,)
+
+    def dumps(value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
+        file = io.BytesIO()
+        Pickler(file, protocol=5, buffer_callback=buffer_callback).dump(value)
+        return file.getvalue()
+
+    try:
+        pickled, buffers = pickle_value(kept.value, dumps)
+    except (
+        Exception
+    ):  # a class's own `__reduce__` may raise anything; values on threads need not be picklable
+        return None
+    path = new_path()
+    return TemporaryValue(path, write_value(path, pickled, buffers), pinned)
+
+
+def _find_pinned(index: int) -> Any:
+    return _pinned.get()[index]
+
+
+def _delete(path: str, birthplace: Birthplace) -> None:
+    if birthplace.is_here:  # a forked child leaves the file to its parent
+        with contextlib.suppress(FileNotFoundError):  # it went with its folder
+            os.unlink(path)

@@ -1,0 +1,173 @@
+"""Which tasks the plane gives to a slot together, and in which order a run's tasks start."""
+
+import pytest
+
+from agentflow.core.control.batching import LARGE_BYTES, MAX_STORED_BYTES, TARGET_SECS
+from agentflow.core.control.commands import Completion, Report, Settlement, TaskOptions, WorkerLost
+from agentflow.core.control.runs import StateCode
+from agentflow.core.nodes.orders import orders_for
+from agentflow.core.scheduling.memory_order import memory_order
+
+
+def independent(count):
+    return {f"t{i}": [] for i in range(count)}
+
+
+def submit_chains(bench, count, length=3, budget=0, **more):
+    """Submit chains layer by layer, with the order and the retention that `keep=False` gives them."""
+    tasks = {
+        f"{chain}.{step}": [f"{chain}.{step - 1}"] if step else []
+        for step in range(length)
+        for chain in range(count)
+    }
+    order = memory_order([(at - count,) if at >= count else () for at in range(len(tasks))])
+    return bench.submit(
+        tasks, order=tuple(order.index(at) + 1 for at in range(len(tasks))), budget=budget, **more
+    )
+
+
+def finish(bench, starts, secs=0.001, size=0, at=None, ends=None):
+    """Report the attempts of one slot: as completed, or as `ends` says by position."""
+    done = [
+        Completion(each.attempt, (ends or {}).get(i, Settlement.COMPLETED), 0.0, secs, bytes=size)
+        for i, each in enumerate(starts)
+    ]
+    bench.apply(Report(starts[0].worker, 1, tuple(done)), at=at)
+
+
+def names(starts):
+    return [each.run.ids[each.task] for each in starts]
+
+
+def run_to_end(bench, **how):
+    """Complete whatever a single slot is given; return its batches."""
+    batches = []
+    while starts := bench.take():
+        batches.append(names(starts))
+        finish(bench, starts, **how)
+    return batches
+
+
+@pytest.fixture
+def slot(bench):
+    """A plane with one slot that takes batches."""
+    bench.workers(slots=1, takes_batches=True)
+    return bench
+
+
+def test_the_first_call_runs_alone_and_batches_grow_with_what_was_measured(slot):
+    slot.submit(independent(300))
+    batches = run_to_end(slot)
+    assert [len(each) for each in batches[:3]] == [1, 8, 72]
+    assert [name for each in batches for name in each] == list(independent(300))
+
+
+@pytest.mark.parametrize("secs", [0.01, 0.05, 1.0])
+def test_a_batch_takes_no_longer_than_the_target(slot, secs):
+    slot.submit(independent(60))
+    assert max(map(len, run_to_end(slot, secs=secs))) * secs <= max(TARGET_SECS, secs)
+
+
+@pytest.mark.parametrize(
+    "options", [TaskOptions(timeout=5.0), TaskOptions(resources=(("cpu", 1.0),)), TaskOptions(locks=("a",))]
+)
+def test_a_task_with_a_timeout_resources_or_locks_runs_alone(slot, options):
+    slot.submit(independent(12), dict.fromkeys(independent(12), options))
+    assert [len(each) for each in run_to_end(slot)] == [1] * 12
+
+
+def test_a_worker_that_takes_no_batches_gets_none(bench):
+    bench.workers(slots=1)
+    bench.submit(independent(12))
+    assert [len(each) for each in run_to_end(bench)] == [1] * 12
+
+
+def test_an_unmeasured_function_does_not_join_a_batch(slot):
+    slot.submit(independent(10), functions=(0,) * 4 + (1,) * 6)
+    assert ["t4"] in run_to_end(slot, secs=0.0001)
+
+
+def test_a_run_finishes_a_chain_before_it_starts_the_next_however_long_that_has_waited(bench):
+    bench.workers(slots=1)
+    submit_chains(bench, 5)
+    served = []
+    while starts := bench.take():
+        served += names(starts)
+        finish(bench, starts, at=bench.plane.at + 100)
+    assert served == [f"{chain}.{step}" for chain in range(5) for step in range(3)]
+
+
+@pytest.mark.parametrize("takes_batches", [False, True])
+def test_a_later_run_waits_only_for_as_many_tasks_as_were_ready_before_it(bench, takes_batches):
+    bench.workers(slots=1, takes_batches=takes_batches)
+    submit_chains(bench, 6, length=20)
+    bench.submit({"later": []}, at=1.0)
+    served = []
+    while starts := bench.take():
+        served += names(starts)
+        finish(bench, starts, at=bench.plane.at + 1)
+    assert served.index("later") == 6
+
+
+def test_an_urgent_task_goes_next_after_the_batch_that_is_running(slot):
+    slot.submit(independent(300))
+    finish(slot, slot.take())
+    running = slot.take()
+    slot.submit({"urgent": []}, {"urgent": TaskOptions(priority=4)})
+    finish(slot, running)
+    assert names(slot.take()) == ["urgent"]
+
+
+@pytest.mark.parametrize(("size", "budget"), [(LARGE_BYTES - 1, 0), (4 * LARGE_BYTES, 1 << 30)])
+def test_a_batch_stores_few_bytes_before_it_reports(slot, size, budget):
+    submit_chains(slot, 40, budget=budget)
+    assert MAX_STORED_BYTES / 2 < max(map(len, run_to_end(slot, size=size))) * size <= 2 * MAX_STORED_BYTES
+
+
+def chains_in_a_batch(bench, **more):
+    """Return a run of chains with large values, and the first batch of it that has a whole chain."""
+    run = submit_chains(bench, 20, **more)
+    while not names(starts := bench.take())[0].endswith(".0") or len(starts) < 3:
+        finish(bench, starts, size=LARGE_BYTES)
+    return run, starts
+
+
+def test_a_reader_follows_its_input_in_a_batch_and_may_consume_it(slot):
+    _, starts = chains_in_a_batch(slot)
+    make, double, total = orders_for(starts, starts[0].attempt)[:3]
+    assert (make.last, double.last, total.last) == ((), (make.attempt,), (double.attempt,))
+
+
+def test_nobody_may_consume_a_value_that_is_kept(slot):
+    _, starts = chains_in_a_batch(slot, keep=tuple(range(60)))
+    assert not any(order.last for order in orders_for(starts, starts[0].attempt))
+
+
+def test_a_reader_whose_input_failed_in_its_batch_is_skipped(slot):
+    run, starts = chains_in_a_batch(slot)
+    finish(slot, starts, ends={0: Settlement.FAILED, 1: Settlement.RETURNED, 2: Settlement.RETURNED})
+    states = [slot.state(run, name) for name in names(starts[:3])]
+    assert states == [StateCode.FAILED, StateCode.SKIPPED, StateCode.SKIPPED]
+
+
+def test_a_value_that_was_never_stored_is_computed_again_when_its_reader_is_lost(slot):
+    run, starts = chains_in_a_batch(slot)
+    unstored = Completion(
+        starts[0].attempt, Settlement.COMPLETED, 0.0, 0.0, bytes=LARGE_BYTES, is_unstored=True
+    )
+    slot.apply(Report("worker-1", 1, (unstored,)), WorkerLost("worker-1", 1))
+    slot.workers(slots=1, takes_batches=True)
+    again = [name for each in run_to_end(slot) for name in each]
+    assert [name for name in again if name in names(starts[:3])] == names(starts[:3])
+    assert slot.plane.runs[run].counts[StateCode.COMPLETED] == 60
+
+
+def test_the_tasks_of_a_lost_batch_run_again_alone_and_use_up_no_retry(slot):
+    run = slot.submit(independent(9))
+    finish(slot, slot.take())
+    lost = slot.take()
+    finish(slot, lost, ends=dict.fromkeys(range(9), Settlement.LOST))
+    batches = run_to_end(slot)
+    assert len(lost) > 1
+    assert all([name] in batches for name in names(lost))
+    assert slot.plane.runs[run].counts[StateCode.COMPLETED] == 9

@@ -1,0 +1,81 @@
+"""The memory limit of a cluster, and what the store does at it."""
+
+import threading
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.objects import MemoryStore
+from agentflow.objects.lending import Result
+from agentflow.objects.memory_limit import MemoryLimit, _cgroup_limits
+from agentflow.objects.temporary_values import TemporaryValue
+
+KEY = ("value", 1)
+
+
+@pytest.mark.parametrize(
+    "limit", [0, 0.5, -1, True, "lots", "4 parsecs", "", float("inf"), float("nan"), [1]]
+)
+def test_what_is_no_size_is_refused(limit):
+    with pytest.raises(InvalidConfig, match="memory_limit must be"):
+        MemoryLimit(limit)
+
+
+@pytest.mark.parametrize(
+    ("groups", "files"),
+    [
+        ("0::/user/lab", {"user/memory.max": "5000", "user/lab/memory.max": "max"}),
+        ("0::/not/mounted", {"memory.max": "5000"}),
+        (
+            "3:cpu:/a\n2:memory:/job",
+            {"memory/job/memory.limit_in_bytes": "5000", "memory/memory.limit_in_bytes": "9000"},
+        ),
+    ],
+)
+def test_the_least_limit_of_the_control_groups_counts(tmp_path, groups, files):
+    for name, text in {
+        "proc/self/cgroup": groups,
+        **{f"sys/fs/cgroup/{k}": v for k, v in files.items()},
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert min(_cgroup_limits(tmp_path)) == 5000
+
+
+@pytest.fixture
+def store():
+    """A store that is always above its limit."""
+    store = MemoryStore(MemoryLimit(1000))
+    yield store
+    store.close()
+
+
+def test_a_spilled_value_comes_back_whole_and_as_each_readers_own(store):
+    class Local:
+        pass
+
+    lock, frame = threading.Lock(), pd.DataFrame({"x": np.arange(1 << 20), "name": "a"})
+    store.put(KEY, Result({"frame": frame, "array": np.ones(1 << 20), "lock": lock, "local": Local()}))
+    assert type(store.stored(KEY)) is TemporaryValue
+    store.get(KEY)["array"][:] = 0
+    found = store.get(KEY)
+    pd.testing.assert_frame_equal(found["frame"], frame)
+    assert (found["array"].min(), found["lock"], type(found["local"])) == (1, lock, Local)
+
+
+def test_a_spilled_value_whose_file_is_gone_counts_as_lost(store):
+    store.put(KEY, Result(np.ones(1 << 20)))
+    Path(store.stored(KEY).path).unlink()
+    with pytest.raises(ObjectLost):
+        store.get(KEY)
+    assert KEY not in store
+
+
+def test_deleting_a_spilled_value_deletes_its_file(store):
+    store.put(KEY, Result(np.ones(1 << 20)))
+    path = Path(store.stored(KEY).path)
+    store.delete(KEY)
+    assert not path.exists()
