@@ -17,6 +17,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.nemesis import KINDS, Nemesis
+from agentflow.simulation.data_load import DataLoad
 from agentflow.simulation.simulation import Simulation
 from agentflow.simulation.sweep import Trial
 from agentflow.simulation.workloads import KeyValueLoad, LastWords, MembershipLoad, WorkflowLoad
@@ -63,7 +64,7 @@ def fuzzed(
     nemesis : str
         What breaks: kinds of fault with commas between them, `all`, or `none`.
     workers : int, optional
-        How many; by default 0 to 3, as the seed draws.
+        How many; by default 0 to 3, as the seed draws. If there are any, it may add up to 3 that run graphs on data.
     judged : bool
         Raise where a promise is broken, and do not go on from there.
 
@@ -102,6 +103,8 @@ def fuzzed(
         sim.nemesis(Nemesis(*kinds, every=(0.3 * pace, 1.6 * pace), seconds=(0.2, 4.0)), until=until)
     if rng.random() < 0.3:
         sim.load(LastWords(until))
+    if helpers and rng.random() < 0.4:
+        sim.load(DataLoad(rng.randint(1, 3), rng.randint(1, 2), until=until))
     sim.run_to(seconds)
     sim.origin_ends = sim._recorder.here
     return sim

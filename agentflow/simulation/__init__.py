@@ -26,7 +26,7 @@ The modules:
 - `live_story`: what was done to a live cluster, to be done again here.
 - `by_hand`, `timers`, `requests`: one message, one timer, one request at a time.
 - `faults`, `workloads`, `sweep`: what breaks the cluster, what keeps it busy, and many seeds at once
-  (`in_processes` spreads them over the processors).
+  (`in_processes` spreads them over the processors). `data_load` is the fuzzer's workload on large values.
 - `story`: what there is to see in a run, step by step.
 - `node_states`: what nodes of one's own hold, and since when.
 - `judge`, `reproduce`: what the judges of `agentflow.check` say, and how to see a violation again.

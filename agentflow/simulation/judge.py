@@ -30,6 +30,7 @@ from agentflow.cluster.judged import STEPS
 from agentflow.core.control.snapshot import save
 from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId
+from agentflow.simulation.data_load import DataLoad
 from agentflow.simulation.world import World
 
 BREAKING = frozenset(
@@ -98,6 +99,7 @@ class WorldJudge:
             verdicts.append(self._judge_raft(within, told))
             verdicts.append(check_linearizable(History.from_records(told), "kv", steps=steps))
             verdicts += judge_tables(told, self._held())
+        verdicts += [load.judge() for load in world.loads if isinstance(load, DataLoad)]
         if world.bus is not None:
             verdicts.append(judge_messaging(mail_facts(self._trace)))
         return Verdict.combine([located(each, self._trace) for each in verdicts], "simulation")

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from importlib.abc import MetaPathFinder
 from types import CodeType, ModuleType
 
+import in_batches  # noqa: F401 - enters its mutants
 import subtle  # noqa: F401
 from catalogue import MUTANTS, Mutant
 

@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+import in_batches  # noqa: F401 - enters its mutants
 import subtle  # noqa: F401 - enters its mutants
 from catalogue import MUTANTS, SUBTLE, Mutant
 

@@ -3,6 +3,7 @@
 import importlib.util
 from pathlib import Path
 
+import in_batches  # noqa: F401 - enters its mutants
 import pytest
 import subtle  # noqa: F401 - enters its mutants
 from catalogue import MUTANTS, SUBTLE
