@@ -2,6 +2,9 @@
 
 A value is a pair: the number that the function must give, and the name of the execution that gave it. So whoever takes
 a value tells which execution's completion was applied.
+
+Every third workflow is on data instead: chains of brief tasks that change large arrays in place and keep only their
+totals. These run in batches, and most of their values are never stored.
 """
 
 from __future__ import annotations
@@ -14,17 +17,25 @@ import time
 import uuid
 
 import cloudpickle
+import numpy as np
 
 import agentflow as af
 
 EXECUTIONS = "executions"
 """The name of the notes that all workers append to."""
 
+CHAINS, STEPS, LENGTH = 8, 6, 1 << 17
+
 
 def perform(folder, key, task, seconds, salt, *inputs):
     """Compute a value, and note it with the executions that its inputs come from."""
     value = number(salt, *(given for given, _ in inputs))
     time.sleep(seconds)
+    return noted(folder, key, task, value, inputs)
+
+
+def noted(folder, key, task, value, inputs=()):
+    """Note an execution; return its value with its name."""
     act = uuid.uuid4().hex[:12]
     said = {"what": "executed", "key": key, "task": task, "act": act, "value": value, "pid": os.getpid()}
     line = json.dumps({**said, "took": [taken for _, taken in inputs]}) + "\n"
@@ -39,8 +50,46 @@ def number(salt, *values):
     return (salt * 31 + sum(values) * 17) % 1_000_003
 
 
+def advance(array, step):
+    """Change an array in place: a task that got it a second time would compute another total."""
+    time.sleep(0.003)
+    array += step
+    return array
+
+
+def total(folder, key, task, array, neighbor):
+    return noted(folder, key, task, int(array.sum() + neighbor.sum()))
+
+
+def is_on_data(key):
+    return int(key.rpartition("/")[2]) % 3 == 0
+
+
+def submit(cluster, key, folder):
+    """Submit the workflow of an idempotency key: always the same, so that it can be submitted again."""
+    if is_on_data(key):
+        return cluster.submit(data_flow(key, folder), idempotency_key=key, keep=False)
+    return cluster.submit(flow_of(key, folder), idempotency_key=key)
+
+
+def results_of(run, key, timeout):
+    """Wait for the values that a run keeps."""
+    run.wait(timeout)
+    return {task: run.result(task) for task in expected(key)}
+
+
+def data_flow(key, folder):
+    """Chains whose totals also take the first array of the next chain, which has two readers therefore."""
+    flow = af.Workflow("data")
+    sources = [flow.add(np.full, LENGTH, chain) for chain in range(CHAINS)]
+    for chain, array in enumerate(sources):
+        for step in range(STEPS):
+            array = flow.add(advance, array, step)
+        flow.add(total, str(folder), key, f"t{chain}", array, sources[(chain + 1) % CHAINS], id=f"t{chain}")
+    return flow
+
+
 def flow_of(key, folder):
-    """The workflow of an idempotency key: always the same, so that it can be submitted again."""
     flow, handles = af.Workflow("faults"), []
     for salt, (inputs, seconds) in enumerate(shape(key)):
         taken = (handles[each] for each in inputs)
@@ -50,11 +99,15 @@ def flow_of(key, folder):
 
 def inputs_of(key):
     """The names of the tasks from which each task takes values."""
+    if is_on_data(key):
+        return {task: [] for task in expected(key)}
     return {f"t{salt}": [f"t{each}" for each in inputs] for salt, (inputs, _) in enumerate(shape(key))}
 
 
 def expected(key):
     """The numbers that its tasks must give."""
+    if is_on_data(key):
+        return {f"t{i}": LENGTH * (i + sum(range(STEPS)) + (i + 1) % CHAINS) for i in range(CHAINS)}
     numbers = []
     for salt, (inputs, _) in enumerate(shape(key)):
         numbers.append(number(salt, *(numbers[each] for each in inputs)))

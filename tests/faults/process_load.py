@@ -110,7 +110,7 @@ class Load:
         run = self.attached(notes, key, run_id) if run_id else self.submitted(notes, key)
         while run is not None:
             try:
-                results = run.results(timeout=PATIENCE_S)
+                results = process_flows.results_of(run, key, PATIENCE_S)
             except af.TimedOut:
                 if self.is_given_up.is_set():
                     return
@@ -125,7 +125,7 @@ class Load:
         """Submit until it is known to have been taken."""
         while not self.is_given_up.is_set():
             try:
-                run = self.cluster.submit(process_flows.flow_of(key, self.folder), idempotency_key=key)
+                run = process_flows.submit(self.cluster, key, self.folder)
             except (af.Refused, af.Unknown) as error:
                 notes.note("not submitted", key=key, error=f"{type(error).__name__}: {error}")
                 self.is_given_up.wait(0.05)

@@ -30,7 +30,7 @@ import psutil
 from lock_evidence import Notebook, read_notes
 from lock_servers import fast_folder
 from process_faults import DRAWN, Storm, planned
-from process_flows import EXECUTIONS
+from process_flows import EXECUTIONS, results_of
 from process_judge import Evidence, Recovery, Sample
 from process_load import tell, unfinished
 from process_nodes import KINDS
@@ -157,7 +157,7 @@ class Trial:
             if time.monotonic() > limit:
                 break
             try:
-                results = cluster.attach(known[key]).results(timeout=self.options.patience)
+                results = results_of(cluster.attach(known[key]), key, self.options.patience)
             except af.AgentflowError as error:
                 notes.note("failed", key=key, run=known[key], error=f"{type(error).__name__}: {error}")
             else:
@@ -175,6 +175,7 @@ def counts(trial, evidence):
         "runs taken": len({note["key"] for note in evidence.noted("submitted")}),
         "runs with results": len({note["key"] for note in evidence.noted("results")}),
         "runs given up": len({note["key"] for note in process_judge.given_up(evidence)}),
+        "completed in batches": sum(bool(each.batch) for each in evidence.facts),
         "executions of tasks": told["executed"],
         "leaders": len(trial.leaders),
         **{f"fault {kind}": trial.landed[kind] for kind in trial.options.faults},
