@@ -22,8 +22,18 @@ def write_table(heading: str, rows: list[Row], page: Path = PAGE) -> None:
     found = {
         what: f"| {what} | {shown(ours)} | {', '.join(peers)} |" for what, (ours, peers) in beside.items()
     }
+    _put_rows(f"## {heading}", found, page)
+
+
+def write_rows(header: str, rows: list[list[str]], page: Path = PAGE) -> None:
+    """Put rows of cells into the table that has this header line; a row's first cell names it."""
+    _put_rows(header, {row[0]: f"| {' | '.join(row)} |" for row in rows}, page)
+
+
+def _put_rows(mark: str, found: dict[str, str], page: Path) -> None:
+    """Add or replace lines of the first table from the line `mark` on."""
     lines = page.read_text("utf-8").splitlines()
-    after = lines.index(f"## {heading}")
+    after = lines.index(mark)
     first = next(at for at in range(after, len(lines)) if lines[at].startswith("|"))
     last = next((at for at in range(first, len(lines)) if not lines[at].startswith("|")), len(lines))
     head, old = lines[first : first + 2], {line.split(" | ")[0][2:]: line for line in lines[first + 2 : last]}

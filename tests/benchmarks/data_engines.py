@@ -1,0 +1,252 @@
+"""One engine of the benchmark on data, in a process of its own so that its memory can be measured.
+
+    python tests/benchmarks/data_engines.py ENGINE
+
+`Engine` starts this program, sends it jobs, and watches its processes. Every engine has two slots.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from multiprocessing.connection import Connection, Pipe
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import psutil
+
+SLOTS = 2
+
+
+class Graph(NamedTuple):
+    """A job of `data_jobs`. `workflow` builds it another way where the engine is agentflow."""
+
+    build: Callable[..., Any]
+    workflow: Callable[..., Any] | None = None
+    keep: bool | None = False
+
+
+class Calls(NamedTuple):
+    """A map of one function over many equal items."""
+
+    fn: Callable[[Any], Any]
+    item: Any
+    count: int
+
+
+Prepare = Callable[[Graph | Calls], Callable[[], Any]]
+"""Builds a job and returns what runs it; only that is timed."""
+
+
+@contextlib.contextmanager
+def agentflow(**settings: Any) -> Iterator[Prepare]:
+    import agentflow as af
+
+    def prepare(job: Graph | Calls) -> Callable[[], Any]:
+        for run in cluster.runs.values():
+            run.release()
+        if isinstance(job, Calls):
+            return lambda: cluster.map(job.fn, [job.item] * job.count).result(progress=False)
+        flow = af.Workflow("job")
+        last = job.build(flow.add) if job.workflow is None else job.workflow(flow)
+        return lambda: cluster.submit(flow, keep=job.keep).wait(progress=False).result(last)
+
+    cluster = af.Cluster(masters=3, workers=SLOTS, max_tasks=1, **settings)
+    try:
+        yield prepare
+    finally:
+        cluster.shutdown()
+
+
+@contextlib.contextmanager
+def dask_on(**scheduler: Any) -> Iterator[Prepare]:
+    import dask
+
+    def add(fn: Callable[..., Any], *args: Any) -> Any:
+        return dask.delayed(fn)(*args)
+
+    yield lambda job: functools.partial(job.build(add).compute, **scheduler)
+
+
+@contextlib.contextmanager
+def dask_cluster(**limits: Any) -> Iterator[Prepare]:
+    from distributed import Client, LocalCluster
+
+    settings = {"n_workers": SLOTS, "threads_per_worker": 1, "dashboard_address": None, "silence_logs": 50}
+    with LocalCluster(**settings, **limits) as cluster, Client(cluster), dask_on() as prepare:
+        yield prepare
+
+
+@contextlib.contextmanager
+def ray_cluster() -> Iterator[Prepare]:
+    import ray
+
+    remote = functools.cache(ray.remote)
+    # Its sockets lie in this folder, and their paths must be short.
+    with tempfile.TemporaryDirectory(dir="/tmp", prefix="ray-") as folder:
+        os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
+        ray.init(
+            num_cpus=SLOTS, include_dashboard=False, log_to_driver=False, logging_level=40, _temp_dir=folder
+        )
+        try:
+            yield lambda job: lambda: ray.get(job.build(lambda fn, *args: remote(fn).remote(*args)))
+        finally:
+            ray.shutdown()
+
+
+@contextlib.contextmanager
+def joblib_processes() -> Iterator[Prepare]:
+    from joblib import Parallel, delayed
+
+    with Parallel(n_jobs=SLOTS) as parallel:
+        yield lambda job: lambda: parallel(delayed(job.fn)(item) for item in [job.item] * job.count)
+
+
+@contextlib.contextmanager
+def thread_pool() -> Iterator[Prepare]:
+    """A pool knows no dependencies, so it runs a graph layer by layer."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    def prepare(job: Graph | Calls) -> Callable[[], Any]:
+        if isinstance(job, Calls):
+            return lambda: list(pool.map(job.fn, [job.item] * job.count))
+        layers: list[list[tuple[int, Any, tuple[int, ...]]]] = []
+        depths: list[int] = []
+
+        def add(fn: Callable[..., Any], *parents: int) -> int:
+            depths.append(depth := max((depths[each] + 1 for each in parents), default=0))
+            layers.extend([] for _ in range(depth + 1 - len(layers)))
+            layers[depth].append((len(depths) - 1, fn, parents))
+            return len(depths) - 1
+
+        def run() -> Any:
+            values: dict[int, Any] = {}
+            for layer in layers:
+                futures = [pool.submit(fn, *[values[each] for each in parents]) for _, fn, parents in layer]
+                values.update(
+                    (task, future.result()) for (task, _, _), future in zip(layer, futures, strict=True)
+                )
+            return values[last]
+
+        last = job.build(add)
+        return run
+
+    with ThreadPoolExecutor(SLOTS) as pool:
+        yield prepare
+
+
+ENGINES: dict[str, Callable[[], contextlib.AbstractContextManager[Prepare]]] = {
+    "threads": agentflow,
+    "processes": lambda: agentflow(executor="processes"),
+    "home": lambda: agentflow(home=Path(tempfile.gettempdir(), "home")),
+    "Dask threads": lambda: dask_on(scheduler="threads", num_workers=SLOTS),
+    "Dask cluster": dask_cluster,
+    "threads in 1 GB": lambda: agentflow(memory_limit=10**9),
+    "Dask cluster in 1 GB": lambda: dask_cluster(memory_limit=10**9 // SLOTS),
+    "Ray": ray_cluster,
+    "joblib": joblib_processes,
+    "thread pool": thread_pool,
+}
+
+
+class Engine:
+    """An engine's process, as the benchmark sees it; a context manager."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._folder = tempfile.TemporaryDirectory(prefix="bench-data-", dir="/var/tmp")
+        self._connection, theirs = Pipe()
+        path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, __file__, name, str(theirs.fileno())],
+                pass_fds=[theirs.fileno()],
+                env={**os.environ, "TMPDIR": self._folder.name, "PYTHONPATH": path},
+            )
+
+    def __enter__(self) -> Engine:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._connection.close()
+        self._process.wait()
+        self._folder.cleanup()
+
+    def time(self, job: Graph | Calls) -> tuple[float, Any]:
+        """Run a job; return the seconds and the result."""
+        self._prepare(job)
+        return self._run()
+
+    def peak_bytes(self, job: Graph) -> int:
+        """Run a job; return how far the memory of all the engine's processes rose, sampled every 5 ms.
+
+        This is their proportional set size: a page of shared memory or of a mapped file counts once.
+        """
+        self._prepare(job)
+        root = psutil.Process(self._process.pid)
+        # The nodes of a home are nobody's children, and name it in their command line.
+        nodes = [
+            each
+            for each in psutil.process_iter(["cmdline"])
+            if self._folder.name in str(each.info["cmdline"])
+        ]
+        pids = {each.pid for each in (root, *root.children(recursive=True), *nodes)}
+        rest = peak = _pss(pids)
+        ended = threading.Event()
+
+        def watch() -> None:
+            nonlocal peak
+            while not ended.wait(0.005):
+                peak = max(peak, _pss(pids))
+
+        (watcher := threading.Thread(target=watch)).start()
+        try:
+            self._run()
+        finally:
+            ended.set()
+            watcher.join()
+        return peak - rest
+
+    def _prepare(self, job: Graph | Calls) -> None:
+        self._connection.send(job)
+        self._connection.recv()
+
+    def _run(self) -> tuple[float, Any]:
+        self._connection.send("run")
+        return self._connection.recv()
+
+
+def _pss(pids: set[int]) -> int:
+    total = 0
+    for pid in pids:
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/smaps_rollup") as file:  # it may have ended
+            total += sum(int(line.split()[1]) * 1024 for line in file if line.startswith("Pss:"))
+    return total
+
+
+def serve(name: str, connection: Connection) -> None:
+    with ENGINES[name]() as prepare, contextlib.suppress(EOFError):
+        while True:
+            run = prepare(connection.recv())
+            gc.collect()
+            connection.send("ready")
+            connection.recv()
+            began = time.perf_counter()
+            result = run()
+            took = time.perf_counter() - began
+            time.sleep(0.6)  # what an engine puts off must not slow down the next engine's turn
+            connection.send((took, result))
+
+
+if __name__ == "__main__":
+    import data_engines  # the module in which pickles name the classes of jobs
+
+    data_engines.serve(sys.argv[1], Connection(int(sys.argv[2])))
