@@ -164,11 +164,12 @@ class Stranger:
         return whole[0], whole[1:]
 
     async def end(self):
-        """Listen until the end, which may come with a reason."""
+        """Read until the connection closes and return the reason given. A master first sends its roster to admitted peers."""
         reasons = []
         while (heard := await self.hear()) is not None:
-            assert heard[0] == Kind.GOODBYE
-            reasons.append(heard[1].decode())
+            assert heard[0] in (Kind.ROSTER, Kind.GOODBYE)
+            if heard[0] == Kind.GOODBYE:
+                reasons.append(heard[1].decode())
         return "".join(reasons)
 
     async def go(self):
