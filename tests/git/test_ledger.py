@@ -2,10 +2,10 @@
 
 import random
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agentflow.git.ledger import REPORT_SECS, Ledger, Look, Release, Start, Tell, Watch
+from agentflow.git.ledger import REPORT_SECS, Ledger, Look, Release, Report, Start, Tell, Watch
 
 REPOSITORY = "data/flows"
 KEPT = 5
@@ -30,6 +30,8 @@ class World:
         self.branches = {"main": "0", "old": "1", "draft": "2"}
         self.commits = 3
         self.pushed = set()
+        self.listed_first = None
+        """The branches of the first list of which the ledger has received no news since."""
         self.hooks = []
         self.effects = []
         self.stored = {}
@@ -76,6 +78,8 @@ class World:
             # Forges send in order; what is repeated comes whenever somebody likes.
             branch, commit = self.hooks[0] if self.fails() else self.hooks.pop(0)
             self.ledger.push(REPOSITORY, branch, commit, self.now)
+            if self.listed_first:
+                self.listed_first.pop(branch, None)
             self.save()
 
     def turn(self):
@@ -99,6 +103,8 @@ class World:
         match effect:
             case Look():
                 self.ledger.seen(effect, heads, self.now)
+                before = heads if self.listed_first is None else self.listed_first
+                self.listed_first = dict(before.items() & heads.items())
             case Start(job):
                 assert job.key not in self.noted, "what has a run is not submitted again"
                 run = self.runs.setdefault(
@@ -117,7 +123,9 @@ class World:
                 else:
                     self.ledger.put_off(effect, self.now)
             case Release(job):
-                assert job.key in self.told or not self.is_kind
+                report = self.stored.get((Report, job.key))
+                known = self.told[job.key] if report is None else report.state
+                assert known == self.runs[job.key][1], "a run is released only after its outcome is stored"
                 self.released.add(job.key)
                 self.ledger.released(job)
             case Tell(report):
@@ -144,6 +152,8 @@ class World:
 
 
 @given(st.integers(0, 2**32))
+@example(135794)
+@example(215)
 def test_each_pushed_commit_runs_once_and_the_forge_learns_how_it_ended(seed):
     world = World(seed)
     steps = [world.push, world.hear, world.turn, world.turn, world.act, world.act, world.act]
@@ -152,9 +162,8 @@ def test_each_pushed_commit_runs_once_and_the_forge_learns_how_it_ended(seed):
         if world.chance.random() < 0.02:
             world.crash()
     world.settle()
-    newest = {
-        (branch, commit) for branch, commit in world.branches.items() if (branch, commit) in world.pushed
-    }
+    # A branch that moved and came back between two lists, with both web hooks lost, looks as if it never moved.
+    newest = (world.branches.items() & world.pushed) - world.listed_first.items()
     for branch, commit in newest:
         for workflow in wanted(REPOSITORY, branch):
             assert (workflow, commit) in world.runs, f"{commit} of {branch} was missed"
