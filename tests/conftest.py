@@ -28,18 +28,6 @@ collect_ignore_glob = [
 ]
 """Programs to be run by path, and their parts: no doctests are looked for in them."""
 
-# How long an example takes is the machine's business. In CI one commit is judged alike each time, by fewer examples;
-# elsewhere new ones are looked for.
-settings.register_profile(
-    "agentflow",
-    deadline=None,
-    suppress_health_check=[HealthCheck.too_slow],
-    derandomize=bool(os.environ.get("CI")),
-    max_examples=40 if os.environ.get("CI") else 100,
-    print_blob=True,
-)
-settings.load_profile("agentflow")
-
 PATIENCE = 15.0
 """Seconds a thread or child that is on its way out may take to go; fewer than those after which some go by themselves."""
 
@@ -48,7 +36,9 @@ COMPILING = 60.0
 
 
 def pytest_addoption(parser):
-    parser.addoption("--long", action="store_true", help="also run what takes many minutes")
+    parser.addoption(
+        "--long", action="store_true", help="also run slow tests, and run property tests with new seeds"
+    )
     parser.addoption("--rewrite", action="store_true", help="write transcripts anew instead of comparing")
     parser.addoption(
         "--brief", action="store_true", help="run each test of pure code once: for another version of Python"
@@ -72,6 +62,17 @@ SLOW = (
 
 
 def pytest_configure(config):
+    # By default one commit gets the same examples on every run; --long searches for new ones.
+    is_long = config.getoption("--long")
+    settings.register_profile(
+        "agentflow",
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+        derandomize=not is_long,
+        max_examples=1_000 if is_long else 40,
+        print_blob=True,
+    )
+    settings.load_profile("agentflow")
     # pytest-xdist would begin with the files that have the most tests.
     config.option.loadscopereorder = False
 
