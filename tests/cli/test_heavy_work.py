@@ -34,7 +34,12 @@ def nothing_left_behind(bucket, watched):
 def dask():
     import distributed
 
-    with distributed.LocalCluster(n_workers=1, threads_per_worker=2, dashboard_address=None) as cluster:
+    with distributed.LocalCluster(
+        n_workers=1,
+        threads_per_worker=2,
+        dashboard_address=None,
+        scheduler_kwargs={"dashboard_address": "127.0.0.1:0"},  # port 8787 may belong to a parallel test
+    ) as cluster:
         yield cluster
 
 

@@ -56,6 +56,10 @@ def nothing_left_behind(watched, request):
 # --- engines ----------------------------------------------------------------------------------------------
 
 
+FREE_PORTS = {"dashboard_address": None, "scheduler_kwargs": {"dashboard_address": "127.0.0.1:0"}}
+"""Without a dashboard Dask's scheduler still listens on port 8787, and warns if a parallel test has taken it."""
+
+
 @contextmanager
 def dask():
     import distributed
@@ -64,8 +68,8 @@ def dask():
         distributed.LocalCluster(
             n_workers=1,
             threads_per_worker=PLACES,
-            dashboard_address=None,
             resources={"gpu": 1},
+            **FREE_PORTS,
         ) as cluster,
         distributed.Client(cluster) as client,
     ):
@@ -527,7 +531,7 @@ def test_a_process_of_dask_that_dies_is_told_as_a_death(started, ends):
 
     with (
         dask.config.set({"distributed.scheduler.allowed-failures": 0}),
-        distributed.LocalCluster(n_workers=1, threads_per_worker=1, dashboard_address=None) as cluster,
+        distributed.LocalCluster(n_workers=1, threads_per_worker=1, **FREE_PORTS) as cluster,
         distributed.Client(cluster) as client,
     ):
         runner = runner_for(client, name="w1", slots=1)
