@@ -206,6 +206,16 @@ PASSING = {
 }
 
 
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap():
+    """Exclude what is imported and collected so far from garbage collection.
+
+    A full collection of it takes 0.4 s, which is long enough to start an election in a cluster of this process.
+    """
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def nothing_left_behind(watched):
     """Fail a test that leaves a thread, child process, listening port or file behind."""
