@@ -347,9 +347,9 @@ def test_a_loss_after_its_loop_has_closed_harms_nobody(make, run, key, eventuall
         held = await AutoRenewLock.acquire(lock, key)
         await held.__aenter__()
         kept.append(held)
-        assert await operator.force_release(key)
 
     run(main())
+    assert run(operator.force_release(key))
     eventually(kept[0].lost.is_set)
 
 
