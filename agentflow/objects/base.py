@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
+from agentflow.errors import ObjectLost
 from agentflow.objects.lending import Kept
 
 Key: TypeAlias = str | tuple[str | int, ...]
@@ -59,3 +60,9 @@ class ObjectStore(Protocol):
     def stats(self) -> StoreStats:
         """Return counts and sizes."""
         ...
+
+
+def lost(key: Key, fact: str = "is not in the store") -> ObjectLost:
+    """Make the error for a value that is not there."""
+    name = key if isinstance(key, str) else " ".join(map(str, key))
+    return ObjectLost(f"the value of {name} {fact}; run what made it again", key=key)

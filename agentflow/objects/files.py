@@ -21,7 +21,7 @@ from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, ObjectStore, StoreStats
+from agentflow.objects.base import Key, ObjectStore, StoreStats, lost
 from agentflow.objects.lending import Kept
 from agentflow.objects.temporary_values import plain_value
 from agentflow.paths import url_of
@@ -117,7 +117,7 @@ class FileStore:
         """Return a reference by which another process reads the value; None if it cannot see these files."""
         known = self._known.get(key)
         if known is None:
-            raise lost(key, "is not in the store")
+            raise lost(key)
         if "memory" in self._fs.protocol:
             return None
         return Reference(self._fs, self._path(key), key, *known)
@@ -137,7 +137,7 @@ class FileStore:
     def size(self, key: Key) -> int:
         """Return the length of one value's file; raise `ObjectLost` if it is not there."""
         if key not in self._known:
-            raise lost(key, "is not in the store")
+            raise lost(key)
         return self._known[key][0]
 
     def stats(self) -> StoreStats:
@@ -252,7 +252,7 @@ class DividedStore:
 def read(fs: Any, path: str, key: Key, size: int, checksum: int) -> Any:
     """Read what was written, or raise `ObjectLost`."""
     if size < 0:
-        raise lost(key, "is not in the store")
+        raise lost(key)
     try:
         data = fs.cat_file(path)
     except FileNotFoundError:
@@ -260,9 +260,3 @@ def read(fs: Any, path: str, key: Key, size: int, checksum: int) -> Any:
     if len(data) != size or zlib.crc32(data) != checksum:
         raise lost(key, f"is not as it was written to {path}")
     return pickle.loads(data)
-
-
-def lost(key: Key, fact: str) -> ObjectLost:
-    """Make the error for a value that is not there."""
-    name = key if isinstance(key, str) else " ".join(map(str, key))
-    return ObjectLost(f"the value of {name} {fact}; run what made it again", key=key)

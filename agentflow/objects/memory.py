@@ -13,9 +13,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from agentflow.errors import ObjectLost, StorageFailed
+from agentflow.errors import StorageFailed
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats
+from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import Kept, Result, keep, take
 from agentflow.objects.memory_limit import MemoryLimit
@@ -167,7 +167,7 @@ class MemoryStore:
             found = self._values.get(key)
             if found is None:
                 self._lost += 1
-                raise _lost(key)
+                raise lost(key)
             self._gets += 1
             if found[1] >= SPILLED_FROM and key in self._spillable:
                 self._spillable[key] = self._spillable.pop(key)
@@ -202,7 +202,7 @@ class MemoryStore:
         """Return the size of one value; raise `ObjectLost` if it is not there."""
         found = self._values.get(key)
         if found is None:
-            raise _lost(key)
+            raise lost(key)
         return found[1]
 
     def stats(self) -> StoreStats:
@@ -243,7 +243,7 @@ class MemoryStore:
             return value.kept() if is_kept else value.read()
         except (FileNotFoundError, Damaged):
             self.forget(key)
-            raise _lost(key) from None
+            raise lost(key) from None
 
     def _make_room(self) -> None:
         """Spill results until the process is below its limit, or none is left in memory."""
@@ -280,11 +280,3 @@ def _disk_full(limit: MemoryLimit, size: int, error: OSError) -> StorageFailed:
         path=folder,
         reason=error.strerror or str(error),
     )
-
-
-def _lost(key: Key) -> ObjectLost:
-    return ObjectLost(f"the value of {_shown(key)} is not in the store; run what made it again", key=key)
-
-
-def _shown(key: Key) -> str:
-    return key if isinstance(key, str) else " ".join(str(part) for part in key)

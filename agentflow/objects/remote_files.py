@@ -17,8 +17,7 @@ from typing import Any, Final
 
 from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats
-from agentflow.objects.files import lost
+from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name

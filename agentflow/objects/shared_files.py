@@ -21,8 +21,7 @@ from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats
-from agentflow.objects.files import lost
+from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_memory import version_of

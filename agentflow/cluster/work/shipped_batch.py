@@ -33,8 +33,8 @@ from agentflow.executors.pickling import pack, unpack
 from agentflow.executors.worker_process import on_idle, send_to_program
 from agentflow.ids import AttemptId, NodeId
 from agentflow.objects import Key, ObjectStore
+from agentflow.objects.base import lost
 from agentflow.objects.copying import Notes
-from agentflow.objects.files import lost
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.value_files import Damaged, read_value
@@ -171,7 +171,7 @@ class _ShippedValues:
 
     def _read(self, key: Key, *, may_cache: bool) -> Kept:
         if key[1] not in self._values:
-            raise lost(key, "is not in the store")
+            raise lost(key)
         shipped = self._values[key[1]]
         if not isinstance(shipped, InFile):
             return Kept(unpack(shipped.data) if isinstance(shipped, Pickled) else shipped)
