@@ -252,7 +252,6 @@ def _close_all() -> None:
 @cache
 def _close_at_exit() -> None:
     """Kill the processes at exit before `multiprocessing` waits for them, which it does in an `atexit` function."""
-    with contextlib.suppress(
-        AttributeError, RuntimeError
-    ):  # this Python has no such hook, or is exiting already
+    # This Python may have no such hook, or be exiting already.
+    with contextlib.suppress(AttributeError, RuntimeError):
         threading._register_atexit(_close_all)  # type: ignore[attr-defined]

@@ -133,9 +133,8 @@ def spill(kept: Kept, new_path: Callable[[], str]) -> TemporaryValue | None:
 
     try:
         pickled, buffers = pickle_value(kept.value, dumps)
-    except (
-        Exception
-    ):  # a class's own `__reduce__` may raise anything; values on threads need not be picklable
+    except Exception:
+        # A class's own `__reduce__` may raise anything, and values on threads need not be picklable.
         return None
     path = new_path()
     return TemporaryValue(path, write_value(path, pickled, buffers), pinned)

@@ -221,9 +221,8 @@ class Performer:
                 launcher.launch(node_id, incarnation, attempt, work, done)
             except Exception as error:
                 _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
-                done(
-                    [(attempt, error)]
-                )  # an executor that takes no more is a failed attempt, not a failed node
+                # An executor that takes no more is a failed attempt, not a failed node.
+                done([(attempt, error)])
 
     # --- answers --------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -91,6 +91,11 @@ class GivenBack(Exception):
 
 class BatchLost(Exception):
     """The outcome of a task went with its batch; the text says how."""
+
+    @classmethod
+    def of(cls, orders: Sequence[Order], cause: str) -> BatchLost:
+        """Make the error for each task of a batch that failed as a whole."""
+        return cls(f"its batch of {len(orders)} tasks failed ({cause}); each runs again alone")
 
 
 class Unstored(NamedTuple):

@@ -68,7 +68,7 @@ class CallTable:
     traceparent : str
         The span of the run, if somebody traces it: the attempts' are its children.
     shipped : object
-        What `CallShipper` has prepared of it for worker processes; None makes it start over.
+        What `Shipper` has prepared of it for worker processes; None makes it start over.
     """
 
     __slots__ = (

@@ -109,10 +109,8 @@ class ProcessBatch:
             completions = [self._completion(*end) for end in outcome.value]
         else:
             if len(self._orders) > 1:
-                why = (
-                    f"its batch of {len(self._orders)} tasks failed ({outcome.error}); each runs again alone"
-                )
-                outcome = CallOutcome(None, BatchLost(why), outcome.started, outcome.finished)
+                error = BatchLost.of(self._orders, str(outcome.error))
+                outcome = CallOutcome(None, error, outcome.started, outcome.finished)
             completions = [
                 self._calls.complete(each, outcome, keep=self._is_wanted) for each in self._left.values()
             ]

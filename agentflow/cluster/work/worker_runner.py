@@ -201,7 +201,7 @@ class WorkerRunner:
         """End the unfinished orders of a slot with an error that is none of their functions'."""
         now = self._bench.clock()
         if len(orders) > 1:
-            error = BatchLost(f"its batch of {len(orders)} tasks failed ({error!r}); each runs again alone")
+            error = BatchLost.of(orders, repr(error))
         left = [each for each in orders if each.attempt in self.orders]
         self._report([self._bench.complete(each, CallOutcome(None, error, now, now)) for each in left])
 

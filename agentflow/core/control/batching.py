@@ -79,7 +79,7 @@ def cost_of(run: RunState, task: int) -> Cost | None:
         return None
     if run.kinds and run.kind(task) not in CALLS:
         return None
-    return run.costs.get(run.functions[task] if run.functions else 0)
+    return run.costs.get(run.function(task))
 
 
 def expected_secs(cost: Cost) -> float:

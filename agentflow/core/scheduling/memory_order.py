@@ -67,9 +67,9 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
             while missing[task]:
                 inputs = unvisited.get(task)
                 if inputs is None:
-                    inputs = unvisited[task] = sorted(dependencies[task], key=work.__getitem__, reverse=True)[
-                        ::-1
-                    ]
+                    # A stack: the most work is on top, and of equals the first dependency.
+                    inputs = unvisited[task] = sorted(dependencies[task], key=work.__getitem__, reverse=True)
+                    inputs.reverse()
                 while is_done[task := inputs[-1]]:
                     inputs.pop()
         is_done[task] = 1
