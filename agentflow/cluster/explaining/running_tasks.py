@@ -84,7 +84,7 @@ def _crowded(situation: Situation, live: Live) -> list[Finding]:
     has_lock = getattr(sys, "_is_gil_enabled", lambda: True)
     if live.worker.id not in situation.threads or not has_lock():
         return []
-    beside = [each for each in situation.plane.live.values() if each.worker.id in situation.threads]
+    beside = [each for each in situation.plane.attempts_in_slots() if each.worker.id in situation.threads]
     workers = {each.worker.id for each in beside}
     if len(beside) < 2:
         return []

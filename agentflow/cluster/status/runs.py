@@ -83,7 +83,7 @@ def _tries(run: RunState) -> Iterable[Try]:
 
 
 def _live_tries(plane: Any, run: RunState) -> Iterable[Try]:
-    for live in plane.live.values():
+    for live in plane.attempts_in_slots():
         if live.run is run:
             yield Try(live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned)
 

@@ -45,7 +45,7 @@ from agentflow.core.control.retry import unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
 from agentflow.core.control.tables import Live, Start, Stop, is_plain
 from agentflow.core.control.task_life import TaskLife
-from agentflow.ids import NodeId, RunId
+from agentflow.ids import AttemptId, NodeId, RunId
 
 DONE = Settlement.COMPLETED
 
@@ -114,6 +114,13 @@ class Plane(TaskLife):
             answer = self._execute(op.client, op.command)
             self.sessions.remember(op.client, op.number, op.floor, answer)
         return answer
+
+    def attempts_in_slots(self) -> list[Live]:
+        """Return one live attempt for each slot at work; for a batch, its first that has not been reported."""
+        firsts: dict[AttemptId, Live] = {}
+        for attempt, live in self.live.items():
+            firsts.setdefault(live.batch or attempt, live)
+        return list(firsts.values())
 
     def value_of(self, key: str) -> Any:
         """The value of a key; None if it was never written."""

@@ -153,7 +153,7 @@ class RunScene(Scene):
                 return None
             running = [
                 (live.task, live.worker.id, live.assigned, live.number)
-                for live in plane.live.values()
+                for live in plane.attempts_in_slots()
                 if live.run is tables
             ]
             finished = tables.finished_at if tables.finished_at >= 0 else None

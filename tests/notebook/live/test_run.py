@@ -9,6 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
+from agentflow.cluster.deploy.worker_spec import WorkerSpec
+from agentflow.cluster.status.runs import run_status
+from agentflow.core.control.runs import StateCode
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene
 from agentflow.notebook.live.run_graph import drawn, folded, lengths, spans
@@ -210,6 +213,20 @@ def test_what_happened_to_the_cluster_is_marked_in_the_time_of_the_run(sim):
     lost = [row for row in data["rows"] if row[4] == ATTEMPT_STATES.index("LOST") and row[2] < killed_at]
     assert lost
     assert {round(row[2] + row[3]) for row in lost} == {killed_at}, "what was lost ended with its worker"
+
+
+def test_a_running_batch_is_one_bar_in_the_view_and_in_the_picture():
+    sim = af.Simulation(masters=1, workers=0, seed=1)
+    sim.run_until(lambda s: s.leader)
+    sim._deployment.add_worker(WorkerSpec(max_tasks=2, executor="threads"))
+    flow = af.Workflow("brief")
+    flow.map(abs, range(2000), duration=0.002)
+    run = sim.submit(flow)
+    sim.run_for(1.0)
+    _, data = look(RunScene(run), sim)
+    assert data["counts"][StateCode.RUNNING] > 50
+    assert len(data["running"]) == 2
+    assert sum(each.finished is None for each in run_status(run).tries) == 2
 
 
 def test_attempts_of_one_place_never_overlap(sim):
