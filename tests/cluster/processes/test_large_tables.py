@@ -45,14 +45,14 @@ def test_a_master_that_was_away_and_a_new_client_get_tables_of_more_than_a_frame
     assert cluster.frames.refused().empty
 
 
-@pytest.mark.parametrize("writes", [500, pytest.param(2000, marks=pytest.mark.long)])
-def test_a_value_that_is_written_again_and_again_fills_no_master(cluster, writes):
-    """500 writes are 75 MB, more than a disk may hold; 2,000 are more than a master's memory may grow."""
+def test_a_value_that_is_written_again_and_again_fills_no_master(cluster):
     before = {node: memory_of(cluster, node) for node in cluster.masters}
     client = cluster.client("me")
-    for _ in range(writes):
+    for _ in range(2000):
         client.set("model", VALUE[:150_000], timeout=SOON)
-    assert max(memory_of(cluster, node) - held for node, held in before.items()) < 250e6
+    assert max(memory_of(cluster, node) - held for node, held in before.items()) < 250e6, (
+        "300 MB were written"
+    )
     assert max(each.stat().st_size for each in (cluster.home.folder / "disks").iterdir()) < 50e6
 
 
