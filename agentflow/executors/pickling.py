@@ -6,7 +6,6 @@ Law: the error names the part that cannot be pickled. "cannot pickle '_thread.lo
 
 from __future__ import annotations
 
-import dis
 import functools
 import hashlib
 import io
@@ -20,6 +19,7 @@ from itertools import islice
 from typing import Any, TypeAlias
 
 from agentflow.errors import Unpicklable
+from agentflow.executors.global_names import global_names
 
 _DEPTH = 6
 _WIDTH = 1000
@@ -150,22 +150,9 @@ def _function_parts(function: types.FunctionType) -> Iterator[tuple[str, Any]]:
         yield f"default {number + 1} of {name}", part
     for key, part in (function.__kwdefaults__ or {}).items():
         yield f"default {key!r} of {name}", part
-    for variable in dict.fromkeys(_globals_of(code)):
+    for variable in global_names(code):
         if variable in function.__globals__:
             yield f"global variable {variable!r} of {name}", function.__globals__[variable]
-
-
-def _globals_of(code: types.CodeType) -> Iterator[str]:
-    """Name the globals that code reads, also within its inner functions.
-
-    Not `co_names`: that has attributes too, and `file.read()` is not about a global `read`.
-    """
-    for step in dis.get_instructions(code):
-        if step.opname == "LOAD_GLOBAL":
-            yield step.argval
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _globals_of(constant)
 
 
 def can_travel(value: Any) -> bool:

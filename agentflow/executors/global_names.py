@@ -1,0 +1,70 @@
+"""The names of the global variables that code reads, in its instructions and in the strings that it evaluates."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import re
+import types
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["global_names", "quoted_names"]
+
+_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
+_EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
+_QUERY_METHODS: Final = frozenset({"query", "eval"})
+_IDENTIFIER: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)")
+_QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@([^\W\d]\w*)")
+
+
+def global_names(code: types.CodeType) -> tuple[str, ...]:
+    """Return the globals and builtins that code reads, inner functions and `quoted_names` included.
+
+    `co_names` would not do: it has attributes too, and `file.read()` is not about a global `read`.
+
+    Examples
+    --------
+    >>> global_names((lambda table: len(table.query("amount > @LEAST"))).__code__)
+    ('len', 'LEAST')
+    """
+    return tuple(dict.fromkeys([*_loaded_names(code), *quoted_names(code)]))
+
+
+@functools.lru_cache(maxsize=1024)
+def quoted_names(code: types.CodeType) -> tuple[str, ...]:
+    """Return the names that code may look up through its string literals.
+
+    These are the `@name`s of code that calls `DataFrame.query` or `eval`, and all words of code that uses the builtins
+    `eval`, `exec` or `globals`. A string that is built at run time can name others.
+    """
+    parts = list(_with_inner(code))
+    mentioned = {name for part in parts for name in part.co_names}
+    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_loaded_names(code)):
+        pattern = _IDENTIFIER
+    elif mentioned & _QUERY_METHODS:
+        pattern = _QUERY_VARIABLE
+    else:
+        return ()
+    strings = [text for part in parts for text in _strings(part.co_consts)]
+    return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text)))
+
+
+def _loaded_names(code: types.CodeType) -> list[str]:
+    steps = (step for part in _with_inner(code) for step in dis.get_instructions(part))
+    return [step.argval for step in steps if step.opname in _LOADS]
+
+
+def _with_inner(code: types.CodeType) -> Iterator[types.CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _with_inner(constant)
+
+
+def _strings(constant: object) -> Iterator[str]:
+    if isinstance(constant, str):
+        yield constant
+    elif isinstance(constant, tuple | frozenset):
+        for each in constant:
+            yield from _strings(each)
