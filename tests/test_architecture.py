@@ -4,7 +4,12 @@ import ast
 import importlib
 import subprocess
 import sys
+import tomllib
+from importlib.metadata import packages_distributions
 from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 import agentflow
 
@@ -53,16 +58,40 @@ def test_every_error_imports_from_the_top():
     assert set(errors.__all__) <= set(agentflow.__all__)
 
 
+def imported_by(node):
+    """Return the top-level packages that a statement imports."""
+    if isinstance(node, ast.Import):
+        return [alias.name.partition(".")[0] for alias in node.names]
+    return [node.module.partition(".")[0]] if isinstance(node, ast.ImportFrom) and not node.level else []
+
+
+def test_every_imported_package_is_a_dependency_or_in_an_extra():
+    project = tomllib.loads((PACKAGE.parent / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    extras = [
+        lines for name, lines in project["optional-dependencies"].items() if name not in ("test", "bench")
+    ]
+    declared = {
+        canonicalize_name(Requirement(line).name)
+        for lines in (project["dependencies"], *extras)
+        for line in lines
+    }
+    nodes = (node for path in PACKAGE.rglob("*.py") for node in ast.walk(ast.parse(path.read_bytes())))
+    imported = {name for node in nodes for name in imported_by(node)} - {
+        "agentflow",
+        *sys.stdlib_module_names,
+    }
+    providers = packages_distributions()
+    undeclared = {
+        name for name in imported if not declared & {*map(canonicalize_name, providers.get(name, ()))}
+    }
+    assert undeclared == {"cairosvg"}, "only this one is used if it happens to be installed"
+
+
 def test_the_pure_layers_read_no_clock_and_open_nothing():
     found = []
     for path in PURE:
         for node in ast.walk(ast.parse(path.read_text())):
-            names = []
-            if isinstance(node, ast.Import):
-                names = [alias.name for alias in node.names]
-            elif isinstance(node, ast.ImportFrom) and not node.level:
-                names = [node.module or ""]
-            found += [f"{path} imports {name}" for name in names if name.partition(".")[0] in FORBIDDEN]
+            found += [f"{path} imports {name}" for name in imported_by(node) if name in FORBIDDEN]
             if (
                 isinstance(node, ast.Call)
                 and isinstance(node.func, ast.Attribute)
