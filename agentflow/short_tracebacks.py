@@ -13,6 +13,7 @@ from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar
 
 from agentflow.errors import AgentflowError, InvariantViolated
+from agentflow.late_annotations import signature_of
 from agentflow.tracebacks import up_to_user, without_ours
 
 __all__ = ["ends_at_caller", "errors_end_at_caller"]
@@ -62,7 +63,7 @@ def _shorten(error: BaseException) -> None:
 def _fits(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
     """Whether the signature has a place for these arguments."""
     try:
-        inspect.signature(function).bind(*args, **kwargs)
+        signature_of(function).bind(*args, **kwargs)
     except TypeError:
         return False
     return True

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from agentflow.cells import current_cell
 from agentflow.errors import AgentflowError, Refused
 from agentflow.forks import in_children
+from agentflow.late_annotations import signature_of
 from agentflow.tracebacks import without_ours
 
 Place: TypeAlias = tuple[str, ...]
@@ -36,7 +37,7 @@ class Reusing(type):
     def __signature__(cls) -> inspect.Signature:
         """What is to be given, as the class says it: of a metaclass, people would be shown `*args, **kwargs`."""
         made: Any = cls
-        whole = inspect.signature(made.__init__)
+        whole = signature_of(made.__init__)
         return whole.replace(parameters=list(whole.parameters.values())[1:], return_annotation=whole.empty)
 
     def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
@@ -105,7 +106,7 @@ def _say_again(known: Any, place: Place) -> None:
 def _arguments_of(cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """The arguments by name, defaults included: `Cluster(3)` and `Cluster(masters=3)` are the same."""
     try:
-        bound = inspect.signature(cls).bind(*args, **kwargs)
+        bound = signature_of(cls).bind(*args, **kwargs)
     except TypeError:
         return args, kwargs  # the class itself will say what is wrong with them
     bound.apply_defaults()

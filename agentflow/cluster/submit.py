@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,6 +29,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.errors import InvalidConfig, NoSuchTask, Refused, Unknown
 from agentflow.ids import RunId
+from agentflow.late_annotations import signature_of
 
 if TYPE_CHECKING:
     from agentflow.cluster.as_executor import ClusterExecutor
@@ -357,7 +357,7 @@ class Spread:
         self.fn = fn
         self.__name__ = name_of(fn)
         with contextlib.suppress(TypeError, ValueError):
-            self.__signature__ = inspect.signature(fn)  # so that its parameters are not taken for options
+            self.__signature__ = signature_of(fn)  # so that its parameters are not taken for options
 
     def __call__(self, items: tuple[Any, ...], *args: Any, **kwargs: Any) -> Any:
         """Call the function."""

@@ -20,6 +20,7 @@ from typing import Any, TypeAlias
 
 from agentflow.errors import Unpicklable
 from agentflow.executors.global_names import global_names
+from agentflow.late_annotations import cloud_pickler
 
 _DEPTH = 6
 _WIDTH = 1000
@@ -191,7 +192,7 @@ def _pickler() -> Any:
         make, given = plain[types.CodeType](code)
         return _in_file, (make, given, code.co_filename, _cell(code.co_filename))
 
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    class Pickler(cloud_pickler()):  # type: ignore[misc]
         dispatch_table = plain.new_child(
             {
                 types.CodeType: reduce,

@@ -5,7 +5,6 @@ Law: what is found depends on the nodes, the budgets and the seed. A limit of ti
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -19,6 +18,7 @@ from agentflow.cluster.deploy.makers import checked_nodes
 from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.late_annotations import signature_of
 from agentflow.model_checker.call import Call
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explorer import Explorer
@@ -199,9 +199,7 @@ def explore(
     return found
 
 
-_DEFAULTS: Final = {
-    name: parameter.default for name, parameter in inspect.signature(explore).parameters.items()
-}
+_DEFAULTS: Final = {name: parameter.default for name, parameter in signature_of(explore).parameters.items()}
 
 
 # --- what is given ----------------------------------------------------------------------------------------

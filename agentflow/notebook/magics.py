@@ -6,12 +6,12 @@ Law: a magic does what a few lines of Python do, and stores nothing itself.
 from __future__ import annotations
 
 import ast
-import inspect
 from typing import Any
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.check_settings import hint
 from agentflow.errors import CycleInWorkflow, InvalidConfig
+from agentflow.late_annotations import signature_of
 
 
 def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
@@ -55,7 +55,7 @@ def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
             )
         under.append(each)
         given: dict[str, Any] = {}
-        parameters = inspect.signature(functions[each]).parameters
+        parameters = signature_of(functions[each]).parameters
         unnamed = [name for name, at in parameters.items() if at.kind is at.POSITIONAL_ONLY]
         for parameter in parameters.values():
             known = parameter.name

@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 from agentflow.core.stable import written
 from agentflow.core.value_copies import alike
 from agentflow.errors import InvalidConfig
+from agentflow.late_annotations import cloud_dumps
 
 __all__ = ["StableDisk", "StableMemory"]
 
@@ -114,14 +115,12 @@ def _is_plain(values: Mapping[Any, Any]) -> bool:
 
 
 def _pickled(values: Mapping[Any, Any]) -> bytes:
-    import cloudpickle
-
     try:
-        data: bytes = cloudpickle.dumps(values)
+        data = cloud_dumps(values)
     except Exception:
         for key, value in values.items():
             try:
-                cloudpickle.dumps(value)
+                cloud_dumps(value)
             except Exception as error:
                 raise InvalidConfig(
                     f"stable value {key!r} cannot be stored: {type(error).__name__}: {error}", field=str(key)

@@ -17,6 +17,7 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from agentflow.executors.deaf_starts import starting_deaf
+from agentflow.late_annotations import cloud_dumps
 
 __all__ = ["in_processes"]
 
@@ -38,9 +39,7 @@ def in_processes(
     count : int
         How many processes.
     """
-    import cloudpickle
-
-    sent = cloudpickle.dumps(function)
+    sent = cloud_dumps(function)
     spawning = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(count, mp_context=spawning, initializer=_end_with_parent) as pool:
         waiting: dict[Future[Made], Given] = {}

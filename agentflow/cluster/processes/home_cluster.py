@@ -6,7 +6,6 @@ Law: `close` leaves it running and `shutdown` ends it.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import os
 import sys
 import time
@@ -37,6 +36,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import Closed, InvalidConfig, TimedOut
 from agentflow.ids import RunId
+from agentflow.late_annotations import signature_of
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.certificates import Role
 from agentflow.transport.network import Network
@@ -66,7 +66,7 @@ WHY_NOT: Final = (
 
 def _check_others(given: Mapping[str, Any]) -> None:
     """Refuse arguments that only a cluster in this process has, unless they say what is usual."""
-    known = inspect.signature(Cluster).parameters
+    known = signature_of(Cluster).parameters
     for name, value in given.items():
         if name not in known:
             raise TypeError(f"Cluster() got an unexpected keyword argument {name!r}")
@@ -128,7 +128,7 @@ class HomeCluster(ProcessCluster):
             "locks": locks,
             "lock_ttl_secs": lock_ttl_secs,
         }
-        wanted, usual = founding_settings(**asked), inspect.signature(HomeCluster).parameters
+        wanted, usual = founding_settings(**asked), signature_of(HomeCluster).parameters
         self.home = Home(home)
         self._reopening = f"af.Cluster(home={str(self.home.folder)!r})"
         settings, is_new = self.home.found(lambda: wanted)

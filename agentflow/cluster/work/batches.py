@@ -15,6 +15,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.map_items import items_of
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
+from agentflow.late_annotations import signature_of
 from agentflow.numeric import whole
 
 __all__ = ["InBatches", "joined", "map_in_batches"]
@@ -33,7 +34,7 @@ class InBatches:
         self.fn = fn
         self.__name__ = name_of(fn)
         with contextlib.suppress(TypeError, ValueError):
-            self.__signature__ = inspect.signature(fn)  # so that its parameters are not taken for options
+            self.__signature__ = signature_of(fn)  # so that its parameters are not taken for options
 
     def __call__(self, items: Sequence[Any], **kwargs: Any) -> list[Any]:
         """Call the function; an exception says with which item."""

@@ -20,6 +20,7 @@ from agentflow.core.scheduling.argument_search import is_installed
 from agentflow.core.scheduling.check_settings import SPELLINGS, nearest
 from agentflow.core.scheduling.names_elsewhere import OF_OPTIONS
 from agentflow.errors import InvalidConfig
+from agentflow.late_annotations import signature_of
 from agentflow.tracebacks import level_of_caller
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -169,7 +170,7 @@ def _look_at(fn: Any) -> Function:
         return Function(names, is_async)  # It says what to show, which need not be what it takes.
     try:
         # Not that of the function inside: a decorator may give arguments of its own, or take some.
-        signature = inspect.signature(fn, follow_wrapped=False)
+        signature = signature_of(fn, follow_wrapped=False)
     except (TypeError, ValueError):
         return Function(names, is_async)
     takes_any = any(each.kind is inspect.Parameter.VAR_KEYWORD for each in signature.parameters.values())
@@ -207,7 +208,7 @@ def name_of(fn: Any) -> str:
 def keywords_of(fn: Any) -> frozenset[str]:
     """The names of a function's parameters that can be given by name."""
     try:
-        parameters = inspect.signature(fn).parameters.values()
+        parameters = signature_of(fn).parameters.values()
     except (TypeError, ValueError):
         return frozenset()
     return frozenset(each.name for each in parameters if each.kind in _NAMED)
