@@ -13,6 +13,7 @@ import typer
 
 from agentflow import __version__
 from agentflow.cli.ending import ending
+from agentflow.user_files.text import read_text
 
 __all__ = ["deploy"]
 
@@ -82,7 +83,9 @@ def deploy(
     before = folder / MASTERS_FILE[target]
     if not plan.founders and before.is_file():
         # Those that have left the cluster since do not count.
-        known = [each for each in founders_in(before.read_text("utf-8")) if each in plan.master_names]
+        # The names are ASCII, so any code page will do for the rest.
+        manifest = read_text(before, field="out", fallback="latin-1")
+        known = [each for each in founders_in(manifest) if each in plan.master_names]
         plan = dataclasses.replace(plan, founders=tuple(known))
     files = image_files(plan, python=sys.version_info[:2], wheel=wheel.name if wheel else None)
     if target is Target.COMPOSE:

@@ -5,7 +5,9 @@ Law: secrets are never in it, nor on a command line. It names the files or the v
 
 from __future__ import annotations
 
+import locale
 import os
+import re
 import tomllib
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
@@ -15,9 +17,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from agentflow.core.scheduling.check_settings import hint
 from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import Repository, basic, checked_path, read_url
 from agentflow.paths import path_of
+from agentflow.user_files.text import read_text, syntax_advice, trimmed
 
 __all__ = ["FlowSettings", "GitSettings", "read_settings"]
 
@@ -118,19 +122,42 @@ def read_settings(path: str | os.PathLike[str]) -> GitSettings:
     """
     file = path_of(path, "config").absolute()
     try:
-        found = msgspec.convert(tomllib.loads(file.read_text()), _File)
+        text = _text_of(file)
     except OSError as error:
         raise InvalidConfig(f"{file} cannot be read: {error.strerror}", field="config") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise InvalidConfig(f"{file} is not TOML: {error}", field="config") from None
+    try:
+        found = msgspec.convert(tomllib.loads(text), _File)
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidConfig(
+            f"{file} is not TOML: {error}{syntax_advice(text, error)}", field="config"
+        ) from None
     except msgspec.ValidationError as error:
-        hint = "; secrets are read from secret_file or secret_env, and token_file or token_env"
-        is_secret = "`secret`" in str(error) or "`token`" in str(error)
-        raise InvalidConfig(f"{file}: {error}{hint if is_secret else ''}", field="config") from None
+        raise InvalidConfig(f"{file}: {error}{_field_advice(str(error))}", field="config") from None
     try:
         return _checked(found, file)
     except InvalidConfig as error:
         raise InvalidConfig(f"{file}: {error}", field="config") from None
+
+
+def _text_of(file: Path) -> str:
+    """Read the configuration or a secret. A file that is not Unicode may be in this machine's encoding."""
+    return read_text(file, field="config", fallback=locale.getencoding())
+
+
+def _field_advice(message: str) -> str:
+    """Return the next step for a field that msgspec has refused, to append to its message."""
+    if "got `str`" in message and re.match("Expected `(int|float)`", message):
+        return "; write the number without quotes"
+    unknown = re.search("unknown field `(.*?)`", message)
+    if unknown is None:
+        return ""
+    word, is_in_workflow = unknown[1], "$.workflows" in message
+    if word in ("secret", "token"):
+        return "; secrets are read from secret_file or secret_env, and token_file or token_env"
+    if is_in_workflow and word in _File.__struct_fields__:
+        return "; move it above the first [workflows.NAME]"
+    known = (FlowSettings if is_in_workflow else _File).__struct_fields__
+    return f"{hint(word, known)} The fields are {', '.join(known)}"
 
 
 def _checked(found: _File, file: Path) -> GitSettings:
@@ -178,11 +205,12 @@ def _secret(name: str, file: str, variable: str, config: Path) -> str:
         path = config.parent / path_of(file, f"{name}_file")
         where = str(path)
         try:
-            found = path.read_text()
+            found = _text_of(path)
         except OSError as error:
             raise InvalidConfig(f"the {name} cannot be read from {path}: {error.strerror}") from None
-        except UnicodeDecodeError:
-            raise InvalidConfig(f"the {name} in {path} is not text") from None
-    if not found.strip():
+    found = trimmed(found)
+    if not found:
         raise InvalidConfig(f"the {name} in {where} is empty; everybody would know it")
-    return found.strip()
+    if "\0" in found or re.search("[\ud800-\udfff]", found):
+        raise InvalidConfig(f"the {name} in {where} is not text, or mixes encodings; write it again in UTF-8")
+    return found

@@ -91,3 +91,39 @@ def test_what_cannot_work_is_refused_by_name(read, old, new, said):
 def test_a_file_that_is_not_there_is_named(tmp_path):
     with pytest.raises(InvalidConfig, match=r"nothing\.toml cannot be read: No such file"):
         read_settings(tmp_path / "nothing.toml")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_settings_and_secrets_are_read_as_editors_and_shells_save_them(read, tmp_path, encoding):
+    text = GOOD.replace('secret_env = "HOOK_SECRET"', 'secret_file = "token"').replace("release", "größe")
+    (tmp_path / "git.toml").write_text(text, encoding, newline="\r\n")
+    (tmp_path / "token").write_text("wört\u200b \n", encoding, newline="\r\n")
+    settings = read_settings(tmp_path / "git.toml")
+    assert (settings.secret, settings.token) == ("wört".encode(), "wört")
+    assert settings.workflows["etl"].branches == ("main", "größe/*")
+
+
+@pytest.mark.parametrize(
+    ("data", "said"),
+    [(b"\xef\xbb\xbf\r\n", "is empty"), (b"t0ken" + "\n".encode("utf-16-le"), "mixes encodings")],
+)
+def test_a_damaged_secret_is_refused_and_not_shown(read, tmp_path, data, said):
+    (tmp_path / "token").write_bytes(data)
+    with pytest.raises(InvalidConfig, match=said) as refused:
+        read(GOOD)
+    assert "t0ken" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (f"poll_sec = 5{GOOD}", "did you mean 'poll_secs'"),
+        (f'poll_secs = "5"{GOOD}', "without quotes"),
+        (f"{GOOD}poll_secs = 5", "move it above"),
+        (f'{GOOD}branch = ["a"]', "did you mean 'branches'"),
+        (f'state = "C:\\Users\\me.db"{GOOD}', "line 1 has a backslash"),
+    ],
+)
+def test_a_mistake_in_the_settings_comes_with_the_next_step(read, text, said):
+    with pytest.raises(InvalidConfig, match=said):
+        read(text)

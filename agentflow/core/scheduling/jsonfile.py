@@ -5,6 +5,8 @@ Law: an error names the file and the reason. A file that does not exist raises P
 
 from __future__ import annotations
 
+import codecs
+import contextlib
 import io
 import json
 import re
@@ -16,6 +18,7 @@ import msgspec
 
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.errors import InvalidConfig
+from agentflow.user_files.text import decode, syntax_advice
 
 _PACKED: Final = (".gz", ".bz2", ".xz", ".zip", ".zst")
 
@@ -36,18 +39,16 @@ def read_json(source: Any) -> tuple[Any, str]:
     if isinstance(source, Mapping):
         return source, str(source.get("name") or "the trace")
     data, label = _bytes_of(source)
-    data = _unpacked(data, label).removeprefix(b"\xef\xbb\xbf")
+    text = decode(_unpacked(data, label), f"{label} is not a JSON file that can be read: it", field="path")
     try:
-        return msgspec.json.decode(data), label
-    except (msgspec.DecodeError, UnicodeDecodeError):  # the latter from msgspec before 0.21
+        return msgspec.json.decode(text), label
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         try:
-            return json.loads(data), label  # it takes NaN, which some write, and UTF-16
-        except UnicodeDecodeError as error:
+            return json.loads(text), label  # It accepts NaN, which some programs write, and reports the line.
+        except (ValueError, RecursionError) as error:
             raise InvalidConfig(
-                f"{label} is not a JSON file in UTF-8 ({error}); save it as such", field="path"
+                f"{label} is not a JSON file: {error}{syntax_advice(text, error)}", field="path"
             ) from None
-        except ValueError as error:
-            raise InvalidConfig(f"{label} is not a JSON file: {error}", field="path") from None
 
 
 def _bytes_of(source: Any) -> tuple[bytes, str]:
@@ -55,13 +56,18 @@ def _bytes_of(source: Any) -> tuple[bytes, str]:
         return bytes(source), "the file"
     if callable(getattr(source, "read", None)):
         name = getattr(source, "name", None)
-        data = source.read()
+        label = _stem(Path(name)) if isinstance(name, str) else "the file"
+        try:
+            data = source.read()
+        except UnicodeError as error:
+            raise InvalidConfig(
+                f"{label} is not in the encoding that it was opened with ({error}); pass its path, or open it "
+                "with mode 'rb'",
+                field="path",
+            ) from None
         if not isinstance(data, str | bytes):
             raise InvalidConfig(f"{source!r} gives neither text nor bytes when it is read", field="path")
-        label = _stem(Path(name)) if isinstance(name, str) else "the file"
-        return data.encode("utf-8", "surrogatepass").removeprefix(b"\xef\xbb\xbf") if isinstance(
-            data, str
-        ) else data, label
+        return _as_saved(data, getattr(source, "encoding", None)) if isinstance(data, str) else data, label
     if isinstance(source, str):
         if re.match(r"[a-zA-Z][\w+.-]+://", source):
             raise InvalidConfig(
@@ -70,13 +76,21 @@ def _bytes_of(source: Any) -> tuple[bytes, str]:
                 field="path",
             )
         if source.lstrip("\ufeff \t\r\n").startswith(("{", "[")):
-            return source.lstrip("\ufeff").encode(), "the text"
+            return source.encode("utf-8", "surrogatepass"), "the text"
     if not isinstance(source, str) and not hasattr(source, "__fspath__"):
         raise InvalidConfig(f"{brief(source)} is not a path, an open file, or what is in one", field="path")
     path = Path(source).expanduser()
     if path.is_dir():
         raise InvalidConfig(f"{path} is a folder; name the file in it", field="path")
     return path.read_bytes(), _stem(path)
+
+
+def _as_saved(text: str, encoding: str | None) -> bytes:
+    """Encode the text of an open file. `open` on Windows reads UTF-8 as a code page, which this undoes."""
+    with contextlib.suppress(UnicodeError):  # The file is not UTF-8, so the code page was right.
+        if encoding is not None and not codecs.lookup(encoding).name.startswith("utf"):
+            text = text.encode(encoding).decode("utf-8")
+    return text.encode("utf-8", "surrogatepass")
 
 
 def _stem(path: Path) -> str:

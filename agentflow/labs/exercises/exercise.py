@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
-from agentflow import numeric
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.trying import Grader, Outcome
 from agentflow.paths import path_of
+from agentflow.user_files.text import read_text, trimmed
 
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
@@ -249,11 +249,13 @@ def seeds_in(path: Any) -> tuple[int, ...]:
         return ()
     file = path_of(named, "seeds")
     try:
-        text = file.read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
+        # Only comments can have other characters than ASCII, so any code page will do.
+        text = read_text(file, field="seeds", fallback="latin-1")
+    except OSError as error:
         raise InvalidConfig(f"the seeds cannot be read from {file}: {error}", field="seeds") from None
-    words = re.sub(r"#.*", "", text).replace(",", " ").split()
-    seeds = [numeric.whole(int(word)) if word.isdecimal() else None for word in words]
-    if not seeds or None in seeds:
-        raise InvalidConfig(f"{file} must have numbers in it, and comments after #", field="seeds")
-    return tuple(seed for seed in seeds if seed is not None)
+    words = [word for part in re.split(r"[\s,;]", re.sub(r"#.*", "", text)) if (word := trimmed(part))]
+    wrong = next((word for word in words if not word.isdecimal()), None)
+    if not words or wrong:
+        found = f"it has {wrong!r}" if wrong else "it has no number"
+        raise InvalidConfig(f"{file} must have numbers in it, and comments after #; {found}", field="seeds")
+    return tuple(map(int, words))

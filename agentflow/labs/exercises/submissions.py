@@ -14,6 +14,7 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
+from agentflow.user_files.text import decode, syntax_advice
 
 __all__ = ["Submission", "cells_of", "submissions"]
 
@@ -48,7 +49,7 @@ def submissions(folder: Any) -> list[Submission]:
     if not root.is_dir():
         raise InvalidConfig(f"there is no folder {root}", field="folder")
     found = []
-    for file in sorted(root.rglob("*.ipynb")):
+    for file in sorted(root.rglob("*.[iI][pP][yY][nN][bB]")):
         within = file.relative_to(root)
         if file.is_file() and not any(part.startswith(".") for part in within.parts):
             student = within.parts[0] if len(within.parts) > 1 else file.stem
@@ -75,15 +76,19 @@ def cells_of(file: Path) -> tuple[list[str], str]:
     ([], 'it is not a notebook: it has no JSON in it (it begins with <html>)')
     """
     try:
-        data = file.read_bytes()
+        text = decode(file.read_bytes(), "it", field="folder")
     except OSError as error:
         return [], f"it cannot be read: {error.strerror}"
-    if not data.strip():
+    except InvalidConfig as error:
+        return [], str(error)
+    if not text.strip():
         return [], "the file is empty"
     try:
-        notebook = json.loads(data)
-    except (ValueError, RecursionError):
-        begins = data[:20].decode("utf-8", "replace").split("\n")[0]
+        notebook = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        if text.lstrip().startswith("{"):
+            return [], f"it is not a notebook: its JSON is damaged ({error}){syntax_advice(text, error)}"
+        begins = text.lstrip()[:20].splitlines()[0]
         return [], f"it is not a notebook: it has no JSON in it (it begins with {begins})"
     cells = [_text(cell) for cell in _cells(notebook) if cell.get("cell_type") == "code"]
     written = [cell for cell in cells if cell.strip()]

@@ -90,3 +90,13 @@ def test_a_folder_is_refused_and_a_missing_file_is_python_s_own_error(tmp_path):
         read_json(tmp_path)
     with pytest.raises(FileNotFoundError):
         read_json(tmp_path / "absent.json")
+
+
+def test_a_file_opened_in_the_wrong_encoding_is_refused_with_the_next_step():
+    with pytest.raises(InvalidConfig, match="mode 'rb'"):
+        read_json(io.TextIOWrapper(io.BytesIO(FILES["utf16.json"]), "utf-8"))
+
+
+@pytest.mark.parametrize("saved", ["utf-8", "utf-8-sig", "cp1252"])
+def test_a_file_opened_with_the_default_encoding_of_windows_keeps_its_accents(saved):
+    assert read_json(io.TextIOWrapper(io.BytesIO(TEXT.encode(saved)), "cp1252"))[0] == HELD
