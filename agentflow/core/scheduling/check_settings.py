@@ -7,7 +7,7 @@ and what is allowed. Text that holds a number counts as a number: tables and han
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from agentflow.errors import InvalidConfig
@@ -160,3 +160,14 @@ def hint(word: Any, known: Iterable[str]) -> str:
     """End a sentence, with a suggestion if a known name is like the misspelt one."""
     found = nearest(word, known)
     return "." if found is None else f"; did you mean {found!r}?"
+
+
+def check_fields(what: str, given: Iterable[Any], known: Sequence[str], *, field: str) -> None:
+    """Refuse the first key of a dict that is not a known field, with a suggestion."""
+    for word in given:
+        if word not in known:
+            raise InvalidConfig(
+                f"{what} has no field {word!r}{hint(word, known)} It has {', '.join(known)}",
+                field=field,
+                value=given,
+            )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from agentflow.core.scheduling.check_settings import SPELLINGS, brief, hint, nearest, respelt
+from agentflow.core.scheduling.check_settings import SPELLINGS, brief, check_fields, nearest, respelt
 from agentflow.core.scheduling.tasks import Backoff, TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.ids import TaskId
@@ -349,14 +349,7 @@ def _names_in(text: str, ids: set[TaskId]) -> list[TaskId]:
 
 
 def _backoff(given: Mapping[Any, Any]) -> Backoff:
-    for word in given:
-        if word not in Backoff.__struct_fields__:
-            raise InvalidConfig(
-                f"backoff has no field {word!r}{hint(word, Backoff.__struct_fields__)} It has "
-                f"{', '.join(Backoff.__struct_fields__)}",
-                field="backoff",
-                value=given,
-            )
+    check_fields("backoff", given, Backoff.__struct_fields__, field="backoff")
     return Backoff(**given)
 
 

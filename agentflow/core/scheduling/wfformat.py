@@ -15,7 +15,8 @@ from __future__ import annotations
 import math
 import sys
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from difflib import SequenceMatcher
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias
 
@@ -84,6 +85,7 @@ def read_trace(
 def _parts(trace: Mapping[str, Any], label: str) -> tuple[list[Task], dict[str, Task]]:
     """The tasks, and what was recorded of each."""
     workflow = _object(trace.get("workflow"), "workflow", label)
+    _check_spelling([workflow], ("execution",), label)
     if "specification" not in workflow and ("tasks" in workflow or "jobs" in workflow):
         key = "tasks" if workflow.get("tasks") else "jobs"
         tasks = _renamed(_objects(workflow.get(key) or [], f"workflow.{key}", "name", label), label)
@@ -94,7 +96,24 @@ def _parts(trace: Mapping[str, Any], label: str) -> tuple[list[Task], dict[str, 
         recorded = _object(workflow.get("execution") or {}, "workflow.execution", label).get("tasks") or []
         execution = {task["id"]: task for task in _objects(recorded, "workflow.execution.tasks", "id", label)}
         _check_recorded([task["id"] for task in tasks], execution, label)
+    _check_spelling(tasks, ("parents", "children"), label)
+    _check_spelling(execution.values(), ("runtimeInSeconds",), label)
     return tasks, execution
+
+
+def _check_spelling(objects: Iterable[Mapping[str, Any]], wanted: tuple[str, ...], label: str) -> None:
+    """Refuse a misspelt optional field. The format allows other fields, so it would count as not given."""
+    for keys in dict.fromkeys(map(tuple, objects)):
+        for name in wanted:
+            near = [key for key in keys if _is_like(key, name)] if name not in keys else []
+            if near:
+                raise InvalidConfig(
+                    f"{label}: WfFormat has no field {near[0]!r}; did you mean {name!r}?", field="path"
+                )
+
+
+def _is_like(key: Any, name: str) -> bool:
+    return SequenceMatcher(None, str(key).strip().lower(), name.lower()).ratio() >= 0.85
 
 
 def _check_recorded(ids: list[str], execution: Mapping[str, Task], label: str) -> None:

@@ -9,15 +9,15 @@ from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import PurePath
 from typing import Any, Final
 
 import msgspec
 
-from agentflow.core.scheduling.check_settings import brief, hint, nearest, refuse
+from agentflow.core.scheduling.check_settings import brief, check_fields, hint, nearest, refuse
 from agentflow.core.scheduling.handles import Call, Handle, MapHandle, TaskHandle, call_of, find_handles
-from agentflow.core.scheduling.read_tasks import CALL, entries_of
+from agentflow.core.scheduling.read_tasks import CALL, entries_of, field_of
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.core.scheduling.workflow import Workflow
@@ -25,6 +25,7 @@ from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
 
 Functions = Mapping[str, Callable[..., Any]]
 
+_TOP_FIELDS: Final = ("name", "tasks", "maps")
 _DEFAULTS: Final = TaskNode("default")
 _FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name != "id")
 _SEQUENCES: Final[dict[str, type]] = {"$tuple": tuple, "$set": set, "$frozenset": frozenset}
@@ -103,6 +104,7 @@ def from_dict(data: Mapping[str, Any], *, functions: Functions | None = None) ->
             f"{f'{other!r} where tasks should be' if other else brief(list(data))}",
             field="data",
         )
+    _check_fields(data)
     name: Any = data.get("name")
     flow = Workflow("workflow" if name is None else name)
     known = functions or {}
@@ -125,6 +127,23 @@ def from_dict(data: Mapping[str, Any], *, functions: Functions | None = None) ->
     return flow
 
 
+def _check_fields(data: Mapping[str, Any]) -> None:
+    """Refuse a top-level field that would have no effect, unless it is marked as the user's own."""
+    for word in data:
+        if word in _TOP_FIELDS or word == "$schema" or str(word).startswith("x-"):
+            continue
+        if field_of(word) in (None, "id", "name"):
+            advice = (
+                f"{hint(word, _TOP_FIELDS)} It has {', '.join(_TOP_FIELDS)}. Remove the field, or call it "
+                f"{f'x-{word}'!r} to have it ignored"
+            )
+        else:
+            advice = "; that is a setting of a task, so give it to each task that needs it"
+        raise InvalidConfig(f"a workflow has no field {word!r}{advice}", field=word, value=data[word])
+    if not isinstance(data.get("maps") or (), Iterable):
+        refuse("maps", data["maps"], "must be a list of maps, as `to_dict` writes them")
+
+
 def _wait_for_arguments(node: TaskNode, call: Call) -> None:
     """Let a task wait for the results that it takes: data written by hand names them among the arguments only."""
     taken = ids_of(find_handles([*call.args, *call.kwargs.values()]))
@@ -141,11 +160,7 @@ def _call(told: Any, flow: Workflow, functions: Functions) -> Call:
             told,
             "must be a dict, {'fn': ..., 'args': [...], 'kwargs': {...}}, or a name in functions=",
         )
-    for word in told:
-        if word not in CALL:
-            raise InvalidConfig(
-                f"call has no field {word!r}{hint(word, CALL)} It has {', '.join(CALL)}", field="call"
-            )
+    check_fields("call", told, CALL, field="call")
     if "fn" not in told:
         refuse("call", told, "has no 'fn', which says what is called")
     args, kwargs = told.get("args"), told.get("kwargs")
@@ -180,6 +195,7 @@ def _restore_map(flow: Workflow, entry: Mapping[str, Any], functions: Functions)
             f"a map must be a dict with an 'id', and 'items' or 'over', not {brief(entry)}", field="maps"
         )
     stem = entry["id"]
+    check_fields(f"map {stem!r}", entry, ("id", "items", "over", "used"), field="maps")
     if stem in flow.maps:
         raise DuplicateTask(f"there are two maps {stem!r}", task=stem)
     if "over" in entry:

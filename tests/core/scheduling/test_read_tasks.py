@@ -291,3 +291,28 @@ def test_every_refusal_is_one_of_ours():
         for value in odd:
             with contextlib.suppress(AgentflowError):
                 Workflow.from_dict({"tasks": [{"id": "a", field: value}], "maps": []})
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ({"retries": 3}, "no field 'retries'; that is a setting of a task"),
+        ({"nmae": "etl"}, "no field 'nmae'; did you mean 'name'"),
+        ({"Name": "etl"}, "did you mean 'name'"),
+        ({"schedule": "daily"}, "no field 'schedule'.*'x-schedule'"),
+        ({7: 1}, "no field 7"),
+        ({"maps": 7}, "must be a list of maps"),
+        (
+            {"maps": [{"id": "m", "items": [], "use": True}]},
+            "map 'm' has no field 'use'; did you mean 'used'",
+        ),
+    ],
+)
+def test_an_unknown_field_beside_the_tasks_is_refused_by_name(more, said):
+    with pytest.raises(InvalidConfig, match=said):
+        Workflow.from_dict({"tasks": ["load"], **more})
+
+
+def test_fields_marked_as_the_user_s_own_are_ignored():
+    flow = Workflow.from_dict({"$schema": "flow.json", "x-defaults": {"retries": 3}, "tasks": ["load"]})
+    assert flow.to_dict() == {"name": "workflow", "tasks": [{"id": "load"}]}

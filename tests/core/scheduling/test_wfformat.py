@@ -343,3 +343,14 @@ def test_a_path_may_begin_at_home(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "trace.json").write_text(json.dumps(TRACE))
     assert len(Workflow.from_wfformat("~/trace.json")) == 3
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [("parents", "parent"), ("execution", "Execution"), ("runtimeInSeconds", "runtime_in_seconds")],
+)
+def test_a_misspelt_optional_field_is_refused_with_the_right_one(right, wrong):
+    text = """{"workflow": {"specification": {"tasks": [{"id": "a"}, {"id": "b", "parents": ["a"]}]},
+        "execution": {"tasks": [{"id": "a", "runtimeInSeconds": 2}]}}}"""
+    with pytest.raises(InvalidConfig, match=f"no field '{wrong}'; did you mean '{right}'"):
+        Workflow.from_wfformat(text.replace(right, wrong))
