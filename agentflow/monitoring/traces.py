@@ -46,19 +46,24 @@ def begin_traces(node: NodeId) -> None:
 
 def _export(node: NodeId, names: list[str]) -> None:
     from opentelemetry import trace
-    from opentelemetry.sdk.resources import Resource
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
     if not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
         return  # as under `opentelemetry-instrument`
-    facts = {"service.instance.id": node}
-    if "OTEL_SERVICE_NAME" not in os.environ:
-        facts["service.name"] = "agentflow"
-    provider = TracerProvider(resource=Resource.create(facts))
+    provider = TracerProvider(resource=node_resource(node))
     for name in names:
         provider.add_span_processor(BatchSpanProcessor(_exporter(name)))
     trace.set_tracer_provider(provider)
+
+
+def node_resource(node: NodeId) -> Any:
+    """Describe a node to OpenTelemetry; what the environment says takes precedence."""
+    from opentelemetry.sdk.resources import OTELResourceDetector, Resource
+
+    defaults = {"service.name": "agentflow", "service.instance.id": node}
+    given = OTELResourceDetector().detect().attributes
+    return Resource.create({name: value for name, value in defaults.items() if not given.get(name)})
 
 
 def _exporter(name: str) -> Any:

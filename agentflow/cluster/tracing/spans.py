@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 __all__ = ["attempt", "begin_attempt", "end", "handling", "stamped", "submit", "traceparent", "within"]
 
-HEADER: Final = "traceparent"
-
 _carrier: Final = TraceContextTextMapPropagator()
 
 
@@ -36,14 +34,19 @@ def _tracer() -> trace.Tracer:
 
 
 def traceparent(span: Span | None = None) -> str:
-    """Name a span, or the one that this code runs in; empty without one."""
+    """Name a span, or the current one: its `traceparent` header, then a space and its `tracestate` if it has one."""
+    return " ".join(_headers(span)).rstrip()
+
+
+def _headers(span: Span | None = None) -> tuple[str, str]:
     headers: dict[str, str] = {}
     _carrier.inject(headers, None if span is None else trace.set_span_in_context(span))
-    return headers.get(HEADER, "")
+    return headers.get("traceparent", ""), headers.get("tracestate", "")
 
 
-def _context(parent: str) -> Context:
-    return _carrier.extract({HEADER: parent}, Context())
+def _context(name: str) -> Context:
+    parent, _, state = name.partition(" ")
+    return _carrier.extract({"traceparent": parent, "tracestate": state}, Context())
 
 
 def end(span: Span, error: BaseException | None = None) -> None:
@@ -129,8 +132,10 @@ def within(parent: str, call: Callable[[], Any]) -> Any:
 
 def stamped(message: AgentMessage) -> AgentMessage:
     """Let a message carry the span in which it is sent."""
-    here = "" if message.traceparent else traceparent()
-    return msgspec.structs.replace(message, traceparent=here) if here else message
+    if message.traceparent:
+        return message
+    parent, state = _headers()
+    return msgspec.structs.replace(message, traceparent=parent, tracestate=state) if parent else message
 
 
 def handling(agent: str, message: AgentMessage) -> Span | None:
@@ -141,7 +146,7 @@ def handling(agent: str, message: AgentMessage) -> Span | None:
     if not message.traceparent:
         context.attach(Context())
         return None
-    parent = _context(message.traceparent)
+    parent = _context(f"{message.traceparent} {message.tracestate}")
     span = _tracer().start_span(
         f"process {message.type}",
         context=parent,

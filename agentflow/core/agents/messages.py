@@ -101,6 +101,8 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
         parts may come before its asker has read any; 0 if the answer is to come whole.
     more : bool
         Whether other parts of the answer follow.
+    tracestate : str
+        The W3C header that goes with `traceparent`: what tracing systems pass along with a trace.
 
     Examples
     --------
@@ -123,6 +125,7 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
     traceparent: str = ""
     part: int = 0
     more: bool = False
+    tracestate: str = ""
 
     @property
     def conversation(self) -> str:

@@ -106,6 +106,7 @@ class Speaker:
                 draft.traceparent,
                 draft.part,
                 draft.more,
+                draft.tracestate,
             )
             if to not in present:
                 complete = False
