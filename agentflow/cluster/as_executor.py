@@ -1,53 +1,77 @@
 """A cluster as an `Executor` of `concurrent.futures`, for programs that take one.
 
-Law: every future ends: with what its call returned or raised, or with the reason why neither is known.
+Law: every future ends, before the program does: cancelled, with what its call returned or raised, or with the reason why
+neither is known.
 
-Calls are handed over by a thread: those that come while the masters write down the ones before go together, as one run.
+A call waits here until the `CallWindow` has room for it; from then on its future is running. A thread submits such calls
+to the cluster, those with equal contexts together as one run.
 """
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
+import functools
+import importlib
 import itertools
 import threading
-from collections.abc import Callable, Iterable, Iterator
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from agentflow.cluster.call_window import CallWindow, Place
 from agentflow.cluster.submit import Spread
+from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import InBatches
+from agentflow.cluster.work.slot_lending import level_here
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_of
-from agentflow.errors import Closed, InvalidConfig, TaskFailed, Unpicklable
-from agentflow.forks import Birthplace, free_in_children
+from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknown, Unpicklable
+from agentflow.executors.processes import close_at_exit
+from agentflow.forks import Birthplace, free_in_children, in_children
 from agentflow.ids import TaskId
 
 if TYPE_CHECKING:
+    from agentflow.cluster.release_runs import Remembering
     from agentflow.cluster.run import Run
-    from agentflow.cluster.submit import Submitting
 
 __all__ = ["ClusterExecutor"]
 
 T = TypeVar("T")
 
 IDLE_SECS: Final = 1.0
-"""So long the thread waits for another call before it ends."""
+"""How long the thread waits for another call before it ends."""
+
+POLL_SECS: Final = 0.05
+"""While calls wait, the cluster's slots are counted this often."""
 
 
 class _Call(NamedTuple):
-    """A call, and the future that stands for its result."""
+    """A call and its future; `carried` is what a run takes from the caller's `context`."""
 
     future: Future[Any]
     fn: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    name: str
+    context: contextvars.Context
+    carried: Hashable
+
+
+class _Running(NamedTuple):
+    future: Future[Any]
+    place: Place
 
 
 class _Batch:
-    """Calls that were handed over together."""
+    """Calls that were submitted together."""
 
-    def __init__(self, run: Run, futures: dict[TaskId, Future[Any]]) -> None:
+    def __init__(self, run: Run, running: dict[TaskId, _Running]) -> None:
         self.run = run
-        self.futures = futures
+        self.running = running
         self.seen = 0
 
 
@@ -62,7 +86,7 @@ class ClusterExecutor(Executor):
         Settings of every task, as for `Workflow.add`.
     """
 
-    def __init__(self, cluster: Submitting, options: dict[str, Any]) -> None:
+    def __init__(self, cluster: Remembering, options: dict[str, Any]) -> None:
         for option in options:
             if option not in OPTIONS or option in ("id", "after", "when", "kwargs"):
                 raise InvalidConfig(
@@ -71,36 +95,54 @@ class ClusterExecutor(Executor):
                 )
         self._cluster = cluster
         node = GivenOptions(options).node("call", ())
+        self._group = node.group
         self._settings = {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
         self._birthplace = Birthplace("an executor", "call as_executor() of a cluster that was opened there")
         self._news = free_in_children(threading.Condition())
-        self._calls: list[_Call] = []
+        self._waiting: deque[_Call] = deque()
+        self._admitted: list[tuple[_Call, Place]] = []
         self._changed: list[_Batch] = []
-        self._open = 0
+        self._window = CallWindow(self._count_slots())
+        self._counted_at = time.monotonic()
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        _finish_at_exit()
+        _executors.add(self)
 
     @property
     def _max_workers(self) -> int:
         """How many calls the cluster runs at once; Dask and others ask an executor for it."""
         workers = self._cluster.read(lambda: list(self._cluster.plane().workers.values()))
-        return max(1, sum(each.slots for each in workers if each.alive))
+        return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
+
+    def _count_slots(self) -> int:
+        # `cluster.adapt` adds a worker only while a task waits at the masters.
+        return self._max_workers + bool(getattr(self._cluster, "_adapting", ()))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Run a call on the cluster; what it raises is raised by the future, as it is.
+        """Run a call on the cluster; its future raises what it raises, and can be cancelled while it waits for a slot.
 
-        Arguments are copied soon after this returns, so do not change them meanwhile.
+        As with Python's own pools, do not change the arguments until the call has finished.
         """
         self._birthplace.check()
+        if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
+            raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = Future()
+        spans = spans_here()
+        carried = (level_here(), spans and spans.traceparent())
+        call = _Call(future, fn, args, kwargs, name_of(fn), contextvars.copy_context(), carried)
         with self._news:
             if self._is_closed:
-                raise RuntimeError("the executor was shut down; cluster.as_executor() gives another")
-            self._calls.append(_Call(future, fn, args, kwargs))
+                raise RuntimeError(
+                    "cannot schedule new futures after shutdown: the executor was shut down; cluster.as_executor() "
+                    "gives another"
+                )
             if self._thread is None:
-                self._thread = threading.Thread(target=self._work, name="agentflow executor", daemon=True)
-                self._thread.start()
-            else:
+                thread = threading.Thread(target=self._work, name="agentflow executor", daemon=False)
+                thread.start()
+                self._thread = thread
+            self._waiting.append(call)
+            if self._admit() or len(self._waiting) == 1:
                 self._news.notify_all()
         return future
 
@@ -110,76 +152,162 @@ class ClusterExecutor(Executor):
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[T]:
-        """Call a function with each item, as the built-in `map` does; a task takes `chunksize` of them."""
+        """Call a function with each item, as the built-in `map` does.
+
+        Parameters
+        ----------
+        fn : callable
+            What to call.
+        *iterables : iterable
+            The function gets an item of each.
+        timeout : float, optional
+            Seconds from now after which the iterator raises `TimeoutError` instead of waiting.
+        chunksize : int
+            How many items a task takes.
+        buffersize : int, optional
+            How many tasks are submitted ahead of the result that is read. By default all are submitted at once.
+
+        Returns
+        -------
+        iterator
+            The results in order. When it raises or is closed, the calls that still wait are cancelled.
+        """
         if chunksize < 1:
             raise ValueError(f"chunksize must be 1 or more, not {chunksize!r}")
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError(f"buffersize must be an integer or None, not {buffersize!r}")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError(f"buffersize must be None or > 0, not {buffersize!r}")
+        deadline = None if timeout is None else time.monotonic() + timeout
+        items = zip(*iterables, strict=False)
+        unsubmitted: Iterator[Future[Any]]
         if chunksize == 1:
-            return super().map(fn, *iterables, timeout=timeout)
-        items = iter(zip(*iterables, strict=False))
-        batches = iter(lambda: list(itertools.islice(items, chunksize)), [])
-        return itertools.chain.from_iterable(super().map(InBatches(Spread(fn)), batches, timeout=timeout))
+            unsubmitted = (self.submit(fn, *each) for each in items)
+        else:
+            chunks = iter(lambda: list(itertools.islice(items, chunksize)), [])
+            unsubmitted = map(functools.partial(self.submit, InBatches(Spread(fn))), chunks)
+        results = _results(deque(itertools.islice(unsubmitted, buffersize)), unsubmitted, deadline)
+        return results if chunksize == 1 else _flattened(results)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more calls, and wait for those under way; the cluster goes on.
+        """Take no more calls; the cluster goes on.
 
-        With `cancel_futures`, calls that were not handed over yet are cancelled.
+        Parameters
+        ----------
+        wait : bool
+            Return only when all calls have finished. The program does not exit before that in any case.
+        cancel_futures : bool
+            Cancel the calls that are not running.
         """
+        unwanted: list[Future[Any]] = []
         with self._news:
             self._is_closed = True
             if cancel_futures:
-                for call in self._calls:
-                    call.future.cancel()
-            thread = self._thread
-            self._news.notify_all()
+                unwanted = [call.future for call in self._waiting]
+                self._waiting.clear()
+        for future in unwanted:
+            future.cancel()
+            future.set_running_or_notify_cancel()  # wakes `wait` and `as_completed`
+        thread = self._wake()
         if wait and thread is not None and thread is not threading.current_thread():
             thread.join()
+
+    def _wake(self) -> threading.Thread | None:
+        """Have the thread check whether it may end, and return it."""
+        with self._news:
+            self._news.notify_all()
+            return self._thread
+
+    def _admit(self) -> bool:
+        """Mark the waiting calls as running for which there is room; return whether any call is to be submitted."""
+        waiting, window = self._waiting, self._window
+        if waiting and window.is_low:
+            now = time.monotonic()
+            while waiting and window.has_room:
+                call = waiting.popleft()
+                if call.future.set_running_or_notify_cancel():
+                    function = call.name, id(getattr(call.fn, "__code__", None))
+                    self._admitted.append((call, window.enter(function, now)))
+            if not window.count:  # all were cancelled
+                window.reset()
+        return bool(self._admitted)
 
     # --- the thread ---------------------------------------------------------------------------------------
 
     def _work(self) -> None:
-        while True:
-            with self._news:
-                if not (self._calls or self._changed):
-                    idle = None if self._open else 0.0 if self._is_closed else IDLE_SECS
-                    self._news.wait(idle)
-                calls, self._calls = self._calls, []
-                changed, self._changed = self._changed, []
-                if not (calls or changed or self._open):
-                    self._thread = None
-                    return
-            if calls := [each for each in calls if each.future.set_running_or_notify_cancel()]:
-                self._hand_over(calls)
-            for batch in changed:
-                self._deliver(batch)
+        while self._step():
+            pass
 
-    def _hand_over(self, calls: list[_Call]) -> None:
-        flow, futures = Workflow(name_of(calls[0].fn)), {}
-        for call in calls:
+    def _step(self) -> bool:
+        """Wait for something to do, and do it; return whether the thread is still needed."""
+        if self._waiting and time.monotonic() > self._counted_at + POLL_SECS:
+            self._window.slots, self._counted_at = self._count_slots(), time.monotonic()
+        with self._news:
+            if not (self._admit() or self._changed):
+                idle_secs = 0.0 if self._is_closed or _exiting.is_set() else IDLE_SECS
+                self._news.wait(POLL_SECS if self._waiting else None if self._window.count else idle_secs)
+            admitted, self._admitted = self._admitted, []
+            changed, self._changed = self._changed, []
+            if not (changed or self._window.count or self._waiting):
+                self._thread = None
+                return False
+        alike: dict[Hashable, list[tuple[_Call, Place]]] = {}
+        for each in admitted:
+            alike.setdefault(each[0].carried, []).append(each)
+        for calls in alike.values():
+            self._hand_over(calls)
+        for batch in changed:
+            self._deliver(batch)
+        return True
+
+    def _hand_over(self, calls: list[tuple[_Call, Place]]) -> None:
+        """Submit calls as one run, in the context of the first."""
+        first = calls[0][0]
+        flow, running = Workflow(first.name), {}
+        for call, place in calls:
             try:
                 task = flow.add(call.fn, *call.args, kwargs=call.kwargs)
             except Exception as error:
-                call.future.set_exception(error)
+                self._fail([_Running(call.future, place)], error)
                 continue
             # Not as options of `add`, which refuses those that the function has a parameter for.
             for setting, value in self._settings.items():
                 setattr(task.node, setting, value)
-            futures[task.id] = call.future
-        if not futures:
+            running[task.id] = _Running(call.future, place)
+        if not running:
             return
         try:
-            run = self._cluster.submit(flow)
+            run = first.context.run(self._submit_run, flow)
         except Exception as error:
-            if isinstance(error, Unpicklable) and len(futures) > 1:  # only one of them may be to blame
-                for call in calls:
-                    if not call.future.done():
-                        self._hand_over([call])
+            if isinstance(error, Unpicklable | InvalidConfig) and len(running) > 1:
+                for each in calls:  # only one of them may be to blame
+                    if not each[0].future.done():
+                        self._hand_over([each])
                 return
-            for future in futures.values():
-                future.set_exception(error)
+            if isinstance(error, NoQuorum | Unknown):
+                self._fail_waiting(error)
+            self._fail(list(running.values()), error)
             return
-        self._open += 1
-        self._follow(_Batch(run, futures))
+        self._follow(_Batch(run, running))
+
+    def _submit_run(self, flow: Workflow) -> Run:
+        """Submit a workflow. Work that has begun waits for a leader as a run does, however long that takes."""
+        key = None
+        while True:
+            began = time.monotonic()
+            try:
+                run = self._cluster.submit(flow, idempotency_key=key)
+            except (NoQuorum, Unknown) as error:
+                if not self._window.was_answered:
+                    raise
+                key = getattr(error, "key", key)
+                with self._news:
+                    self._news.wait(POLL_SECS)
+            else:
+                self._window.note_round_trip(time.monotonic() - began)
+                return run
 
     def _follow(self, batch: _Batch) -> None:
         """Be told when more of the batch has ended."""
@@ -197,15 +325,44 @@ class ClusterExecutor(Executor):
         is_over = run.done  # asked first: what ends in between is then told next time
         settled = run._settled[batch.seen :]
         batch.seen += len(settled)
-        for at in settled:
-            if (future := batch.futures.pop(run.tasks[at], None)) is not None:
-                _end(future, run, at)
-        if not is_over and batch.futures:
+        ended = [(at, each) for at in settled if (each := batch.running.pop(run._ids[at], None))]
+        self._leave([each for _, each in ended])
+        if run.ok:  # the calls of a run that failed stay, for `run.rerun` and `run.retry`
+            flow = run.flow
+            self._cluster._release_calls(run)
+            # A workflow refers to itself, so it would hold the arguments until the next garbage collection.
+            vars(flow).update(vars(run.flow))
+        for at, each in ended:
+            _end(each.future, run, at)
+        if batch.running and not is_over:
             self._follow(batch)
-            return
-        for future in batch.futures.values():
-            future.set_exception(run._lost or Closed(f"{run.id} ended without its results", run=run.id))
-        self._open -= 1
+        elif batch.running:
+            lost = run._lost or Closed(f"{run.id} ended without its results", run=run.id)
+            self._fail(list(batch.running.values()), lost)
+
+    def _leave(self, ended: list[_Running]) -> None:
+        """Take calls out of the window; their futures end afterwards, so that the caller's next call finds room."""
+        now = time.monotonic()
+        with self._news:
+            for each in ended:
+                self._window.leave(each.place, now)
+            if not (self._window.count or self._waiting):
+                self._window.reset()
+
+    def _fail(self, ended: list[_Running], error: Exception) -> None:
+        self._leave(ended)
+        for each in ended:
+            each.future.set_exception(error)
+
+    def _fail_waiting(self, cause: Exception) -> None:
+        """Fail all waiting calls at once, instead of letting each wait for masters that do not answer."""
+        error = NoQuorum("the call was not started, because no majority of masters answers; submit it again")
+        error.__cause__ = cause
+        with self._news:
+            waiting, self._waiting = self._waiting, deque()
+        for call in waiting:
+            if call.future.set_running_or_notify_cancel():
+                call.future.set_exception(error)
 
 
 def _end(future: Future[Any], run: Run, at: int) -> None:
@@ -219,3 +376,56 @@ def _end(future: Future[Any], run: Run, at: int) -> None:
         future.set_exception(error)
     else:
         future.set_result(value)
+
+
+# --- map --------------------------------------------------------------------------------------------------
+
+
+def _results(
+    futures: deque[Future[Any]], unsubmitted: Iterator[Future[Any]], deadline: float | None
+) -> Generator[Any, None, None]:
+    """Yield results in order and submit one more call for each; no reference to a yielded result is kept."""
+    try:
+        while futures:
+            futures.extend(itertools.islice(unsubmitted, 1))
+            futures[0].exception(None if deadline is None else deadline - time.monotonic())
+            yield futures.popleft().result()
+    finally:
+        while futures:
+            futures.popleft().cancel()
+
+
+def _flattened(chunks: Generator[list[T], None, None]) -> Iterator[T]:
+    with contextlib.closing(chunks):
+        for chunk in map(deque, chunks):
+            while chunk:
+                yield chunk.popleft()
+
+
+# --- at exit ----------------------------------------------------------------------------------------------
+
+_executors: weakref.WeakSet[ClusterExecutor] = weakref.WeakSet()
+_exiting = threading.Event()
+
+in_children(_executors.clear)
+
+
+@functools.cache
+def _finish_at_exit() -> None:
+    """Wait for all calls at exit, before the pools that run the cluster's tasks are shut down.
+
+    Those are shut down by hooks that run before non-daemon threads are joined, the last one registered first.
+    """
+    with contextlib.suppress(RuntimeError):  # the hooks have run already; the thread is still joined
+        for pool in ("thread", "process"):
+            importlib.import_module(f"concurrent.futures.{pool}")
+        close_at_exit()
+        threading._register_atexit(_finish_all)  # type: ignore[attr-defined]
+
+
+def _finish_all() -> None:
+    _exiting.set()
+    # A call or a callback may give more work to another executor.
+    while threads := [thread for each in list(_executors) if (thread := each._wake()) and thread.is_alive()]:
+        for thread in threads:
+            thread.join()

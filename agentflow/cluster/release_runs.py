@@ -82,6 +82,12 @@ class Remembering(Facade):
             sources[task] = RunOutput(output.home, output.run, output.task)
         run._join().add_done_callback(lambda _: self._driver.hand_over(self._sweep))
 
+    def _release_calls(self, run: Run) -> None:
+        """Drop the functions and arguments of a run that has ended, so that it cannot run again."""
+        if not self._closed:
+            self._keeper.release_calls(run.id)
+            self._bench.forget(run.key)
+
     def attach(self, run_id: RunId) -> Run:
         """Give a run that was submitted before.
 
@@ -141,5 +147,11 @@ class Remembering(Facade):
             raise ObjectLost(
                 f"{run.id} cannot run again: no variable held it when it had ended, and its functions and arguments "
                 "went with its values; submit the work again",
+                key=run.id,
+            )
+        if run.flow.tasks and not run.flow.calls and ("payload", run.key) not in self._bench.objects:
+            raise ObjectLost(
+                f"{run.id} cannot run again: an executor keeps no functions and arguments of calls that succeeded; "
+                "submit the call again",
                 key=run.id,
             )

@@ -253,8 +253,15 @@ class Keeper:
                     self._delete(attempt)
         grown = [key for key in (("payload", growth_of(attempt)) for attempt in own) if key in self._objects]
         if grown or calls_size(known["flow"]) > SMALL_CALLS:
-            for key in (("payload", known["key"]), *grown):
+            for key in grown:
                 self._objects.delete(key)
+            self.release_calls(run_id)
+
+    def release_calls(self, run_id: RunId) -> None:
+        """Drop the functions and arguments of a run that has ended; its tables and values stay."""
+        known = self._shelf.known(run_id)
+        if known is not None:
+            self._objects.delete(("payload", known["key"]))
             known["flow"] = outline(known["flow"])
 
     def _delete(self, attempt: AttemptId) -> None:

@@ -33,6 +33,7 @@ from agentflow.late_annotations import signature_of
 
 if TYPE_CHECKING:
     from agentflow.cluster.as_executor import ClusterExecutor
+    from agentflow.cluster.release_runs import Remembering
 
 
 class Submitting(RunHome):
@@ -204,7 +205,7 @@ class Submitting(RunHome):
             raise InvalidConfig(
                 "futures end in real time, and a simulation has virtual time; use submit or map"
             )
-        return ClusterExecutor(self, options)
+        return ClusterExecutor(cast("Remembering", self), options)
 
     def _submit(
         self,

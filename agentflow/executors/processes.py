@@ -209,7 +209,7 @@ class ProcessRunner:
                 return process
 
     def _new_process(self, surroundings: object) -> WorkerProcess:
-        _close_at_exit()
+        close_at_exit()
         return WorkerProcess(self._processes, surroundings)
 
     def _surroundings(self) -> tuple[int, tuple[str, ...], str]:
@@ -250,7 +250,7 @@ def _close_all() -> None:
 
 
 @cache
-def _close_at_exit() -> None:
+def close_at_exit() -> None:
     """Kill the processes at exit before `multiprocessing` waits for them, which it does in an `atexit` function."""
     # This Python may have no such hook, or be exiting already.
     with contextlib.suppress(AttributeError, RuntimeError):

@@ -1,8 +1,14 @@
 """A cluster as an executor: what programs written for `concurrent.futures` find when they use one."""
 
 import asyncio
+import gc
+import itertools
 import os
+import subprocess
+import sys
 import threading
+import time
+import weakref
 from concurrent.futures import FIRST_COMPLETED, wait
 
 import dask
@@ -131,3 +137,157 @@ def test_a_setting_that_calls_cannot_share_and_a_simulation_are_refused(live, si
         live.as_executor(id="x")
     with pytest.raises(af.InvalidConfig, match="virtual time"):
         sim.as_executor()
+
+
+def wait_for(path):
+    limit = time.monotonic() + SOON
+    while not path.exists() and time.monotonic() < limit:
+        time.sleep(0.005)
+
+
+def test_calls_that_wait_for_a_slot_are_not_running_and_can_be_cancelled(anywhere, tmp_path):
+    anywhere.submit(int).wait(SOON)
+    with anywhere.as_executor() as pool:
+        pool.submit(wait_for, tmp_path).result(SOON)  # says nothing about the calls that follow
+        blockers = [pool.submit(wait_for, tmp_path / "go") for _ in range(pool._max_workers)]
+        waiting = [pool.submit((tmp_path / str(each)).touch) for each in range(4)]
+        assert all(each.running() and not each.cancel() for each in blockers)
+        assert not any(each.running() for each in waiting)
+        assert waiting[0].cancel()
+        assert waiting[2].cancel()
+        (tmp_path / "go").touch()
+    assert {each.name for each in tmp_path.iterdir()} == {"go", "1", "3"}
+    assert not wait(waiting, 0).not_done
+
+
+def test_shutdown_and_a_map_that_times_out_cancel_the_calls_that_wait(live):
+    gate, ran = threading.Event(), []
+    live.submit(int).wait(SOON)
+    pool = live.as_executor()
+    blockers = [pool.submit(gate.wait, SOON) for _ in range(pool._max_workers)]
+    for chunksize in (1, 2):
+        with pytest.raises(TimeoutError):
+            next(pool.map(lambda item: ran.append(item), range(5), timeout=0, chunksize=chunksize))
+    gate.set()
+    pool.shutdown()
+    assert (ran, [each.result() for each in blockers]) == ([], [True] * len(blockers))
+
+    gate.clear()
+    pool = live.as_executor()
+    futures = [pool.submit(gate.wait, SOON) for _ in range(50)]
+    pool.shutdown(wait=False, cancel_futures=True)
+    assert wait(futures, 0).done == set(futures[len(blockers) :])
+    assert all(each.cancelled() for each in futures[len(blockers) :])
+    gate.set()
+    pool.shutdown()
+    assert all(each.result() for each in futures[: len(blockers)])
+
+
+@pytest.mark.parametrize("chunksize", [1, 3])
+def test_map_with_a_buffersize_reads_only_that_far_ahead_of_its_results(live, chunksize):
+    items = itertools.count()
+    with live.as_executor() as pool:
+        results = pool.map(str, items, buffersize=2, chunksize=chunksize, timeout=SOON)
+        assert next(results) == "0"
+        results.close()
+        assert next(items) == 3 * chunksize
+        assert list(pool.map(pow, range(7), [2] * 9, buffersize=2, chunksize=chunksize)) == [
+            each**2 for each in range(7)
+        ]
+        with pytest.raises(ValueError, match="buffersize must be None or > 0"):
+            pool.map(str, items, buffersize=0)
+        with pytest.raises(TypeError, match="buffersize must be an integer"):
+            pool.map(str, items, buffersize=2.0)
+
+
+def test_the_function_and_arguments_of_a_call_that_succeeded_are_freed_without_a_collection(anywhere):
+    class Thing:
+        def method(self): ...
+
+    things = [Thing() for _ in range(3)]
+    freed = threading.Semaphore(0)
+    for each in things:
+        weakref.finalize(each, freed.release)
+    gc.disable()
+    try:
+        with anywhere.as_executor() as pool:
+            pool.submit(things.pop().method)
+            pool.submit(len, [things.pop()])
+            pool.submit(lambda thing=things.pop(): None)  # noqa: B008
+            del each
+            assert all(freed.acquire(timeout=SOON) for _ in range(3))
+    finally:
+        gc.enable()
+
+
+def test_a_call_that_failed_can_be_run_again_and_one_that_succeeded_says_why_not(live):
+    with live.as_executor() as pool:
+        pool.submit(abs, -1).result(SOON)
+        pool.submit(boom, 7).exception(SOON)
+    *_, succeeded, failed = live.runs.values()
+    with pytest.raises(ValueError, match="7"):
+        failed.rerun()
+    assert succeeded.result() == 1
+    with pytest.raises(af.ObjectLost, match="an executor keeps no functions and arguments"):
+        succeeded.rerun()
+
+
+def test_calls_that_wait_outlast_a_time_without_masters_and_new_work_is_refused(fresh):
+    gate = threading.Event()
+    fresh.submit(int).wait(SOON)
+    with fresh.as_executor() as pool:
+        pool.submit(gate.wait, SOON)
+        pool.submit(int).result(SOON)
+        away = list(fresh.masters)[:2]
+        for each in away:
+            fresh.kill(each)
+        later = [pool.submit(abs, -each) for each in range(20)]
+        with fresh.as_executor() as other:
+            refused = [other.submit(int) for _ in range(1000)]
+        assert all(isinstance(each.exception(), af.NoQuorum | af.Unknown) for each in refused)
+        for each in away:
+            fresh.restart(each)
+        gate.set()
+        assert [each.result(SOON) for each in later] == list(range(20))
+
+
+def test_calls_that_wait_make_an_adaptive_cluster_grow():
+    together = threading.Barrier(3)
+    with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
+        cluster.adapt(most=3)
+        with cluster.as_executor() as pool:
+            assert sorted(pool.map(lambda _: together.wait(SOON), range(3))) == [0, 1, 2]
+
+
+PROGRAM = """
+import atexit, pathlib, sys, time
+import agentflow as af
+
+def write(path):
+    time.sleep(0.05)
+    pathlib.Path(path).touch()
+
+def too_late():
+    try:
+        pools[0].submit(int)
+    except RuntimeError as error:
+        print(error)
+
+if __name__ == "__main__":
+    atexit.register(too_late)
+    kinds = ["threads", "processes"]
+    pools = [af.Cluster(masters=1, workers=1, max_tasks=1, executor=each).as_executor() for each in kinds]
+    for kind, pool in zip(kinds, pools):
+        for number in range(3):
+            pool.submit(write, f"{sys.argv[1]}/{kind}-{number}")
+    pools[0].shutdown(wait=False)
+"""
+
+
+def test_a_program_exits_only_when_its_calls_have_finished(tmp_path):
+    ended = subprocess.run(
+        [sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=SOON, check=False
+    )
+    assert (ended.returncode, ended.stderr) == (0, "")
+    assert ended.stdout == "cannot schedule new futures after interpreter shutdown\n"
+    assert len(list(tmp_path.iterdir())) == 6

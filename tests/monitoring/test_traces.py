@@ -1,12 +1,16 @@
 """Spans of runs, attempts and messages, over the processes of a cluster."""
 
+import contextlib
+
+import msgspec
 import pytest
-from opentelemetry import trace
+from opentelemetry import context, propagate, trace
 from opentelemetry.trace import StatusCode
 
 import agentflow as af
 from agentflow.cluster.work.compile import CallTable
 from agentflow.executors.pickling import dumps
+from agentflow.monitoring.traces import node_resource
 from agentflow.transport.codec import MessageCodec
 
 TRACER = trace.get_tracer("the user's")
@@ -123,12 +127,48 @@ def test_a_message_carries_the_span_in_which_it_was_sent(cluster, spans):
     assert untraced.parent is None, "the context of one message is not that of the next"
 
 
+def headers(*_):
+    found = {}
+    propagate.inject(found)
+    return found["traceparent"].split("-")[1], found.get("tracestate")
+
+
+@contextlib.contextmanager
+def request(letter):
+    """Be in the trace of an incoming request; yield what `headers` must find."""
+    state = f"ot=th:c,vendor=two {letter}"
+    parent = f"00-{letter * 32}-{'1' * 16}-01"
+    token = context.attach(propagate.extract({"traceparent": parent, "tracestate": state}))
+    yield letter * 32, state
+    context.detach(token)
+
+
+def test_tasks_and_handlers_have_the_tracestate_of_their_caller(cluster, spans):
+    asker, answerer = cluster.agent("client"), cluster.agent("server")
+    answerer.on("task_request")(lambda message: " ".join(headers()))
+    with request("a") as expected:
+        assert cluster.submit(headers).result(timeout=60) == expected
+        assert cluster.submit(lambda: cluster.submit(headers).result()).result(timeout=60) == expected
+        assert asker.request("server").result(60) == " ".join(expected)
+
+
+def test_each_call_of_an_executor_belongs_to_the_trace_of_its_own_caller(cluster, spans):
+    with cluster.as_executor() as pool:
+        futures = {}
+        for letter in "abcabcabcabc":
+            with request(letter) as expected:
+                futures[pool.submit(headers)] = expected
+        outside = pool.submit(headers)
+    assert [each.result() for each in futures] == list(futures.values())
+    assert outside.result()[1] is None
+
+
 def test_one_trace_covers_the_notebook_and_the_process_of_a_worker(spans, collector, tmp_path, monkeypatch):
     url, got = collector
     monkeypatch.setenv("OTEL_TRACES_EXPORTER", "otlp")
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", url)
     with af.Cluster(masters=1, workers=1, home=tmp_path / "home") as cluster:
-        with TRACER.start_as_current_span("morning"):
+        with request("d") as (_, state), TRACER.start_as_current_span("morning"):
             assert cluster.submit(query, 1).result(timeout=60) == 1
         cluster.shutdown()  # a worker sends its last spans before it ends
     (mine,) = (each for each in spans("run query") if each.name == "run query")
@@ -136,6 +176,7 @@ def test_one_trace_covers_the_notebook_and_the_process_of_a_worker(spans, collec
     assert theirs["task query"].parent_span_id == mine.context.span_id.to_bytes(8, "big")
     assert theirs["query"].parent_span_id == theirs["task query"].span_id
     assert {span.trace_id for _, span in got} == {mine.context.trace_id.to_bytes(16, "big")}
+    assert {span.trace_state for _, span in got} == {state}
     about = {each.key: each.value.string_value for each in got[0][0]}
     assert (about["service.name"], about["service.instance.id"]) == ("agentflow", "worker-1")
 
@@ -147,7 +188,26 @@ def test_what_nobody_traces_is_stored_and_sent_as_release_0_4_reads_it():
     assert dumps(table) != dumps(CallTable([], {}, {}, {}, {}))
     codec = MessageCodec()
     with_it = codec.encode(af.AgentMessage("notification", 1, id="a/1"))
-    fields = with_it[2]  # of a map, whose length this byte tells
-    without = with_it[:2] + bytes((fields - 1,)) + with_it[3:].replace(b"\xabtraceparent\xa0", b"")
+    fields = msgspec.msgpack.decode(with_it[2:])
+    del fields["traceparent"], fields["tracestate"]
+    without = with_it[:2] + msgspec.msgpack.encode(fields)
     assert len(without) < len(with_it)
     assert codec.decode(without) == codec.decode(with_it)
+
+
+@pytest.mark.parametrize(
+    ("name", "attributes", "expected"),
+    [
+        ("", "", ("agentflow", "w1")),
+        ("etl", "", ("etl", "w1")),
+        ("", "service.name=billing", ("billing", "w1")),
+        ("etl", "service.name=billing,service.instance.id=pod-7", ("etl", "pod-7")),
+    ],
+)
+def test_the_environment_overrides_the_names_that_a_node_gives_itself(
+    monkeypatch, name, attributes, expected
+):
+    monkeypatch.setenv("OTEL_SERVICE_NAME", name)
+    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", attributes)
+    found = node_resource("w1").attributes
+    assert (found["service.name"], found["service.instance.id"]) == expected

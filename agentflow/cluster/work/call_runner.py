@@ -219,6 +219,11 @@ class CallRunner:
             self._latest = (order.payload, table, time.monotonic() + BELIEVED_SECS)
         return table
 
+    def forget(self, payload: str) -> None:
+        """Drop the cached calls of a payload that was deleted from the store."""
+        if self._latest[0] == payload:
+            self._latest = ("", None, 0.0)
+
     def _resolve(
         self, order: Order, refer: Refer | None = None, *, lends: bool = True, given: Given | None = None
     ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:

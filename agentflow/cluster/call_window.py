@@ -1,0 +1,113 @@
+"""How many calls of an executor are on the cluster at once; the others wait in the executor, where they can be cancelled.
+
+Law: every slot can have a call. Beyond that, only calls that are expected to start within a moment are let in.
+
+A call occupies one slot, or a fraction of one if the last calls of its function were brief. One call for each slot would
+cost a round trip to the masters for each, which is a hundred times the work of a small call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+__all__ = ["CallWindow", "Place"]
+
+AHEAD_SECS: Final = 0.25
+ROUND_TRIPS: Final = 12
+"""A slot gets work for `AHEAD_SECS`, or for this many round trips to the masters if that is longer."""
+
+AVERAGED: Final = 32
+"""The estimated duration of a call is a moving average over about this many."""
+
+
+@dataclass(slots=True)
+class _Function:
+    share: float = 1.0
+    secs: float = 0.0
+    finished: int = 0
+
+
+class Place(NamedTuple):
+    """A call in the window: its part of a slot, when it entered, and how many calls of its function had finished then."""
+
+    function: _Function
+    share: float
+    entered: float
+    finished_before: int
+
+
+class CallWindow:
+    """The calls that are on the cluster.
+
+    Attributes
+    ----------
+    slots : int
+        How many calls the cluster runs at once.
+    count : int
+        How many are in the window.
+
+    Examples
+    --------
+    >>> window = CallWindow(slots=1)
+    >>> for second in range(4):
+    ...     window.leave(window.enter("f", now=second), now=second + 0.125)
+    >>> window.enter("f", now=4).share, window.has_room
+    (0.5, True)
+    """
+
+    def __init__(self, slots: int) -> None:
+        self.slots = slots
+        self.count = 0
+        self._load = 0.0
+        self._functions: dict[Hashable, _Function] = {}
+        self._round_trip_secs: float | None = None
+
+    @property
+    def has_room(self) -> bool:
+        """Whether another call may enter."""
+        return self.count < self.slots or self._load < self.slots - 1e-6
+
+    @property
+    def is_low(self) -> bool:
+        """Whether it is time to fill it; brief calls cost less when many are submitted together."""
+        return self.has_room and (self.count < 2 * self.slots or self._load < self.slots / 2)
+
+    @property
+    def was_answered(self) -> bool:
+        """Whether the masters have accepted a submission since the last `reset`."""
+        return self._round_trip_secs is not None
+
+    def enter(self, function: Hashable, now: float) -> Place:
+        """Add a call of a function."""
+        known = self._functions.get(function)
+        if known is None:
+            known = self._functions[function] = _Function()
+        self.count += 1
+        self._load += known.share
+        return Place(known, known.share, now, known.finished)
+
+    def leave(self, place: Place, now: float) -> None:
+        """Remove a call that has finished, and estimate from it how long calls of its function take."""
+        function = place.function
+        self.count -= 1
+        self._load -= place.share
+        function.finished += 1
+        # Its time in the window includes waiting for a slot, so the calls that finished meanwhile share that time.
+        together = function.finished - place.finished_before
+        secs = (now - place.entered) * min(1.0, self.slots / together)
+        function.secs += (secs - function.secs) / min(function.finished, AVERAGED)
+        ahead_secs = max(AHEAD_SECS, ROUND_TRIPS * (self._round_trip_secs or 0.0))
+        # A few brief calls say little about the next ones.
+        function.share = min(1.0, max(function.secs / ahead_secs, 1 / function.finished**2))
+
+    def note_round_trip(self, secs: float) -> None:
+        """Record how long the masters took to accept a submission; the shortest time counts."""
+        self._round_trip_secs = secs if self._round_trip_secs is None else min(secs, self._round_trip_secs)
+
+    def reset(self) -> None:
+        """Forget all measurements of an empty window: the next calls of a function may be unlike the last."""
+        assert not self.count, "no call is on the cluster"
+        self._load, self._round_trip_secs = 0.0, None
+        self._functions.clear()
