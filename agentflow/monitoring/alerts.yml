@@ -4,7 +4,13 @@ groups:
     rules:
       - alert: AgentflowNoLeader
         # no master has led for 30 seconds
-        expr: sum by (job) (agentflow_raft_is_leader) == 0
+        # A master that is gone has no series, and a sum of nothing is empty, not 0. So this starts from the jobs that should
+        # have a leader: those with a master today or in the last day, and the named one if a node of it does not answer.
+        expr: >-
+          group by (job) (
+            last_over_time(agentflow_raft_is_leader[1d]) or agentflow_node_up{role="master"} or up{job="agentflow"} == 0
+          )
+          unless on (job) agentflow_raft_is_leader == 1
         for: 30s
         labels:
           severity: critical
@@ -15,8 +21,10 @@ groups:
       - alert: AgentflowNodeDown
         # a node has not answered for a minute
         # A node that has gone tells nothing of itself: Prometheus remembers for a day which ones there were.
+        # Of the named job all targets are nodes, also those that never answered.
         expr: >-
           (up == 0 and on (job, instance) last_over_time(agentflow_build_info[1d]))
+          or up{job="agentflow"} == 0
           or agentflow_node_up == 0
         for: 1m
         labels:

@@ -18,8 +18,8 @@ COLUMNS: Final = 24
 """How wide Grafana's grid is."""
 
 NOW: Final = (
-    ("Leaders", "short", "sum(agentflow_raft_is_leader{$of})"),
-    ("Nodes down", "short", "count(agentflow_node_up{$of} == 0 or up{$of} == 0) or vector(0)"),
+    ("Leaders", "short", "sum(agentflow_raft_is_leader{$of}) or vector(0)"),
+    ("Nodes down", "short", "count(agentflow_node_up{$of} == 0 or up{$of} == 0) or 0 * count(up{$of})"),
     ("Open runs", "short", "max(agentflow_runs_open{$of})"),
     ("Waiting tasks", "short", "sum(agentflow_queue_tasks{$of})"),
     ("Longest wait", "s", "max(agentflow_queue_oldest_seconds{$of})"),
@@ -29,7 +29,7 @@ NOW: Final = (
         "sum(agentflow_worker_slots_used{$of}) / sum(agentflow_worker_slots{$of})",
     ),
 )
-"""Single numbers: title, unit, expression."""
+"""Single numbers: title, unit, expression. What only a leader knows shows "No data" without one."""
 
 ROWS: Final = {
     "Work": (
@@ -174,6 +174,9 @@ def _panel(
             "datasource": SOURCE,
             "expr": line.replace("$of", 'job="$job"').replace("$span", "$__rate_interval"),
             "legendFormat": legend,
+            # Of a range, a stat panel shows the last value that there was, however long ago.
+            "instant": kind == "stat",
+            "range": kind != "stat",
         }
         for at, (line, legend) in enumerate(lines)
     ]

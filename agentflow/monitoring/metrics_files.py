@@ -49,8 +49,11 @@ def monitoring_files(nodes: Iterable[str], name: str) -> dict[str, str]:
     """
     # What JSON says is YAML too, and a name stays a name whatever is in it.
     targets = [f"          - {json.dumps(spell(read_address(each, usual=PORT)))}" for each in nodes]
+    alerts = files(__package__).joinpath("alerts.yml").read_text("utf-8")
     return {
         "prometheus.yml": _CONFIG.format(name=json.dumps(name), targets="\n".join(targets)),
-        "agentflow-alerts.yml": files(__package__).joinpath("alerts.yml").read_text("utf-8"),
+        "agentflow-alerts.yml": alerts.replace(
+            'job="agentflow"', f"job={json.dumps(name, ensure_ascii=False)}"
+        ),
         "agentflow-board.json": board(),
     }
