@@ -98,6 +98,9 @@ CAUSES: Final[dict[str, str]] = {
     "mailbox_full": "its receiver's mailbox was full",
     "expired": "its time to live was over before it was handled",
     "undelivered": "its receiver dropped it for another reason",
+    "request_timed_out": "it is a request whose sender stopped waiting for the answer",
+    "answer_late": "its answer came after the request had timed out",
+    "answer_lost": "its answer was lost on the way back",
     "never_sent": "the trace has no such message",
     "dead_letters": "messages were not delivered lately",
 }

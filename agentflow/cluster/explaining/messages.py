@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 from agentflow.cluster.explaining.findings import Explanation, Finding, plural
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.agents.audit import AuditRow, AuditTrail
 from agentflow.core.agents.dead_letters import Reason
+from agentflow.core.agents.handle_messages import Ask
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.record import Record
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, RequestTimeout
 
 __all__ = ["arrivals", "dead_letters", "explain_message"]
 
@@ -34,6 +35,11 @@ _LOST: Final = {
         "receiver_down",
         "its receiver went down before it was handled. Restart it, and send it again.",
     ),
+}
+_LOST_ANSWER: Final = {
+    **dict.fromkeys(("partition", "cut"), "the network was cut between the two"),
+    "loss": "the network lost it, as network.loss allows",
+    "down": "the asker was down",
 }
 _DEAD: Final = {
     Reason.NO_RESPONDERS: ("no_responders", "there is no such agent. agent.peers lists the names."),
@@ -93,8 +99,7 @@ def explain_message(
     message_id = message if isinstance(message, str) else message.id
     if not message_id:
         raise InvalidConfig("the message has no id; give the id that send_to_agent returned", field="message")
-    trail = AuditTrail()
-    rows = [row for record in records for row in trail.feed(record) if row.id == message_id]
+    rows, answers, timeout = _read(records, message_id)
     sent = next((row for row in rows if row.event == "sent"), None)
     last = _decisive(rows)
     if last is None:
@@ -111,7 +116,62 @@ def explain_message(
         who = f"Message {message_id!r} from {letter.from_!r}" + (
             f" to {facts['to']!r}" if facts["to"] else ""
         )
-    return Explanation([_stage(last, who, facts, pending or {})])
+    return Explanation([_stage(last, who, facts, pending or {}), *_answer(last, answers, timeout)])
+
+
+class _Timeout(NamedTuple):
+    """When a request timed out, and how many seconds it was allowed."""
+
+    at: float
+    secs: float
+
+
+def _read(
+    records: Iterable[Record], message_id: str
+) -> tuple[list[AuditRow], list[AuditRow], _Timeout | None]:
+    """Return the audit rows of a message, those of its answer, and its timeout if it is a request that had one."""
+    trail, rows, answers = AuditTrail(), [], []
+    asked, secs, timeout = None, 0.0, None
+    for record in records:
+        payload = record.payload
+        if record.kind == "ask" and type(payload) is Ask and payload.post.id == message_id:
+            asked, secs = (record.node, record.type), payload.timeout
+        elif record.kind == "answer" and (record.node, record.type) == asked and isinstance(payload, str):
+            # An error ends the request; the trace has only its text.
+            asked = None
+            if payload.startswith(f"{RequestTimeout.__name__}:"):
+                timeout = _Timeout(record.time, secs)
+        for row in trail.feed(record):
+            if row.id == message_id:
+                rows.append(row)
+            elif row.id.startswith((f"{message_id}/reply", f"{message_id}/part/")):
+                answers.append(row)
+    return rows, answers, timeout
+
+
+def _answer(last: AuditRow, answers: list[AuditRow], timeout: _Timeout | None) -> Iterator[Finding]:
+    """Say why the sender did not get an answer in time; nothing if it did, or still may."""
+    if last.event == "lost" or (last.event == "dead" and last.reason != Reason.CANCELLED):
+        answers = []  # at most a refusal came back, which the first finding explains
+    late = next((row for row in answers if row.event == "dead" and row.reason == Reason.LATE_REPLY), None)
+    lost = next((row for row in answers if row.event == "lost"), None)
+    if timeout is not None:
+        said = f"The request timed out at t={timeout.at:.3f} s, after {timeout.secs:g} s."
+        if not (late or lost or last.event in ("lost", "dead")):
+            said += (
+                " Its answer has not arrived; it is late, and will be dropped. Ask with a longer timeout_ms."
+            )
+        yield Finding("request_timed_out", said, {"timed_out_at": timeout.at, "timeout_s": timeout.secs})
+    if lost is not None:
+        why = _LOST_ANSWER.get(lost.reason, lost.reason)
+        said = f"Its answer was lost at t={lost.time:.3f} s: {why}. Ask again if the work may be done twice."
+        yield Finding("answer_lost", said, {"answer_lost_at": lost.time})
+    elif late is not None and timeout is not None:
+        said = (
+            f"Its answer came late, at t={late.time:.3f} s, {late.time - timeout.at:.3f} s after that, and is among "
+            f"the dead_letters of {late.agent!r}. Ask with a longer timeout_ms."
+        )
+        yield Finding("answer_late", said, {"answered_at": late.time, "late_s": late.time - timeout.at})
 
 
 def arrivals(pending: Iterable[tuple[float, Record]]) -> dict[str, float]:

@@ -3,6 +3,7 @@
 `shows` counts the causes that a test produces; the last test asks that none of the table is left out.
 """
 
+import asyncio
 import copy
 import functools
 import pickle
@@ -1148,6 +1149,44 @@ def test_a_message_that_arrived_or_is_under_way_says_so(agents):
     assert sim.diagnose(name).cause == "handled"
     box = waiting_in_a_mailbox()
     return [handled, failed, way, held, box]
+
+
+@shows("request_timed_out", "answer_late", "answer_lost")
+def test_a_request_that_timed_out_says_what_became_of_its_answer(agents):
+    sim, a, b = agents
+
+    @b.on("task_request")
+    async def work(message):
+        await asyncio.sleep(message.content)
+
+    def timed_out():
+        with pytest.raises(af.RequestTimeout) as caught:
+            a.request("b", 3, timeout_ms=1000).result(5)
+        return caught.value.request
+
+    name = timed_out()
+    early = a.explain(name)
+    assert early.causes[1:] == ("request_timed_out",)
+    assert "after 1 s. Its answer has not arrived; it is late" in early
+    sim.run_for(5)
+    late = sim.diagnose(name)
+    assert late.causes == ("handled", "request_timed_out", "answer_late")
+    assert (late.timeout_s, late.late_s) == (1, pytest.approx(2, abs=0.1))
+
+    name = timed_out()
+    sim.partition(["a"], ["b"])
+    sim.run_for(5)
+    lost = a.explain(name)
+    assert lost.causes == ("handled", "request_timed_out", "answer_lost")
+    never = a.explain(timed_out())
+    assert never.causes == ("lost_in_partition", "request_timed_out")
+    assert "late" not in lost + never
+
+    sim.heal()
+    in_time = a.request("b", 0.5, timeout_ms=1000)
+    in_time.result(5)
+    assert a.explain(in_time.message.in_reply_to).causes == ("handled",)
+    return [early, late, lost, never]
 
 
 def waiting_in_a_mailbox():
