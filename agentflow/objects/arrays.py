@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import enum
 import mmap
+import sys
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from agentflow.objects.copy_objects import as_it_is, by_parts, pinned
+from agentflow.objects.copy_objects import as_it_is, copy_by_parts, pinned, reduces_as
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.references import other_references
 from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
@@ -46,6 +47,18 @@ def way_of(kind: type, library: str) -> Way | None:
     return as_it_is if issubclass(kind, kinds) else None
 
 
+def way_of_subclass(kind: type) -> Way | None:
+    """Find how a subclass of an array or a table is copied whose inherited `__deepcopy__` would miss what it adds."""
+    deep = getattr(kind, "__deepcopy__", None)
+    if deep is None:
+        return None
+    array = getattr(sys.modules.get("numpy"), "ndarray", None)
+    if array is not None and deep is array.__deepcopy__:
+        return _with_attributes if reduces_as(kind, array) else copy_by_parts
+    frame = getattr(sys.modules.get("pandas"), "DataFrame", None)
+    return copy_by_parts if frame is not None and deep is frame.__deepcopy__ else None
+
+
 def _numpy(kind: type) -> Way | None:
     import numpy as np
 
@@ -60,7 +73,7 @@ def _pandas(kind: type) -> Way | None:
     import pandas as pd
 
     if kind in (pd.DataFrame, pd.Series):
-        return _frame if int(pd.__version__.partition(".")[0]) >= 3 else _frame_anew
+        return _frame if int(pd.__version__.partition(".")[0]) >= 3 else copy_by_parts
     kinds = (pd.Timestamp, pd.Timedelta, pd.Period, pd.Interval, type(pd.NaT), type(pd.NA))
     return as_it_is if issubclass(kind, (*kinds, pd.api.extensions.ExtensionDtype)) else None
 
@@ -70,7 +83,7 @@ def _pandas(kind: type) -> Way | None:
 
 def _array(copying: Copying, value: Any) -> Any:
     if value.dtype.hasobject:
-        return copying.whole(value, _objects)
+        return copying.whole(value, _with_cells)
     if _is_file(value):
         return pinned(copying, value)
     is_large = copying.notes is not None and value.nbytes >= copying.large_from
@@ -80,19 +93,39 @@ def _array(copying: Copying, value: Any) -> Any:
     return made
 
 
-def _objects(copying: Copying, value: Any) -> Any:
-    if value.dtype == object and IMMUTABLE.issuperset(map(type, value.ravel("K").tolist())):
-        made = value.copy("K")
-    else:
-        copying.look_away()
-        made = value.__deepcopy__(copying.memo)
-    copying.memo[id(value)] = made
+def _with_cells(copying: Copying, value: Any) -> Any:
+    """Copy an array and the objects in it."""
+    import numpy as np
+
+    made = copying.memo[id(value)] = np.ndarray.copy(value, "K")
+    _copy_cells(copying, np.asarray(made))
+    return made
+
+
+def _copy_cells(copying: Copying, array: Any) -> None:
+    """Replace the objects in an array by their copies."""
+    for name in array.dtype.names or ():
+        _copy_cells(copying, array[name])
+    if array.dtype == object and not IMMUTABLE.issuperset(map(type, cells := array.ravel().tolist())):
+        import numpy as np
+
+        array[...] = np.fromiter(map(copying.copy, cells), object, len(cells)).reshape(array.shape)
+
+
+def _with_attributes(copying: Copying, value: Any) -> Any:
+    return copying.whole(value, _subclass)
+
+
+def _subclass(copying: Copying, value: Any) -> Any:
+    made = _with_cells(copying, value)
+    if attributes := getattr(value, "__dict__", None):
+        vars(made).update(copying.copy(attributes))
     return made
 
 
 def _mapped(copying: Copying, value: Any) -> Any:
     """Share an array in a file of the user's; an array computed from it is one like any other."""
-    return pinned(copying, value) if _is_file(value) else copying.whole(value, _objects)
+    return pinned(copying, value) if _is_file(value) else copying.whole(value, _with_cells)
 
 
 def _is_file(value: Any) -> bool:
@@ -233,7 +266,7 @@ def _read_only(copying: Copying, value: Any) -> Any:
 
 def _frame(copying: Copying, value: Any) -> Any:
     if not _has_still_cells(value):
-        return _frame_anew(copying, value)
+        return copy_by_parts(copying, value)  # its own `__deepcopy__` shares the cells
     made = copying.memo[id(value)] = value.copy(deep=False)
     copying.note(made, _frame_again)
     return made
@@ -257,8 +290,3 @@ def _has_still_cells(value: Any) -> bool:
 
 def _has_objects(kind: Any) -> bool:
     return getattr(kind, "kind", "O") == "O" and str(kind) == "object"
-
-
-def _frame_anew(copying: Copying, value: Any) -> Any:
-    """Copy a frame by its parts: its own `__deepcopy__` shares the cells, and its arrays could not be lent."""
-    return copying.whole(value, by_parts)

@@ -5,14 +5,13 @@ Law: a container that holds only immutable values is copied by C code, in one st
 
 from __future__ import annotations
 
-import io
 import types
 import weakref
-from collections import deque
+from collections import OrderedDict, deque
 from operator import is_
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow.objects.copy_objects import as_it_is, by_parts, pinned, refuse
+from agentflow.objects.copy_objects import as_it_is, pinned, refuse
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.reused_lists import LONG, TEXTS, ReusedList
 
@@ -95,6 +94,8 @@ def _frozenset(copying: Copying, value: frozenset[Any]) -> Any:
     items = list(value)
     parts = items if IMMUTABLE.issuperset(map(type, items)) else [copying.copy(each) for each in items]
     if all(map(is_, parts, items)):
+        if len(value) >= MANY:
+            copying.note(value, as_it_is)
         return value
     return copying.memo.setdefault(id(value), frozenset(parts))
 
@@ -191,11 +192,12 @@ CONTAINER_WAYS: Final[dict[type, Way]] = {
     type({}.keys()): _keys,
     type({}.values()): _values,
     type({}.items()): _items,
+    type(OrderedDict().keys()): _keys,
+    type(OrderedDict().values()): _values,
+    type(OrderedDict().items()): _items,
     types.MappingProxyType: _proxy,
     memoryview: _memoryview,
     types.MethodType: _method,
     types.BuiltinMethodType: _built_in,
     weakref.ref: _reference,
-    io.BytesIO: by_parts,
-    io.StringIO: by_parts,
 }

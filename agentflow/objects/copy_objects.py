@@ -9,6 +9,7 @@ import copyreg
 import sys
 import threading
 import weakref
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from agentflow.objects.copying import Copying
 
 _REDUCING: Final = ("__reduce_ex__", "__reduce__", "__getstate__")
+_CONTAINERS: Final = (OrderedDict, defaultdict, deque, dict, list)
 _RESOURCES: Final = frozenset({type(threading.Lock()), type(threading.RLock()), weakref.finalize})
 
 
@@ -50,17 +52,34 @@ def _anew(copying: Copying, value: Any) -> Any:
     if deep is not None:
         copying.look_away()
         made = copying.memo[id(value)] = deep(value, copying.memo)
-        return made
-    reduce = copyreg.dispatch_table.get(kind)
-    parts = value.__reduce_ex__(4) if reduce is None else reduce(value)
+        if type(made) is kind or "__deepcopy__" in vars(kind):
+            return made
+        del copying.memo[id(value)]  # the inherited method knows only its own class, as that of `array.array`
+    parts = parts_of(value)
     if isinstance(parts, str) or (is_plain and _is_constant(value, parts)):
         return pinned(copying, value)
     return _build(copying, value, *copying.keep_alive(parts))
 
 
-def by_parts(copying: Copying, value: Any) -> Any:
-    """Build an object anew from its parts, without its own `__deepcopy__`."""
-    return _build(copying, value, *copying.keep_alive(value.__reduce_ex__(4)))
+def copy_by_parts(copying: Copying, value: Any) -> Any:
+    """Copy an object as `pickle` would, whatever its `__deepcopy__` and `__del__` are."""
+    return copying.whole(value, _by_parts)
+
+
+def _by_parts(copying: Copying, value: Any) -> Any:
+    return _build(copying, value, *copying.keep_alive(parts_of(value)))
+
+
+def parts_of(value: Any) -> Any:
+    """Return what `pickle` would rebuild an object from: a name, or the tuple of `__reduce_ex__`."""
+    reduce = copyreg.dispatch_table.get(type(value))
+    return value.__reduce_ex__(4) if reduce is None else reduce(value)
+
+
+def reduces_as(kind: type, base: type) -> bool:
+    """Whether a class leaves it to a base class how its objects are pickled."""
+    names = (*_REDUCING, "__setstate__")
+    return all(getattr(kind, name, None) is getattr(base, name, None) for name in names)
 
 
 def refuse(copying: Copying, value: Any) -> Any:
@@ -78,24 +97,53 @@ def _build(
     pairs: Iterable[tuple[Any, Any]] | None = None,
     setter: Callable[[Any, Any], Any] | None = None,
 ) -> Any:
-    """Build an object anew from what its `__reduce_ex__` returned, as `copy` and `pickle` do."""
+    """Build an object anew from what its `__reduce_ex__` returned; as in `pickle`, the items precede the state."""
     copy = copying.copy
-    made = copying.memo[id(value)] = make(*[copy(each) for each in args])
+    given = [copy(each) for each in args]
+    if id(value) in copying.memo:  # one of the arguments contains it
+        return copy(value)
+    made = copying.memo[id(value)] = make(*given)
+    if items is not None or pairs is not None:
+        _fill(copying, value, made, items, pairs)
     if state is not None:
         _set_state(made, copy(state), setter)
-    if items is not None:
-        for item in copying.keep_alive(list(items)):
-            made.append(copy(item))
-    if pairs is not None:
-        for key, item in copying.keep_alive(list(pairs)):
-            made[copy(key)] = copy(item)
     return made
+
+
+def _fill(
+    copying: Copying,
+    value: Any,
+    made: Any,
+    items: Iterable[Any] | None,
+    pairs: Iterable[tuple[Any, Any]] | None,
+) -> None:
+    """Put copies of its items into a container.
+
+    The methods of a subclass are bypassed where possible: they may need attributes that are not set yet, or convert
+    an item a second time.
+    """
+    copy, kind = copying.copy, type(made)
+    base: Any = next((each for each in _CONTAINERS if issubclass(kind, each)), None)
+    if base is None or kind is not type(value) or not reduces_as(kind, base):
+        base = kind
+    elif pairs is None:
+        items = base.__iter__(value)
+    else:
+        pairs = base.items(value)
+    if items is not None and (copies := [copy(each) for each in copying.keep_alive(list(items))]):
+        if hasattr(base, "extend"):
+            base.extend(made, copies)
+        else:
+            for each in copies:
+                made.append(each)
+    for key, item in copying.keep_alive(list(() if pairs is None else pairs)):
+        base.__setitem__(made, copy(key), copy(item))
 
 
 def _set_state(made: Any, state: Any, setter: Callable[[Any, Any], Any] | None) -> None:
     if setter is not None:
         setter(made, state)
-    elif hasattr(made, "__setstate__"):
+    elif hasattr(type(made), "__setstate__"):  # the object's own `__getattr__` may answer to any name
         made.__setstate__(state)
     else:
         attributes, slots = state if type(state) is tuple and len(state) == 2 else (state, None)

@@ -11,6 +11,7 @@ socket, a connection, and any object that holds one, as a whole.
 from __future__ import annotations
 
 import enum
+import io
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterable
@@ -18,9 +19,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow.forks import free_in_children
-from agentflow.objects.arrays import Storage, way_of
+from agentflow.objects.arrays import Storage, way_of, way_of_subclass
 from agentflow.objects.copy_containers import CONTAINER_WAYS, rows_of_dict, rows_of_list
-from agentflow.objects.copy_objects import copy_object, is_read_once, pinned, read_once
+from agentflow.objects.copy_objects import copy_by_parts, copy_object, is_read_once, pinned, read_once
 from agentflow.objects.immutable import IMMUTABLE
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ Notes: TypeAlias = dict[int, tuple[Any, Way]]
 """How parts of a kept value are copied, by `id`. The part stands beside it, so that no other can get its id."""
 
 _WAYS: Final[dict[type, Way]] = dict(CONTAINER_WAYS)
+_BUFFERS: Final = (io.BytesIO, io.StringIO)
 
 
 class Copying:
@@ -211,6 +213,6 @@ def _way_of(kind: type) -> Way:
         return pinned
     library = kind.__module__.partition(".")[0]
     if library not in ("numpy", "pandas", "pyarrow", "matplotlib"):
-        return copy_object
+        return copy_by_parts if issubclass(kind, _BUFFERS) else way_of_subclass(kind) or copy_object
     way = _WAYS[kind] = way_of(kind, library) or copy_object
     return way

@@ -1,17 +1,18 @@
 """Copies of long lists of texts that are used again: comparing 100,000 strings takes a thirtieth of copying them.
 
-Law: a reader gets a list that nobody else has, and that is equal to the stored one. The number of references to an
+Law: a reader gets a list that nobody else has, and that holds the objects of the stored one. The number of references to an
 earlier copy says whether its reader still has it.
 """
 
 from __future__ import annotations
 
+import ctypes
 import sys
 from collections import deque
 from typing import Any, Final
 
 TEXTS: Final[frozenset[type]] = frozenset({str, bytes, type(None)})
-"""Exact types whose equal values are interchangeable; those of 1, 1.0 and True are not."""
+"""The exact types of what such a list holds."""
 
 LONG: Final = 1000
 """From how many texts on a list is worth it."""
@@ -34,14 +35,17 @@ class ReusedList:
     True
     """
 
-    __slots__ = ("_spares",)
+    __slots__ = ("_addresses", "_spares")
 
     def __init__(self) -> None:
         self._spares: deque[list[Any]] = deque()
+        self._addresses = bytearray()
 
     def __call__(self, copying: Any, value: list[Any]) -> Any:
         """Return a copy that an earlier reader has dropped unchanged, or a new one."""
         spares = self._spares
+        if spares and not self._addresses:
+            self._addresses = bytearray(_addresses(value))
         for _ in range(len(spares)):
             try:
                 spare = spares.popleft()
@@ -50,13 +54,23 @@ class ReusedList:
             # Out of the queue, only a reader can still refer to it.
             if sys.getrefcount(spare) > _ALONE:
                 spares.append(spare)
-            elif spare == value:
+            elif len(spare) == len(value) and self._addresses == _addresses(spare):
                 spares.append(spare)
                 return spare
         made = value.copy()
         if len(spares) < _AT_MOST:
             spares.append(made)
         return made
+
+
+def _addresses(items: list[Any]) -> Any:
+    """Return a view of the addresses of a list's items; CPython's `PyListObject` ends with their array and its capacity.
+
+    `==` on the lists would run the code of whatever a reader has put there, and take a member of a `StrEnum` for its text.
+    """
+    size = ctypes.sizeof(ctypes.c_void_p)
+    array = ctypes.c_size_t.from_address(id(items) + list.__basicsize__ - 2 * size).value
+    return (ctypes.c_char * (len(items) * size)).from_address(array)
 
 
 def _count_alone() -> int:

@@ -14,6 +14,7 @@ import threading
 import weakref
 from contextlib import closing
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -349,3 +350,13 @@ def test_a_buffer_is_data_and_everybody_reads_all_of_it():
     for buffer in (io.BytesIO(b"abc"), io.StringIO("abc")):
         kept = keep([buffer])
         assert [len(kept.lend()[0].read()) for _ in range(2)] == [3, 3]
+
+
+@pytest.mark.parametrize("convert", [enum.StrEnum("Word", {"ZERO": "0"}), lambda word: np.array([word] * 2)])
+def test_a_long_list_of_texts_is_not_lent_again_after_a_reader_has_converted_one(convert):
+    kept = keep([str(at) for at in range(2000)])
+    for _ in range(3):
+        mine = kept.lend()
+        assert type(mine[0]) is str
+        mine[0] = convert(mine[0])
+        del mine
