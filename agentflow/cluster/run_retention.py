@@ -251,10 +251,11 @@ class Keeper:
                 if attempt in self._orphans:
                     self._orphans.remove(attempt)
                     self._delete(attempt)
-        grown = [key for key in (("payload", growth_of(attempt)) for attempt in own) if key in self._objects]
-        if grown or calls_size(known["flow"]) > SMALL_CALLS:
-            for key in grown:
-                self._objects.delete(key)
+        # This runs on the loop, so it asks the store nothing: an answer would wait for an outage to end.
+        for attempt in own:
+            self._objects.delete(("payload", growth_of(attempt)))
+        run = self._tables.get(run_id)
+        if (run is not None and run.within) or calls_size(known["flow"]) > SMALL_CALLS:
             self.release_calls(run_id)
 
     def release_calls(self, run_id: RunId) -> None:

@@ -27,7 +27,7 @@ Near the `memory_limit`, results become `temporary_values`: files in the cluster
 of worker processes. Meanwhile `throttle` lets fewer tasks run at once.
 
 With `Cluster(objects=url)` results are files: `FileStore` writes them, and `DividedStore` leaves functions, arguments
-and errors in memory. Where several processes work together, `SharedFiles` has everything in one folder. Read `base` first, then `memory`, `lending` and `copying`.
+and errors in memory. `url_files` waits out outages of the service behind a URL. Where several processes work together, `SharedFiles` has everything in one folder. Read `base` first, then `memory`, `lending` and `copying`.
 """
 
 from agentflow.objects.base import Key, ObjectStore, StoreStats

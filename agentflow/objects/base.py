@@ -10,10 +10,14 @@ from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
-from agentflow.errors import ObjectLost
+from agentflow.errors import ObjectLost, StorageFailed
 from agentflow.objects.lending import Kept
 
 Key: TypeAlias = str | tuple[str | int, ...]
+
+
+class StoreUnavailable(StorageFailed):
+    """The service that holds the values did not answer for too long; they may still be there."""
 
 
 class StoreStats(msgspec.Struct, frozen=True):

@@ -10,21 +10,23 @@ The checksum finds damage, not malice: reading a pickle can run code, so use no 
 
 from __future__ import annotations
 
+import logging
 import pickle
 import threading
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
 from secrets import token_hex
 from typing import Any
 from urllib.parse import quote
 
-from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
+from agentflow.errors import ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, ObjectStore, StoreStats, lost
+from agentflow.objects.base import Key, ObjectStore, StoreStats, StoreUnavailable, lost
 from agentflow.objects.lending import Kept
 from agentflow.objects.temporary_values import plain_value
-from agentflow.paths import url_of
+from agentflow.objects.url_files import UrlFiles, open_url
+
+_log = logging.getLogger("agentflow")
 
 
 class FileStore:
@@ -54,21 +56,10 @@ class FileStore:
     """
 
     def __init__(self, url: str, *, dumps: Callable[[Any], bytes] = pickle.dumps) -> None:
-        try:
-            from fsspec.core import url_to_fs
-        except ImportError as error:
-            raise MissingExtra.of("fsspec", "files", f"objects={url!r}") from error
-        url = url_of(url, "objects")
-        try:
-            self._fs, root = url_to_fs(url)
-            self._folder = f"{root.rstrip('/')}/agentflow-{token_hex(6)}"
-            _prepare(self._fs, self._folder)
-        except (
-            Exception
-        ) as error:  # a service's own errors, of missing credentials for one, have no class in common
-            fact = str(error) or type(error).__name__
-            raise InvalidConfig(f"objects={url!r} cannot be written to: {fact}", field="objects") from error
-        self.url = url
+        name = f"agentflow-{token_hex(6)}"
+        self._files = open_url(url, lambda files: _prepare(files, f"{files.root}/{name}"))
+        self._folder = f"{self._files.root}/{name}"
+        self.url = self._files.url
         self._dumps = dumps
         self._lock = free_in_children(threading.Lock())
         self._known: dict[Key, tuple[int, int]] = {}
@@ -83,7 +74,7 @@ class FileStore:
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return the length of its file."""
         data = self._dumps(plain_value(value))
-        self._fs.pipe_file(self._path(key), data)
+        self._files.write(self._path(key), data)
         with self._lock:
             self._bytes += len(data) - self._known.get(key, (0, 0))[0]
             self._known[key] = (len(data), zlib.crc32(data))
@@ -93,7 +84,7 @@ class FileStore:
     def get(self, key: Key) -> Any:
         """Read a value; raise `ObjectLost` if it is not there as it was written."""
         try:
-            value = read(self._fs, self._path(key), key, *self._known.get(key, (-1, 0)))
+            value = read(self._files, self._path(key), key, *self._known.get(key, (-1, 0)))
         except ObjectLost:
             self.forget(key)
             raise
@@ -118,9 +109,9 @@ class FileStore:
         known = self._known.get(key)
         if known is None:
             raise lost(key)
-        if "memory" in self._fs.protocol:
+        if self._files.is_in_memory:
             return None
-        return Reference(self._fs, self._path(key), key, *known)
+        return Reference(self._files, self._path(key), key, *known)
 
     def delete(self, key: Key) -> bool:
         """Remove a value; return whether there was one."""
@@ -130,8 +121,7 @@ class FileStore:
                 return False
             self._bytes -= known[0]
             self._deletes += 1
-        with suppress(FileNotFoundError):
-            self._fs.rm_file(self._path(key))
+        self._files.remove(self._path(key))
         return True
 
     def size(self, key: Key) -> int:
@@ -153,36 +143,36 @@ class FileStore:
             )
 
     def close(self) -> None:
-        """Remove the folder with everything in it."""
+        """Remove the folder with everything in it; if the service is unavailable, log where it stays."""
         with self._lock:
             self._known.clear()
             self._bytes = 0
-        with suppress(FileNotFoundError):
-            self._fs.rm(self._folder, recursive=True)
+        self._files.close()
+        try:
+            self._files.retry(lambda: self._files.fs.rm(self._folder, recursive=True))
+        except FileNotFoundError:
+            return
+        except StoreUnavailable as error:
+            _log.warning("%s could not be removed (%s); delete it by hand", self._folder, error.reason)
 
     def _path(self, key: Key) -> str:
         name = key if isinstance(key, str) else "-".join(map(str, key))
         return f"{self._folder}/{quote(name, safe='')}"
 
 
-def _prepare(fs: Any, folder: str) -> None:
-    """Make the folder, or check that files can be written where there are no folders.
-
-    A path that begins with the name of a bucket (S3, Google, Azure) needs no folder. Making one would create the
-    bucket, even if its name is misspelt.
-    """
-    if folder.startswith("/") or "file" in fs.protocol:
-        fs.makedirs(folder, exist_ok=True)
+def _prepare(files: UrlFiles, folder: str) -> None:
+    """Make the folder, or check that files can be written where the path begins with the name of a bucket."""
+    if folder.startswith("/") or files.is_local:
+        files.fs.makedirs(folder, exist_ok=True)
     else:
-        fs.pipe_file(f"{folder}/empty", b"")
-        fs.rm_file(f"{folder}/empty")
+        files.probe(folder)
 
 
 class Reference:
     """Stands for a value in a pickled call; unpickling it reads the value."""
 
-    def __init__(self, fs: Any, path: str, key: Key, size: int, checksum: int) -> None:
-        self._parts = (fs, path, key, size, checksum)
+    def __init__(self, files: UrlFiles, path: str, key: Key, size: int, checksum: int) -> None:
+        self._parts = (files, path, key, size, checksum)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return read, self._parts
@@ -249,12 +239,12 @@ class DividedStore:
         self.values.close()
 
 
-def read(fs: Any, path: str, key: Key, size: int, checksum: int) -> Any:
+def read(files: UrlFiles, path: str, key: Key, size: int, checksum: int) -> Any:
     """Read what was written, or raise `ObjectLost`."""
     if size < 0:
         raise lost(key)
     try:
-        data = fs.cat_file(path)
+        data = files.retry(files.fs.cat_file, path)
     except FileNotFoundError:
         raise lost(key, f"is gone from {path}") from None
     if len(data) != size or zlib.crc32(data) != checksum:

@@ -8,14 +8,15 @@ The checksums find damage, not malice: reading a pickle can run code, so the pla
 
 from __future__ import annotations
 
+import functools
 import os
 import threading
 from contextlib import suppress
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
+from agentflow.errors import ObjectLost
 from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.lending import Kept, keep
@@ -23,8 +24,8 @@ from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name
 from agentflow.objects.shared_memory import Pages
 from agentflow.objects.temporary_values import plain_value
+from agentflow.objects.url_files import UrlFiles, open_url
 from agentflow.objects.value_files import Damaged, Dumps, pack_value, pickle_value, plain_dumps, read_value
-from agentflow.paths import url_of
 
 __all__ = ["RemoteFiles"]
 
@@ -41,6 +42,8 @@ class RemoteFiles:
         Where: "s3://bucket/values", "file:///mnt/shared/values", or another URL that fsspec knows.
     dumps : callable
         Pickles a value.
+    waits : bool
+        Whether to wait for a service that is unavailable from the start: the URL is known to be right.
 
     Raises
     ------
@@ -59,22 +62,9 @@ class RemoteFiles:
     (True, False)
     """
 
-    def __init__(self, url: str, *, dumps: Dumps = plain_dumps) -> None:
-        try:
-            from fsspec.core import url_to_fs
-        except ImportError as error:
-            raise MissingExtra.of("fsspec", "files", f"objects={url!r}") from error
-        self.url = url_of(url, "objects")
-        try:
-            # A listing that is remembered would not show what other machines write.
-            self._fs, root = url_to_fs(self.url, use_listings_cache=False)
-            self._root = root.rstrip("/")
-            self._prepare()
-        except (
-            Exception
-        ) as error:  # a service's own errors, of missing credentials for one, have no class in common
-            fact = str(error) or type(error).__name__
-            raise InvalidConfig(f"objects={url!r} cannot be written to: {fact}", field="objects") from error
+    def __init__(self, url: str, *, dumps: Dumps = plain_dumps, waits: bool = False) -> None:
+        self._files = open_url(url, _prepare, waits=waits)
+        self.url = self._files.url
         self._dumps = dumps
         self._remembered: Remembered[Key, Kept] = Remembered(REMEMBERED_BYTES)
         self._lock = free_in_children(threading.Lock())
@@ -84,12 +74,12 @@ class RemoteFiles:
         return f"<RemoteFiles {self.url}>"
 
     def __contains__(self, key: Key) -> bool:
-        return bool(self._fs.exists(self._path(key)))
+        return self._files.exists(self._path(key))
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return how many bytes that are."""
         data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
-        self._fs.pipe_file(self._path(key), data)
+        self._files.write(self._path(key), data)
         self._remembered.forget(key)
         self._count("puts")
         return len(data)
@@ -123,9 +113,9 @@ class RemoteFiles:
 
     def reference(self, key: Key) -> Reference | None:
         """Return what is pickled in the value's place for a process that reads it itself; None if it cannot."""
-        if "memory" in self._fs.protocol or key not in self:
+        if self._files.is_in_memory or key not in self:
             return None
-        return Reference(self._fs, self._path(key), key)
+        return Reference(self._files, self._path(key), key)
 
     def forget_values(self) -> None:
         """Read every value anew when it is wanted next: the classes of some may have another definition now."""
@@ -134,26 +124,29 @@ class RemoteFiles:
     def delete(self, key: Key) -> bool:
         """Remove a value, for every machine; return whether there was one. A bucket does not tell, and counts as yes."""
         self._remembered.forget(key)
-        try:
-            self._fs.rm_file(self._path(key))
-        except FileNotFoundError:
+        if not self._files.remove(self._path(key)):
             return False
         self._count("deletes")
         return True
 
     def stats(self) -> StoreStats:
         """Return what is there, and what this process has done."""
-        found = self._fs.find(self._root, detail=True).values()
+        files = self._files
+        found = files.retry(functools.partial(files.fs.find, files.root, detail=True)).values()
         with self._lock:
             return StoreStats(
                 count=len(found), bytes=sum(int(each["size"] or 0) for each in found), **self._counts
             )
 
+    def close(self) -> None:
+        """Stop waiting for a service that is unavailable; the values stay."""
+        self._files.close()
+
     # --- how ----------------------------------------------------------------------------------------------
 
     def _read(self, key: Key) -> tuple[Kept, int]:
         try:
-            value, size, pages = _fetch(self._fs, self._path(key))
+            value, size, pages = _fetch(self._files, self._path(key))
         except (FileNotFoundError, Damaged) as error:
             self._count("lost")
             raise _lost(key, error) from None
@@ -167,44 +160,41 @@ class RemoteFiles:
             self._counts[what] += 1
 
     def _path(self, key: Key) -> str:
-        return f"{self._root}/{file_name(key)}"
+        return f"{self._files.root}/{file_name(key)}"
 
-    def _prepare(self) -> None:
-        """Make the folder, or check that files can be written where there are none.
 
-        A path that begins with the name of a bucket needs no folder. Making one would create the bucket, even if its name
-        is misspelt.
-        """
-        if "file" in self._fs.protocol:
-            with suppress(FileExistsError):
-                Path(self._root).mkdir(mode=0o700, parents=True)
-        probe = f"{self._root}/.probe-{os.getpid()}-{threading.get_ident()}"
-        self._fs.pipe_file(probe, b"")
-        self._fs.rm_file(probe)
+def _prepare(files: UrlFiles) -> None:
+    """Make the folder if it is a local one, and check that files can be written."""
+    if files.is_local:
+        with suppress(FileExistsError):
+            Path(files.root).mkdir(mode=0o700, parents=True)
+    files.probe(files.root)
 
 
 class Reference:
     """Stands for a value in a pickled call; unpickling it reads the value."""
 
-    def __init__(self, fs: Any, path: str, key: Key) -> None:
-        self._parts = (fs, path, key)
+    def __init__(self, files: UrlFiles, path: str, key: Key) -> None:
+        self._parts = (files, path, key)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _read_again, self._parts
 
 
-def _read_again(fs: Any, path: str, key: Key) -> Any:
+def _read_again(files: UrlFiles, path: str, key: Key) -> Any:
     try:
-        return _fetch(fs, path)[0]
+        return _fetch(files, path)[0]
     except (FileNotFoundError, Damaged) as error:
         raise _lost(key, error) from None
 
 
-def _fetch(fs: Any, path: str) -> tuple[Any, int, Pages | None]:
+def _fetch(files: UrlFiles, path: str) -> tuple[Any, int, Pages | None]:
     """Read a value by way of a file here: large arrays are mapped from it and take no memory twice."""
-    with NamedTemporaryFile(prefix="agentflow-value-") as here:
-        fs.get_file(path, here.name)
-        value, file, pages = read_value(here.name)
+    # A folder, because Windows cannot open a `NamedTemporaryFile` a second time.
+    with TemporaryDirectory(prefix="agentflow-value-", ignore_cleanup_errors=True) as folder:
+        copy = os.path.join(folder, "value")
+        files.retry(files.fs.get_file, path, copy)
+        value, file, pages = read_value(copy)
         return value, file.st_size, pages
 
 

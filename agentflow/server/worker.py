@@ -100,6 +100,8 @@ class WorkerProcess(NodeProcess):
             super().close()
             return
         self._launcher.is_closing = True
+        if isinstance(self._objects, RemoteFiles):
+            self._objects.close()
         super().close()
         self._launcher.close(GOODBYE_SECS)
 

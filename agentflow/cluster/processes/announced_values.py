@@ -49,7 +49,7 @@ class AnnouncedValues:
                     f"the workers keep values in different places ({places}), so none could read another's; start all with "
                     "the same --objects"
                 )
-            self._store = remote_values(next(iter(told.values())))
+            self._store = remote_values(next(iter(told.values())), waits=True)
         return self._store
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:

@@ -6,6 +6,7 @@ for a value that is gone.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import math
 import time
@@ -34,7 +35,7 @@ from agentflow.errors import (
 )
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, TaskId
-from agentflow.objects.base import Key, ObjectStore
+from agentflow.objects.base import Key, ObjectStore, StoreUnavailable
 from agentflow.objects.copying import Copying
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
@@ -351,9 +352,10 @@ class CallRunner:
         if isinstance(error, NotYet) or (isinstance(error, TaskSkipped) and error.task is None):
             return _told_by_task(order, outcome, error, stdout)
         report = report_of(error, retry=self._worth_retrying(order, error))
-        if keep:
-            # Kept as it is: an exception is raised, and not changed.
-            self.objects.put(("error", order.attempt), Kept(without_frames(error)))
+        if keep and not isinstance(error, StoreUnavailable):
+            with contextlib.suppress(StoreUnavailable):  # the report has its type, text and traceback
+                # Kept as it is: an exception is raised, and not changed.
+                self.objects.put(("error", order.attempt), Kept(without_frames(error)))
         return Completion(
             order.attempt,
             Settlement.FAILED,
@@ -413,10 +415,14 @@ class CallRunner:
         return InputsLost(lost)
 
     def _worth_retrying(self, order: Order, error: BaseException) -> bool:
+        if isinstance(error, StoreUnavailable):
+            return True  # `retry_on=` is about the function's own errors
         try:
             wanted = self.table(order).retry_on.get(order.call)
         except (ObjectLost, Unpicklable):
             return False  # the run was released, or its functions cannot be read here: another try ends no better
+        except StoreUnavailable:
+            return True
         return is_worth_retrying(wanted, error)
 
 

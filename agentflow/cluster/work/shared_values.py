@@ -24,9 +24,9 @@ def shared_values(folder: str | os.PathLike[str], *, remembered_bytes: int = REM
     return SharedFiles(folder, dumps=_dumps, remembered_bytes=remembered_bytes)
 
 
-def remote_values(url: str) -> RemoteFiles:
+def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:
     """Open the place in which the machines of a cluster keep the same, under a URL that fsspec knows."""
-    return RemoteFiles(url, dumps=_dumps)
+    return RemoteFiles(url, dumps=_dumps, waits=waits)
 
 
 def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
