@@ -79,12 +79,18 @@ GOODBYE_SECS = 1.0
 """How long `close` waits for functions that still run."""
 
 
-def store_at(place: str | os.PathLike[str] | None, limit: MemoryLimit) -> ObjectStore:
+def store_at(place: str | os.PathLike[str] | None, memory_limit: int | str | None) -> ObjectStore:
     """Where a cluster keeps its values: in memory, or as files in a folder or under a URL."""
     url = os.fspath(place) if isinstance(place, os.PathLike) else place
     checked_type("objects", url, str, '"file:///scratch"')
     if url is None:
-        return MemoryStore(limit)
+        return MemoryStore(MemoryLimit(memory_limit))
+    if memory_limit not in ("auto", None):
+        raise InvalidConfig(
+            "memory_limit= cannot be combined with objects=: all results are files there, so there is nothing to "
+            "spill; leave out one of them",
+            field="memory_limit",
+        )
     return DividedStore(FileStore(url, dumps=lambda value: pack(value, "the result")), MemoryStore())
 
 
@@ -155,6 +161,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     memory_limit : int, str or None
         The memory that this process may use: bytes, or a size such as "4 GB". Above half of it, results are spilled to
         temporary files. By default it is what the machine, a container or `ulimit` allows; None never spills.
+        A size cannot be combined with `objects`, where all results are files.
 
     Examples
     --------
@@ -218,7 +225,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
             codec=CheckingCodec() if codec_check else None,
         )
         self._bench = CallRunner(
-            store_at(objects, MemoryLimit(memory_limit)),
+            store_at(objects, memory_limit),
             checked_bytes("max_result_bytes", max_result_bytes),
             clock=lambda: self._driver.now,
             speed=lambda: self._driver.speed,

@@ -7,6 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from agentflow import Cluster
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.objects import MemoryStore
 from agentflow.objects.lending import Result
@@ -79,3 +80,11 @@ def test_deleting_a_spilled_value_deletes_its_file(store):
     path = Path(store.stored(KEY).path)
     store.delete(KEY)
     assert not path.exists()
+
+
+@pytest.mark.parametrize("limit", ["4 GB", 1000])
+def test_a_limit_beside_a_url_for_values_is_refused_before_a_folder_is_made(tmp_path, limit):
+    with pytest.raises(InvalidConfig, match="memory_limit= cannot be combined with objects=") as refused:
+        Cluster(objects=tmp_path, memory_limit=limit)
+    assert refused.value.field == "memory_limit"
+    assert not list(tmp_path.iterdir())
