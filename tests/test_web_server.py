@@ -56,9 +56,12 @@ def test_closing_ends_a_websocket_too(server):
 
 
 def test_a_request_that_is_too_big_is_refused(server):
-    assert urllib.request.urlopen(server.url, data=b"x" * 1000).read() == b"1000"
-    with pytest.raises((urllib.error.HTTPError, ConnectionError, urllib.error.URLError)):
+    with urllib.request.urlopen(server.url, data=b"x" * 1000) as answer:
+        assert answer.read() == b"1000"
+    with pytest.raises((urllib.error.HTTPError, ConnectionError, urllib.error.URLError)) as refused:
         urllib.request.urlopen(server.url, data=b"x" * 1001)
+    if isinstance(refused.value, urllib.error.HTTPError):
+        refused.value.close()
 
 
 def test_a_taken_port_is_named_whatever_option_it_came_from(server):

@@ -105,7 +105,8 @@ class Containers:
             with urllib.request.urlopen(f"http://{self.addresses[name]}:{port}{path}", timeout=5) as answer:
                 status = answer.status
         except urllib.error.HTTPError as error:
-            status = error.code
+            with error:
+                status = error.code
         except OSError:
             status = 0
         assert status in (0, 200, 503), "a node is well or not, from its first moment on"
