@@ -12,7 +12,11 @@ import re
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from email.message import Message
+from http import HTTPStatus
+from http.client import HTTPException
+from typing import IO, Final, NamedTuple
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -95,25 +99,48 @@ def write_status(url: str, token: str, report: Report, *, timeout_secs: float = 
     Refused
         It did not take it; the message has its answer.
     """
+    body = json.dumps(
+        {
+            "state": report.state,
+            "context": f"agentflow/{report.workflow}",
+            "description": report.text[:LONGEST_TEXT],
+        }
+    ).encode()
+    headers = {"Authorization": f"token {token}", "Content-Type": "application/json"}
     request = urllib.request.Request(
-        f"{url}/api/v1/repos/{report.repository}/statuses/{report.commit}",
-        data=json.dumps(
-            {
-                "state": report.state,
-                "context": f"agentflow/{report.workflow}",
-                "description": report.text[:LONGEST_TEXT],
-            }
-        ).encode(),
-        headers={"Authorization": f"token {token}", "Content-Type": "application/json"},
+        f"{url}/api/v1/repos/{report.repository}/statuses/{report.commit}", body, headers
     )
     try:
-        with urllib.request.urlopen(request, timeout=timeout_secs) as answer:
-            answer.read()
-    except urllib.error.HTTPError as error:
-        with error:
-            said = error.read(500).decode(errors="replace").strip()
-        raise Refused(
-            f"{url} did not take the status of {report.commit[:12]}: {error.code} {error.reason}: {said}"
-        ) from None
-    except OSError as error:
+        try:
+            answer = urllib.request.build_opener(_RepeatPost).open(request, timeout=timeout_secs)
+        except urllib.error.HTTPError as error:
+            answer = error
+        with answer:
+            # Not any success: a proxy's login page comes with 200.
+            if answer.status == HTTPStatus.CREATED:
+                return
+            said = answer.read(500).decode(errors="replace").strip()
+    except (OSError, HTTPException) as error:
         raise Refused(f"{url} cannot be reached: {error}") from None
+    if "Location" in answer.headers:
+        said = f"it redirects to {answer.headers['Location']}; if the forge has moved, change `url` in the configuration"
+    raise Refused(
+        f"{url} did not take the status of {report.commit[:12]}: {answer.status} {answer.reason}: {said}"
+    )
+
+
+class _RepeatPost(urllib.request.HTTPRedirectHandler):
+    """Follows the redirect of a renamed repository with the same POST; urllib would send a GET.
+
+    The request has the token, so it goes only to the same server, or from its HTTP to its HTTPS.
+    """
+
+    def redirect_request(
+        self, req: urllib.request.Request, fp: IO[bytes], code: int, msg: str, headers: Message, newurl: str
+    ) -> urllib.request.Request | None:
+        old, new = urlsplit(req.full_url), urlsplit(newurl)
+        is_same_server = new.netloc.lower() == old.netloc.lower() and new.scheme in (old.scheme, "https")
+        is_same_status = new.path.split("/")[-2:] == old.path.split("/")[-2:]
+        if code == HTTPStatus.SEE_OTHER or not (is_same_server and is_same_status):
+            return None
+        return urllib.request.Request(newurl, req.data, req.headers)
