@@ -18,11 +18,13 @@ __all__ = ["Repository", "checked_path", "checked_ref", "read_url"]
 
 PROTOCOLS = ("https", "http", "ssh", "git", "file")
 
-_UNREADABLE = re.compile(r"[\x00-\x20\x7f]")
+_UNREADABLE = re.compile(r"[\x00-\x1f\x7f]|^ *$|^[^/]*://([^/]* |.* $)")
+"""Control characters, nothing but spaces, and a space in a URL's host or at its end; a path may have spaces."""
+
 _NOT_IN_REFS = re.compile(r"[\x00-\x20\x7f~^:?*\[\\]|\.\.|@\{|^[-+/]|//|[/.]$")
 """What `git check-ref-format` refuses, and what begins an option or a forced refspec."""
 
-_BY_SSH = re.compile(r"[^/:]+:(?!//|:)")
+_BY_SSH = re.compile(r"[^/: ]+:(?!//|:)")
 """`git@host:data/flows`, which has no `://`."""
 
 
@@ -56,7 +58,7 @@ def read_url(url: Any) -> Repository:
     agentflow.errors.InvalidConfig: '--upload-pack=touch' is not the URL or folder of a repository
     """
     if isinstance(url, os.PathLike):
-        url = str(path_of(url, "url"))
+        url = str(path_of(url, "url").absolute())  # a relative one with a colon would name a host
     if not isinstance(url, str) or not url or url.startswith("-") or _UNREADABLE.search(url):
         raise InvalidConfig(f"{url!r} is not the URL or folder of a repository", field="url")
     scheme, mark, _ = url.partition("://")
@@ -78,7 +80,7 @@ def read_url(url: Any) -> Repository:
         user, password = unquote(parts.username or ""), unquote(parts.password or "")
     except ValueError as error:
         raise InvalidConfig(f"the repository's URL cannot be read: {error}", field="url") from None
-    clean = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
+    clean = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl().replace(" ", "%20")
     return Repository(clean, basic(user, password) if user or password else "")
 
 

@@ -45,7 +45,7 @@ def read_commit(repository: Repository, ref: str, *, timeout_secs: float, max_by
     """
     with Git(repository, timeout_secs=timeout_secs, max_bytes=max_bytes) as git:
         try:
-            git.run("fetch", "--quiet", "--depth=1", "--no-tags", "--", repository.url, ref)
+            git.fetch(ref)
         except GitFailed as error:
             if "remote ref" in error.said or "not our ref" in error.said:
                 raise InvalidConfig(

@@ -10,18 +10,21 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final
 
+from agentflow import janitor
 from agentflow.errors import MissingExtra, Refused, TimedOut
 from agentflow.git.addresses import PROTOCOLS, Repository
 
-__all__ = ["Git", "GitFailed"]
+__all__ = ["Git", "GitFailed", "kill_session"]
 
 LOOK_SECS: Final = 0.02
 """How often a call is looked at while it runs."""
@@ -32,7 +35,9 @@ NO_QUESTIONS: Final = {
     "SSH_ASKPASS_REQUIRE": "never",
     "GIT_ALLOW_PROTOCOL": ":".join(PROTOCOLS),
     "GIT_OPTIONAL_LOCKS": "0",
+    # Errors are recognised by their English text, and gettext prefers LANGUAGE to every locale but "C".
     "LC_ALL": "C.UTF-8",
+    "LANGUAGE": "en",
 }
 
 SETTINGS: Final = {
@@ -54,6 +59,9 @@ OTHER_REPOSITORY: Final = (
     "GIT_NAMESPACE",
     "GIT_SHALLOW_FILE",
 )
+
+_OTHER_FORMAT: Final = re.compile(r"mismatched algorithms|object.format")
+_SHA256: Final = re.compile(r"[0-9a-fA-F]{64}")
 
 
 class GitFailed(Refused):
@@ -82,16 +90,36 @@ class Git:
         self._until = time.monotonic() + timeout_secs
 
     def __enter__(self) -> Git:
-        self._folder = TemporaryDirectory(prefix="agentflow-git-", ignore_cleanup_errors=True)
-        try:
-            self.run("init", "--quiet", "--bare", "--template=", self._folder.name)
-        except BaseException:
-            self._folder.cleanup()
-            raise
+        self._create("sha1")
         return self
 
     def __exit__(self, *_: object) -> None:
         self._folder.cleanup()
+
+    def fetch(self, ref: str) -> None:
+        """Fetch one commit as `FETCH_HEAD`, from a repository of either hash function; errors are those of `run`."""
+        words = ("fetch", "--quiet", "--depth=1", "--no-tags", "--", self._repository.url, ref)
+        try:
+            self.run(*words)
+        except GitFailed as error:
+            # git mixes no hash functions, and does not adopt the remote's. Asking first would cost every read a
+            # second connection. With SHA-1, it takes a hash of 64 digits for the name of a branch.
+            if not (_OTHER_FORMAT.search(error.said) or _SHA256.fullmatch(ref)):
+                raise
+            self._folder.cleanup()
+            self._create("sha256")
+            try:
+                self.run(*words)
+            except GitFailed as second:
+                raise error if _OTHER_FORMAT.search(second.said) else second from None
+
+    def _create(self, object_format: str) -> None:
+        self._folder = TemporaryDirectory(prefix="agentflow-git-", ignore_cleanup_errors=True)
+        try:
+            self.run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
+        except BaseException:
+            self._folder.cleanup()
+            raise
 
     def run(self, *words: str, given: bytes = b"") -> bytes:
         """Call git; return what it wrote.
@@ -125,7 +153,8 @@ class Git:
             try:
                 self._watch(process)
             finally:
-                _end(process)
+                kill_session(process)
+                process.wait()
             errors.seek(0)
             out.seek(0)
             if process.returncode:
@@ -165,7 +194,8 @@ class Git:
 
     def _failed(self, errors: str) -> GitFailed:
         lines = [line for line in errors.splitlines() if line.startswith(("fatal:", "error:", "ERROR"))]
-        said = (lines or errors.splitlines() or ["no reason was given"])[0].partition(": ")[2]
+        line = (lines or errors.strip().splitlines() or ["no reason was given"])[0]
+        said = line.partition(": ")[2] or line
         is_shut = any(word in said for word in ("could not read Username", "Authentication failed"))
         advice = "; write https://USER:TOKEN@..., or let git store the password" if is_shut else ""
         return GitFailed(f"{self._repository.url} cannot be read: {said}{advice}", said=said)
@@ -180,12 +210,15 @@ def _file_of(data: bytes) -> Iterator[int]:
         yield file.fileno()
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
-    """End a process with all that it started."""
-    if process.poll() is None:
+def kill_session(process: subprocess.Popen[bytes]) -> None:
+    """Kill a process that was started with `start_new_session=True`, and all that it started, unless it has ended."""
+    if process.poll() is not None:
+        return
+    if sys.platform == "win32":
+        janitor.kill_tree(process.pid)
+    else:
         with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
+            os.killpg(process.pid, signal.SIGKILL)  # unlike the tree, the group includes orphans
 
 
 def _size_of(folder: Path) -> int:

@@ -10,21 +10,26 @@ from __future__ import annotations
 
 import os
 import pickle
-import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, Unknown
+from agentflow.git.program import kill_session
+from agentflow.objects.base import StoreUnavailable
 
 __all__ = ["Order", "Outcome", "Place", "Submitter", "open_cluster"]
 
 LIMIT_SECS: Final = 300.0
 """How long a file may take to give its workflow, and the masters to take it."""
+
+LOADED: Final = b"loaded\n"
+"""The process writes this once it has the workflow: a later delay is not the file's fault, and worth another try."""
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -83,16 +88,21 @@ class Submitter:
             )
             self._running.add(process)
         try:
-            answer, _ = process.communicate(pickle.dumps(order), timeout=LIMIT_SECS)
+            written, _ = process.communicate(pickle.dumps(order), timeout=LIMIT_SECS)
         except subprocess.TimeoutExpired:
-            return Outcome(
-                error=f"{order.origin.path} gave no workflow within {LIMIT_SECS:g} s", is_final=True
-            )
+            written = None
         finally:
             with self._lock:
                 self._running.discard(process)
-                _kill(process)
-            process.communicate()
+                kill_session(process)
+            until_killed, _ = process.communicate()
+        if written is None and until_killed.startswith(LOADED):
+            return Outcome(error=f"the cluster did not take the workflow within {LIMIT_SECS:g} s")
+        if written is None:
+            return Outcome(
+                error=f"{order.origin.path} gave no workflow within {LIMIT_SECS:g} s", is_final=True
+            )
+        answer = written.removeprefix(LOADED)
         if not answer:
             said = f"the process of {order.origin.path} ended with status {process.returncode}"
             return Outcome(error=said, is_final=True)
@@ -103,13 +113,7 @@ class Submitter:
         with self._lock:
             self.is_closed = True
             for process in self._running:
-                _kill(process)
-
-
-def _kill(process: subprocess.Popen[bytes]) -> None:
-    """End a process that has not ended, with all that it started."""
-    if process.poll() is None:
-        os.killpg(process.pid, signal.SIGKILL)
+                kill_session(process)
 
 
 def open_cluster(place: Place) -> Any:
@@ -125,8 +129,8 @@ def open_cluster(place: Place) -> Any:
     return Cluster(home=place.home)
 
 
-def submit(order: Order) -> Outcome:
-    """Submit here."""
+def submit(order: Order, on_loaded: Callable[[], object] = lambda: None) -> Outcome:
+    """Submit in this process; `on_loaded` is called when the file has given its workflow."""
     from agentflow.git.source_tree import tree_of
     from agentflow.git.workflows import load
 
@@ -137,10 +141,11 @@ def submit(order: Order) -> Outcome:
     except (Exception, SystemExit) as error:
         fact = str(error) if isinstance(error, InvalidConfig) else f"{type(error).__name__}: {error}"
         return Outcome(error=fact, is_final=True)
+    on_loaded()
     try:
         with open_cluster(order.place) as cluster:
             return Outcome(run=cluster.submit(flow, idempotency_key=order.key).id)
-    except (Unknown, NoQuorum, NoResponders, OSError) as error:
+    except (Unknown, NoQuorum, NoResponders, StoreUnavailable, OSError) as error:
         return Outcome(error=f"{type(error).__name__}: {error}")
     except AgentflowError as error:
         return Outcome(error=str(error), is_final=True)
@@ -148,11 +153,10 @@ def submit(order: Order) -> Outcome:
 
 def main() -> None:
     """Read an order, and write what came of it: as plain data, because the file may have written it."""
-    answer = os.dup(1)
-    os.dup2(2, 1)
-    outcome = submit(pickle.loads(sys.stdin.buffer.read()))
-    with open(answer, "wb") as file:
-        file.write(msgspec.msgpack.encode(outcome))
+    with open(os.dup(1), "wb") as answer:
+        os.dup2(2, 1)
+        outcome = submit(pickle.loads(sys.stdin.buffer.read()), lambda: os.write(answer.fileno(), LOADED))
+        answer.write(msgspec.msgpack.encode(outcome))
 
 
 if __name__ == "__main__":

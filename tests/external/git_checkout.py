@@ -15,9 +15,9 @@ AS_SOMEBODY = {
 class Checkout:
     """A person's copy of a repository."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, object_format="sha1"):
         self.folder = folder
-        self.git("init", "-q", "-b", "main", ".")
+        self.git("init", "-q", "-b", "main", f"--object-format={object_format}", ".")
 
     def git(self, *words):
         done = subprocess.run(

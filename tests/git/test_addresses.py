@@ -18,6 +18,7 @@ from agentflow.git.addresses import checked_path, checked_ref, read_url
         "git://git.lab/flows",
         "file:///srv/git/flows",
         "/srv/git/flows",
+        "git@git.lab:My Projects/flows.git",
     ],
 )
 def test_usual_urls_are_taken_as_they_are(url):
@@ -36,6 +37,10 @@ def test_usual_urls_are_taken_as_they_are(url):
         "ext::x",
         "ftp://a/b",
         "a\nb",
+        " ",
+        "https://git lab/flows",
+        "https://git.lab/flows ",
+        "ssh://a -oProxyCommand=x/flows",
         "https://[a",
     ],
 )
@@ -49,6 +54,10 @@ def test_a_password_is_in_the_header_and_not_in_the_url():
     url, login = read_url("https://me:p%40ss@git.lab:8443/flows")
     assert url == "https://git.lab:8443/flows"
     assert base64.b64decode(login.removeprefix("Basic ")) == b"me:p@ss"
+
+
+def test_a_space_in_a_web_address_is_quoted():
+    assert read_url("https://git.lab/My Project/flows").url == "https://git.lab/My%20Project/flows"
 
 
 def test_a_relative_folder_is_made_absolute(tmp_path, monkeypatch):

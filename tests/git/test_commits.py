@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from git_checkout import Checkout
 
 from agentflow.errors import InvalidConfig, Refused, TimedOut
 from agentflow.git import program
@@ -33,6 +34,37 @@ def test_a_ref_that_is_not_there_is_named(checkout, ref):
     checkout.commit({"a.py": "1"})
     with pytest.raises(InvalidConfig, match=f"has no '{ref}'; name a branch"):
         read(checkout, ref)
+
+
+@pytest.mark.parametrize("default", ["sha1", "sha256"])
+@pytest.mark.parametrize("object_format", ["sha1", "sha256"])
+def test_both_hash_functions_are_read_whichever_is_the_default(tmp_path, monkeypatch, object_format, default):
+    monkeypatch.setenv("GIT_DEFAULT_HASH", default)
+    checkout = Checkout(tmp_path, object_format)
+    commit = checkout.commit({"a.py": "1"})
+    assert read(checkout) == (commit, {"a.py": b"1"}) == read(checkout, commit)
+    assert read_heads(read_url(tmp_path), timeout_secs=60.0) == {"main": commit}
+    for missing in ("other", "1" * 40, "1" * 64):
+        with pytest.raises(InvalidConfig, match=f"has no '{missing}'"):
+            read(checkout, missing)
+
+
+@pytest.mark.parametrize("language", ["de", "zh_CN"])
+def test_errors_are_understood_whatever_the_users_language(checkout, monkeypatch, language):
+    monkeypatch.setenv("LANGUAGE", language)
+    with pytest.raises(InvalidConfig, match="has no 'main'"):
+        read(checkout)
+    with pytest.raises(Refused, match="does not appear to be a git repository"):
+        read_commit(read_url(checkout.folder / "nowhere"), "main", **LIMITS)
+
+
+@pytest.mark.parametrize("name", ["My Projects", "old: flows ", "a:b"])
+def test_a_folder_may_have_spaces_and_colons(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    (folder := tmp_path / name).mkdir()
+    commit = Checkout(folder).commit({"a.py": "1"})
+    for url in (folder, Path(name), f"./{name}", folder.as_uri(), f"file://{folder}/"):
+        assert read_commit(read_url(url), "main", **LIMITS).hash == commit
 
 
 def test_a_repository_that_is_not_there_is_named(tmp_path):

@@ -18,8 +18,11 @@ from git_checkout import Checkout
 from gitea_server import BY_PASSWORD, USER, GiteaServer
 
 import agentflow as af
+from agentflow.git.addresses import read_url
+from agentflow.git.commits import read_commit, read_heads
+from agentflow.git.forge import write_status
 from agentflow.git.journal import Journal
-from agentflow.git.ledger import Ledger
+from agentflow.git.ledger import Ledger, Report
 
 SECRET = "a secret between two"
 PAGE = (Path(af.__file__).parents[1] / "notebooks/guide/git.md").read_text(encoding="utf-8")
@@ -204,3 +207,18 @@ def test_a_push_that_no_service_heard_of_runs_once_when_there_is_one_again(serve
     assert send(service.url, body, **signed(body)) == (200, {"runs": []})
     path = f"/repos/{repository.path}/commits/{repository.seen}/statuses"
     assert repository.gitea.ask("GET", path) == []
+
+
+def test_a_renamed_repository_with_sha256_is_read_and_gets_its_status(gitea, tmp_path):
+    gitea.ask("POST", "/user/repos", name="old", default_branch="main", object_format_name="sha256")
+    checkout, url = Checkout(tmp_path, "sha256"), f"{gitea.url}/{USER}/old.git"
+    commit = checkout.commit(FILES)
+    checkout.git("-c", f"http.extraHeader=Authorization: {BY_PASSWORD}", "push", "-q", url, "HEAD:main")
+    gitea.ask("PATCH", f"/repos/{USER}/old", name="new")
+    assert read_heads(read_url(url), timeout_secs=PATIENCE) == {"main": commit}
+    for ref in ("main", commit):
+        assert read_commit(read_url(url), ref, timeout_secs=PATIENCE, max_bytes=1 << 20).hash == commit
+    report = Report("etl", f"{USER}/old", commit, "failure", "1 of 1 tasks failed", "run-1", 0.0)
+    write_status(gitea.url, gitea.token_for("write:repository"), report, timeout_secs=PATIENCE)
+    (status,) = gitea.ask("GET", f"/repos/{USER}/new/commits/{commit}/statuses")
+    assert status["status"] == "failure"

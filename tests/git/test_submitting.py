@@ -1,8 +1,11 @@
 """Files of a repository run in a process that has no secrets and cannot hurt the service."""
 
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
+
+import pytest
 
 from agentflow.core.origin import Origin
 from agentflow.git import submitting
@@ -34,6 +37,44 @@ def test_a_file_that_ends_its_process_or_never_ends_does_not_hold_up_the_service
     monkeypatch.setattr(submitting, "LIMIT_SECS", 0.5)
     hung = Submitter().submit(order("while True: pass"))
     assert hung == Outcome(error="x.py gave no workflow within 0.5 s", is_final=True)
+
+
+@pytest.mark.parametrize(
+    ("in_place_of_submit", "error"),
+    [
+        ("threading.Event().wait()", "the cluster did not take the workflow"),
+        ("raise StoreUnavailable('away')", "StoreUnavailable: away"),
+    ],
+)
+def test_a_workflow_that_waits_for_the_store_is_tried_again(monkeypatch, tmp_path, in_place_of_submit, error):
+    waiting = tmp_path / "waiting"
+    text = f"""
+import sys, threading
+import agentflow as af
+from agentflow.objects.base import StoreUnavailable
+flow = af.Workflow('x', tasks=['a'])
+def open_cluster(place):
+    open({str(waiting)!r}, 'w').close()
+    {in_place_of_submit}
+sys.modules['__main__'].open_cluster = open_cluster
+"""
+    communicate = subprocess.Popen.communicate
+
+    def until_it_waits(process, given=None, timeout=None):
+        """Let the time limit end when the file is loaded, however slow the machine is."""
+        while timeout is not None and "wait" in in_place_of_submit:
+            try:
+                return communicate(process, given, 0.05)
+            except subprocess.TimeoutExpired:
+                given = None
+                if waiting.exists():
+                    raise
+        return communicate(process, given, timeout)
+
+    monkeypatch.setattr(subprocess.Popen, "communicate", until_it_waits)
+    outcome = Submitter().submit(order(text))
+    assert outcome.error.startswith(error)
+    assert not outcome.is_final
 
 
 def test_arguments_arrive_as_the_configuration_has_them():
