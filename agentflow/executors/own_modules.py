@@ -12,6 +12,7 @@ import sys
 import sysconfig
 import threading
 import time
+from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
 
@@ -62,7 +63,7 @@ class _OwnModules:
 
 
 class Reloads:
-    """Counts how often modules of the program's own were loaded again, as by `importlib.reload`.
+    """Counts how often modules of the program's own were loaded again, by `importlib.reload` or `%autoreload`.
 
     Examples
     --------
@@ -74,16 +75,42 @@ class Reloads:
     def __init__(self) -> None:
         self._own = _OwnModules()
         self._specs: dict[str, object] = {}
+        self._edited_at: dict[str, float] = {}
         self._count = 0
 
     def count(self) -> int:
         """Return how many there have been since it was first asked."""
-        for name in self._own.files():
+        reloaded_at = _autoreloaded()
+        for name, file in self._own.files().items():
+            if name not in self._edited_at:
+                self._edited_at[name] = _edited_at(file)
+            if reloaded_at.get(name, 0.0) > self._edited_at[name]:
+                self._edited_at[name] = reloaded_at[name]
+                self._count += 1
             if (module := sys.modules.get(name)) is not None:
                 spec = _fact(module, "__spec__")
                 self._count += self._specs.setdefault(name, spec) is not spec
                 self._specs[name] = spec
         return self._count
+
+
+def _autoreloaded() -> Mapping[str, float]:
+    """Return the times of the files that `%autoreload` has read last, by module.
+
+    From IPython 9 on it patches edited functions in place, so the module itself shows no sign of it.
+    """
+    if "IPython.extensions.autoreload" not in sys.modules:
+        return {}
+    shell = sys.modules["IPython"].get_ipython()
+    magics = None if shell is None else shell.magics_manager.registry.get("AutoreloadMagics")
+    return {} if magics is None else magics._reloader.modules_mtimes
+
+
+def _edited_at(file: str) -> float:
+    try:
+        return os.stat(file).st_mtime
+    except OSError:
+        return 0.0  # it was removed, or lies in an archive
 
 
 class EditedModules:

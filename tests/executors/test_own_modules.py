@@ -3,6 +3,7 @@
 import importlib
 import importlib.util
 import os
+import subprocess
 import sys
 
 import pytest
@@ -109,3 +110,30 @@ def test_what_is_no_module_is_left_alone():
     sys.modules["own_settings"] = Settings()
     assert EditedModules().forget() == []
     assert Reloads().count() == 0
+
+
+AUTORELOAD = """
+import os, pathlib
+from IPython.core.interactiveshell import InteractiveShell
+from agentflow.executors.own_modules import Reloads
+
+shell, reloads, file = InteractiveShell.instance(), Reloads(), pathlib.Path("prices.py")
+shell.user_ns["reloads"] = reloads
+file.write_text("def gross(net):\\n    return net * 2\\n")
+shell.run_cell("%load_ext autoreload\\n%autoreload 2")
+for factor in (2, 3, 3, 4):
+    if str(factor) not in file.read_text():
+        file.write_text(f"def gross(net):\\n    return net * {factor}\\n")
+        os.utime(file, (file.stat().st_mtime + 2 * factor,) * 2)
+    shell.run_cell("import prices; print(prices.gross(10), reloads.count())")
+"""
+
+
+def test_an_edit_that_autoreload_takes_up_counts(tmp_path):
+    environment = {**os.environ, "IPYTHONDIR": str(tmp_path)}
+    said = subprocess.check_output(
+        [sys.executable, "-c", AUTORELOAD], cwd=tmp_path, env=environment, text=True
+    )
+    values, counts = zip(*(map(int, line.split()) for line in said.splitlines()), strict=True)
+    assert values == (20, 30, 30, 40)
+    assert 0 == counts[0] < counts[1] == counts[2] < counts[3]
