@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 import msgspec
 
 from agentflow.executors.captured_output import Capture, as_shown
+from agentflow.executors.unsent_globals import explain_unsent_global
 
 Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]
@@ -122,6 +123,7 @@ def perform(
         # Our own frame does not help the user, and would keep the call's arguments alive.
         error = caught
         error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
+        explain_unsent_global(error)
         if capture is not None and capture.is_away:
             advise(error)
     cpu = cpu_clock() - cpu
