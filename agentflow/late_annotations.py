@@ -11,12 +11,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import io
 import sys
 from types import FunctionType
 from typing import Any
 
-__all__ = ["cloud_dumps", "cloud_pickler", "signature_of"]
+__all__ = ["cloud_pickler", "signature_of"]
 
 
 def signature_of(fn: Any, *, follow_wrapped: bool = True) -> inspect.Signature:
@@ -32,13 +31,6 @@ def signature_of(fn: Any, *, follow_wrapped: bool = True) -> inspect.Signature:
 
         return inspect.signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
     return inspect.signature(fn, follow_wrapped=follow_wrapped)
-
-
-def cloud_dumps(value: Any) -> bytes:
-    """Pickle a value with `cloud_pickler`."""
-    buffer = io.BytesIO()
-    cloud_pickler()(buffer).dump(value)
-    return buffer.getvalue()
 
 
 @functools.cache

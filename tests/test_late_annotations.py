@@ -11,7 +11,7 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.late_annotations import cloud_dumps
+from agentflow.executors.pickling import dumps
 
 CELL = """
 import abc, dataclasses, functools, math, typing
@@ -117,14 +117,14 @@ def test_they_handle_an_agents_messages(cell):
 
 
 def test_those_that_cannot_be_evaluated_arrive_as_strings(cell):
-    copy = pickle.loads(cloud_dumps(cell["plain"]))
+    copy = pickle.loads(dumps(cell["plain"]))
     assert (copy.__annotations__["rows"], copy("ab", step=3)) == ("DataFrame", 6)
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated late from Python 3.14 on")
 def test_annotations_that_can_be_evaluated_arrive_as_values(cell):
     known, pair = cell["Known"], cell["pair"]
-    cloud_dumps(pair)
+    dumps(pair)
     cell["DataFrame"] = list
     assert pair.__annotations__ == {"rows": list, "more": list}
     with af.Cluster(masters=1, workers=1, executor="processes") as cluster:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.cron import Cron
 from agentflow.core.scheduling.task_options import name_of
@@ -91,6 +92,7 @@ class Schedule:
         self.name = name or (work.name if isinstance(work, Workflow) else name_of(work))
         self.last: Run | None = None
         self._cluster, self._work = cluster, work
+        self._settings = CallerSettings.capture()
         self._every, self._cron = span, None if cron is None else Cron(cron)
         self._zone = None if timezone is None else _zone(timezone)
         self._seen = time.time()
@@ -156,7 +158,7 @@ class Schedule:
         if self.last is not None and not self.last.done and self.last.key != key:
             _log.warning("schedule %r leaves out %s: %s is still under way", self.name, moment, self.last.id)
             return None
-        self.last = self._cluster.submit(self._work, idempotency_key=key)
+        self.last = self._settings.call(lambda: self._cluster.submit(self._work, idempotency_key=key))
         return self.last
 
     def _left_by_another(self) -> Run | None:

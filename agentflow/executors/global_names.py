@@ -18,6 +18,7 @@ _IDENTIFIER: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)")
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@([^\W\d]\w*)")
 
 
+@functools.lru_cache(maxsize=1024)
 def global_names(code: types.CodeType) -> tuple[str, ...]:
     """Return the globals and builtins that code reads, inner functions and `quoted_names` included.
 
@@ -47,7 +48,8 @@ def quoted_names(code: types.CodeType) -> tuple[str, ...]:
     else:
         return ()
     strings = [text for part in parts for text in _strings(part.co_consts)]
-    return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text)))
+    own = {*code.co_varnames, *code.co_cellvars, *code.co_freevars} if "globals" not in mentioned else ()
+    return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text) if name not in own))
 
 
 def _loaded_names(code: types.CodeType) -> list[str]:

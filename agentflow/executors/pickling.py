@@ -14,13 +14,16 @@ import pickle
 import sys
 import types
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from itertools import islice
 from typing import Any, TypeAlias
 
 from agentflow.errors import Unpicklable
-from agentflow.executors.global_names import global_names
+from agentflow.executors.global_names import global_names, quoted_names
+from agentflow.global_generators import global_generator, module_of_generator
 from agentflow.late_annotations import cloud_pickler
+from agentflow.sent_classes import reading_calls, reduce_class
 
 _DEPTH = 6
 _WIDTH = 1000
@@ -84,6 +87,12 @@ def pack(
 def unpack(data: bytes) -> Any:
     """Return what `pack` packed."""
     return pickle.loads(data)
+
+
+def unpack_call(data: bytes) -> Any:
+    """Return a call that `pack` packed; the notebook's classes in it are as they were then."""
+    with reading_calls():
+        return unpack(data)
 
 
 def find_culprit(value: Any) -> tuple[str, Any]:
@@ -201,7 +210,54 @@ def _pickler() -> Any:
             }
         )
 
+        def reducer_override(self, obj: Any) -> Any:
+            if module := module_of_generator(obj):
+                return global_generator, (module,)
+            reduced = super().reducer_override(obj)
+            if reduced is NotImplemented or len(reduced) == 2:  # no function or class that goes by value
+                return reduced
+            if isinstance(obj, type):
+                return reduce_class(obj, reduced, _version_of)
+            _, slots = reduced[2]
+            slots["__globals__"].update(_quoted_globals(obj))
+            return reduced
+
     return functools.reduce(_with, _reducers, Pickler)
+
+
+def _quoted_globals(function: types.FunctionType) -> dict[str, Any]:
+    """Return the globals that a function names only in strings, as in `df.query("@limit")`.
+
+    A word may be there by chance, so one whose value cannot be pickled is left out.
+    """
+    names = quoted_names(function.__code__)
+    if not names or _is_probed.get():
+        return {}
+    known = function.__globals__
+    with _setting(_is_probed, True):
+        return {name: known[name] for name in names if name in known and can_travel(known[name])}
+
+
+_is_probed: ContextVar[bool] = ContextVar("agentflow_is_probed", default=False)
+_has_versions: ContextVar[bool] = ContextVar("agentflow_has_versions", default=False)
+
+
+def with_class_versions() -> AbstractContextManager[None]:
+    """Pickle classes with a digest of their present state, so that no later pickle changes them; see `sent_classes`."""
+    return _setting(_has_versions, True)
+
+
+def _version_of(cls: type) -> bytes:
+    return _digest(cls) if _has_versions.get() else b""
+
+
+@contextmanager
+def _setting(flag: ContextVar[bool], value: bool) -> Iterator[None]:
+    token = flag.set(value)
+    try:
+        yield
+    finally:
+        flag.reset(token)
 
 
 def _reduce_cached(cached: Any) -> str | tuple[Any, ...]:
@@ -227,14 +283,11 @@ _is_compared: ContextVar[bool] = ContextVar("agentflow_is_compared", default=Fal
 """Whether a function is pickled only to compare it: then the caches of those that it calls do not matter."""
 
 
-def _digest(function: Any) -> bytes:
-    """Return what changes when a function, or anything that it reads, is edited."""
+def _digest(code: Any) -> bytes:
+    """Return what changes when a function or class, or anything that it reads, is edited."""
     found = hashlib.blake2b(digest_size=16)
-    token = _is_compared.set(True)
-    try:
-        found.update(dumps(function, lambda buffer: found.update(buffer.raw())))
-    finally:
-        _is_compared.reset(token)
+    with _setting(_is_compared, True), _setting(_has_versions, False):
+        found.update(dumps(code, lambda buffer: found.update(buffer.raw())))
     return found.digest()
 
 

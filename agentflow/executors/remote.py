@@ -17,7 +17,7 @@ from agentflow.executors.base import Call, CallOutcome, Clock, advise, perform
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.log_records import Relay, here, settings
 from agentflow.executors.nested_processes import hand_on
-from agentflow.executors.pickling import dumps, pack, unpack
+from agentflow.executors.pickling import dumps, pack, unpack, unpack_call
 
 Packed: TypeAlias = tuple[bytes, bytes | None, tuple[Any, ...]]
 """The parts of an outcome: value, exception, and the rest."""
@@ -179,7 +179,7 @@ class _Unread:
         self.data = data
 
     def __call__(self) -> Any:
-        return unpack(self.data)()
+        return unpack_call(self.data)()
 
 
 def _sent_outcome(

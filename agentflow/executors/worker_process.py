@@ -22,7 +22,7 @@ from agentflow.executors.cores import thread_limits
 from agentflow.executors.deaf_starts import listen_again, starting_deaf
 from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import main_of, start_as
-from agentflow.executors.pickling import dumps, unpack
+from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, carry_out, pack_outcome
 from agentflow.executors.threads import end_child
 from agentflow.forks import Birthplace
@@ -193,7 +193,7 @@ def _answer(birthplace: Birthplace, data: bytes, capture: int, program: bytes) -
     """Unpack a call, run it, and send its outcome."""
 
     def work() -> Any:
-        call = unpack(data)
+        call = unpack_call(data)
         with main_of(call):
             return call()
 

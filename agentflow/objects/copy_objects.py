@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from agentflow.errors import Unpicklable
+from agentflow.global_generators import module_of_generator
 
 if TYPE_CHECKING:
     from agentflow.objects.copying import Copying
@@ -36,7 +37,7 @@ def pinned(copying: Copying, value: Any) -> Any:
 
 def copy_object(copying: Copying, value: Any) -> Any:
     """Copy an object of any class."""
-    return copying.whole(value, _anew)
+    return pinned(copying, value) if module_of_generator(value) else copying.whole(value, _anew)
 
 
 def _anew(copying: Copying, value: Any) -> Any:

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 from agentflow.core.stable import written
 from agentflow.core.value_copies import alike
 from agentflow.errors import InvalidConfig
-from agentflow.late_annotations import cloud_dumps
+from agentflow.executors.pickling import dumps, unpack
 
 __all__ = ["StableDisk", "StableMemory"]
 
@@ -90,10 +90,8 @@ class StableDisk:
 
     def load(self) -> dict[Any, Any]:
         """Return the values kept."""
-        import cloudpickle
-
         kept: dict[Any, Any] = self.disk.load_stable()
-        self._values = cloudpickle.loads(kept[_PICKLED]) if _PICKLED in kept else kept
+        self._values = unpack(kept[_PICKLED]) if _PICKLED in kept else kept
         return self._values.copy()
 
     def save(self, write: Mapping[Any, Any]) -> None:
@@ -116,14 +114,13 @@ def _is_plain(values: Mapping[Any, Any]) -> bool:
 
 def _pickled(values: Mapping[Any, Any]) -> bytes:
     try:
-        data = cloud_dumps(values)
+        return dumps(values)
     except Exception:
         for key, value in values.items():
             try:
-                cloud_dumps(value)
+                dumps(value)
             except Exception as error:
                 raise InvalidConfig(
                     f"stable value {key!r} cannot be stored: {type(error).__name__}: {error}", field=str(key)
                 ) from error
         raise
-    return data

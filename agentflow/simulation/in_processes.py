@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from agentflow.executors.deaf_starts import starting_deaf
-from agentflow.late_annotations import cloud_dumps
+from agentflow.executors.pickling import dumps, unpack
 
 __all__ = ["in_processes"]
 
@@ -39,7 +39,7 @@ def in_processes(
     count : int
         How many processes.
     """
-    sent = cloud_dumps(function)
+    sent = dumps(function)
     spawning = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(count, mp_context=spawning, initializer=_end_with_parent) as pool:
         waiting: dict[Future[Made], Given] = {}
@@ -66,9 +66,7 @@ def _ended(waiting: dict[Future[Made], Given]) -> Iterator[tuple[Given, Made]]:
 
 @functools.lru_cache(1)
 def _function(sent: bytes) -> Callable[[Any], Any]:
-    import cloudpickle
-
-    function: Callable[[Any], Any] = cloudpickle.loads(sent)
+    function: Callable[[Any], Any] = unpack(sent)
     return function
 
 

@@ -40,6 +40,7 @@ from agentflow.objects.copying import Copying
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
 from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.sent_classes import reading_calls, reading_inputs
 
 CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
 """By name, an enumeration's member costs more than the call of an empty function."""
@@ -143,17 +144,20 @@ class CallRunner:
 
         What is put together of other tasks' values comes as it is to be kept: see `here`.
         """
-        kind = order.kind
+        kind, table = order.kind, self.table(order)
         if kind is not CALL and kind not in CALLS:
-            return self._combine(order)
-        fn, args, kwargs = self._resolve(order, given=given)
+            with reading_inputs(table.classes):
+                return self._combine(order)
+        fn, args, kwargs = self._resolve(order, table, given=given)
         if given:
             given.clear()  # a task may return its input, which is then stored without a copy only if nothing refers to it
-        spans = spans_here()
+        if fn is None:
+            return None
+        call, spans = functools.partial(fn, *args, **kwargs), spans_here()
         try:
-            if spans is not None and fn is not None:
-                return spans.attempt(self.traceparent(order), functools.partial(fn, *args, **kwargs))
-            return None if fn is None else fn(*args, **kwargs)
+            if spans is not None:
+                call = functools.partial(spans.attempt, table.traceparent, call)
+            return table.settings.call(call)
         except ValueError as error:
             if "read-only" in str(error):
                 error.args = (f"{error}. {READ_ONLY}",)
@@ -165,14 +169,14 @@ class CallRunner:
         Where it will be pickled, values that lie in files need not pass through here: they are read there.
         """
         refer = getattr(self.objects, "reference", None) if pickled else None
-        fn, args, kwargs = self._resolve(order, refer, lends=not pickled)
+        fn, args, kwargs = self._resolve(order, self.table(order), refer, lends=not pickled)
         assert fn is not None, "only calls of the user's are carried out elsewhere"
         return functools.partial(fn, *args, **kwargs)
 
     def here(self, order: Order) -> Callable[[], Any]:
         """Give what an order does, for somebody who wants its value for himself."""
         if self.is_users(order):
-            return self.call_of(order)
+            return functools.partial(self.table(order).settings.call, self.call_of(order))
 
         def perform() -> Any:
             made = self.perform(order)
@@ -193,7 +197,7 @@ class CallRunner:
         if call.fn is not time.sleep and call.fn is not sleeper():
             return None
         try:
-            _, args, kwargs = self._resolve(order, lends=False)
+            _, args, kwargs = self._resolve(order, self.table(order), lends=False)
         except InputsLost:
             return None
         seconds = args[0] if len(args) == 1 and not kwargs else None
@@ -216,7 +220,8 @@ class CallRunner:
             if payload != order.payload:
                 self._prepare()
             # A payload never changes, and the store may have to ask the disk whether it is still there.
-            table = self.objects.get(("payload", order.payload))
+            with reading_calls():
+                table = self.objects.get(("payload", order.payload))
             self._latest = (order.payload, table, time.monotonic() + BELIEVED_SECS)
         return table
 
@@ -226,13 +231,18 @@ class CallRunner:
             self._latest = ("", None, 0.0)
 
     def _resolve(
-        self, order: Order, refer: Refer | None = None, *, lends: bool = True, given: Given | None = None
+        self,
+        order: Order,
+        table: CallTable,
+        refer: Refer | None = None,
+        *,
+        lends: bool = True,
+        given: Given | None = None,
     ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
         """The function of an order, and its arguments with values in the handles' places.
 
         They are the attempt's own, unless nobody `lends` them: then they are only looked at, or pickled.
         """
-        table = self.table(order)
         call = table.calls[order.call]
         if call is None:
             return None, (), {}
@@ -376,7 +386,8 @@ class CallRunner:
             size = value.size
         elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
             grown, table = compile_growth(value)
-            table.traceparent = self.traceparent(order)
+            parent = self.table(order)
+            table.traceparent, table.settings = parent.traceparent, parent.settings
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
             if kind not in _STORED_AS_IT_IS:
@@ -486,12 +497,18 @@ class _Inputs:
         if kept is None:
             key = ("value", attempt)
             try:
-                kept = self._objects.take(key) if attempt in self._last else self._objects.kept(key)
+                kept = self._read(self._objects.take if attempt in self._last else self._objects.kept, key)
             except ObjectLost:
                 raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
         is_for_many = is_shared and kept.is_large and self._table.takers_of(task) > MANY_TAKERS
         value = self._found[attempt] = self._loan.borrow(kept, is_for_many=is_for_many)
         return value
+
+    def _read(self, read: Callable[[Key], Kept], key: Key) -> Kept:
+        if not self._table.classes:
+            return read(key)
+        with reading_inputs(self._table.classes):
+            return read(key)
 
 
 def _missing(order: Order, name: TaskId, at: int) -> Missing:

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from agentflow.cluster.work.arguments import keep_again, keep_calls
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.columns import Columns
 from agentflow.cluster.work.locks import checked_locks
 from agentflow.cluster.work.sent_handles import SentHandles
@@ -29,6 +30,7 @@ from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import Notes
 from agentflow.objects.lending import MANY_TAKERS
+from agentflow.sent_classes import Classes, classes_in_use
 
 ITEMS_SUFFIX = "/items"
 
@@ -67,6 +69,10 @@ class CallTable:
         them.
     traceparent : str
         The span of the run, if somebody traces it: the attempts' are its children.
+    settings : CallerSettings
+        The settings of libraries where it was submitted.
+    classes : dict
+        The notebook's classes that came with it, where it was read from a pickle.
     shipped : object
         What `Shipper` has prepared of it for worker processes; None makes it start over.
     """
@@ -75,10 +81,12 @@ class CallTable:
         "_takers",
         "about",
         "calls",
+        "classes",
         "ends",
         "lent",
         "position",
         "retry_on",
+        "settings",
         "shipped",
         "traceparent",
     )
@@ -98,6 +106,8 @@ class CallTable:
         self.lent = lent
         self.about: tuple[Workflow, CodeMarks] | bytes | None = None
         self.traceparent = ""
+        self.settings = CallerSettings()
+        self.classes: Classes = {}
         self.shipped: Any = None
         self._takers: Counter[int] | None = None
 
@@ -136,6 +146,8 @@ class CallTable:
             calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
+        if self.settings.values:
+            return _read_table, (*parts, self.traceparent, self.settings)
         # Release 0.4 reads tables of runs that nobody traces.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
 
@@ -148,9 +160,11 @@ def _read_table(
     changeable: tuple[int, ...],
     about: bytes | None,
     traceparent: str = "",
+    settings: CallerSettings | None = None,
 ) -> CallTable:
     table = CallTable(calls, position, retry_on, ends, keep_again(calls, changeable))
     table.about, table.traceparent = about, traceparent
+    table.settings, table.classes = settings or table.settings, classes_in_use()
     return table
 
 
@@ -327,6 +341,7 @@ def compile_flow(
         Tasks whose values attempts of another run made.
     """
     parts, table = take_apart(flow)
+    table.settings = CallerSettings.capture()
     kept, budget = _kept(table.position, parts, keep)
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls

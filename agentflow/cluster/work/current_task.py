@@ -15,6 +15,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 
 if TYPE_CHECKING:
+    from agentflow.cluster.work.caller_settings import CallerSettings
     from agentflow.locks import BlockingLock
 
 __all__ = ["CurrentTask", "InTask", "current_task", "enter"]
@@ -103,17 +104,20 @@ def enter(order: Order, worker: NodeId) -> None:
 
 
 class InTask:
-    """A call that knows which task it is, also in another process."""
+    """A call that knows which task it is, also in another process; it runs with the `settings`, if there are any."""
 
-    def __init__(self, current: CurrentTask, call: Callable[[], Any]) -> None:
+    def __init__(
+        self, current: CurrentTask, call: Callable[[], Any], settings: CallerSettings | None = None
+    ) -> None:
         self.current = current
+        self.settings = settings
         self.__wrapped__ = call
         self.__name__ = getattr(call, "__name__", None) or "task"
 
     def __call__(self) -> Any:
         """Call it; the context that this is set in is the task's own."""
         _running.set(self.current)
-        return self.__wrapped__()
+        return self.__wrapped__() if self.settings is None else self.settings.call(self.__wrapped__)
 
 
 def current_task() -> CurrentTask | None:

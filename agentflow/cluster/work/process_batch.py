@@ -79,8 +79,9 @@ class ProcessBatch:
     def prepare(self) -> Call:
         """Return the call for the process."""
         orders, calls = self._orders, self._calls
+        table = calls.table(orders[0])
         try:
-            shipment = self._shipper.shipment(orders, calls.table(orders[0]))
+            shipment = self._shipper.shipment(orders, table)
         except Unpicklable:
             if len(orders) > 1:
                 raise
@@ -97,6 +98,7 @@ class ProcessBatch:
             self._prefix,
             (calls.clock(), time.monotonic(), calls.speed()),
             calls.max_result_bytes,
+            table.settings,
         )
 
     def receive(self, ends: list[End]) -> None:

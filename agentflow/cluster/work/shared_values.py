@@ -10,7 +10,7 @@ import os
 from typing import Any, Final
 
 from agentflow.cluster.work.compile import ITEMS_SUFFIX, CallTable
-from agentflow.executors.pickling import MAKE_IT, BufferCallback, can_travel, pack
+from agentflow.executors.pickling import MAKE_IT, BufferCallback, can_travel, pack, with_class_versions
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import REMEMBERED_BYTES, SharedFiles
 
@@ -31,11 +31,14 @@ def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:
 
 def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
     """Pickle a value, or raise `Unpicklable` with the part of it that cannot be."""
+    pickled = functools.partial(pack, value, "the result", advice=_ADVICE, buffer_callback=buffer_callback)
+    if not isinstance(value, CallTable):
+        return pickled()
     try:
-        return pack(value, "the result", advice=_ADVICE, buffer_callback=buffer_callback)
+        with with_class_versions():
+            return pickled()
     except Exception:
-        if isinstance(value, CallTable):
-            _check_tasks(value)
+        _check_tasks(value)
         raise
 
 

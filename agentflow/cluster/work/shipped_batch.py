@@ -18,6 +18,7 @@ import msgspec
 from agentflow.cluster.work.arguments import keep_again
 from agentflow.cluster.work.batch_run import BatchRun
 from agentflow.cluster.work.call_runner import CallRunner, Given, GivenBack, Unstored
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.current_task import enter
 from agentflow.cluster.work.log_stamps import stamp_records
@@ -38,6 +39,7 @@ from agentflow.objects.copying import Notes
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.value_files import Damaged, read_value
+from agentflow.sent_classes import Classes, reading_calls
 
 __all__ = ["RAISED", "RETURNED", "UNSTORED", "VALUE", "End", "ShippedBatch"]
 
@@ -58,6 +60,7 @@ class _Part(NamedTuple):
     calls: dict[int, Call | None]
     lent: dict[int, Notes]
     position: dict[str, int]
+    classes: Classes
 
 
 class ShippedBatch(msgspec.Struct, frozen=True):
@@ -77,6 +80,8 @@ class ShippedBatch(msgspec.Struct, frozen=True):
         The cluster's time, the monotonic clock at that moment, and the cluster's speed.
     max_bytes : int or None
         The cluster's `max_result_bytes`.
+    settings : CallerSettings
+        The run's.
     """
 
     orders: bytes
@@ -86,14 +91,21 @@ class ShippedBatch(msgspec.Struct, frozen=True):
     prefix: str
     clock: tuple[float, float, float]
     max_bytes: int | None
+    settings: CallerSettings
 
     def __call__(self) -> list[End]:
         """Run the orders."""
         stamp_records()
         _cache().forget_where(lambda path, _: not os.path.exists(path))
         orders = _decode_orders(self.orders)
+        parts = [read_part(each) for each in self.calls]
+        table = _table_of(orders, parts)
+        table.settings, table.classes = (
+            self.settings,
+            {key: each for part in parts for key, each in part.classes.items()},
+        )
         with contextlib.ExitStack() as in_main:
-            tasks = _Tasks(self, _table_of(orders, [read_part(each) for each in self.calls]), in_main)
+            tasks = _Tasks(self, table, in_main)
             return BatchRun(orders, tasks.perform, tasks.finish, send_to_program, self.max_bytes).run()
 
 
@@ -212,31 +224,38 @@ def _cache() -> Remembered[str, object]:
 def read_part(shipped: Shipped) -> _Part:
     """Unpack what `Shipper._part` made."""
     if isinstance(shipped, Pickled):
-        return _part(*unpack(shipped.data))
+        with reading_calls() as classes:
+            return _part(*unpack(shipped.data), classes=classes)
     assert isinstance(shipped, InFile), "calls are no plain value"
     known = _cache().get(shipped.path)
     if isinstance(known, _Part):
         return known
-    columns, _, pages = read_value(shipped.path, checked=False)
-    part = _part(*columns)
+    with reading_calls() as classes:
+        columns, _, pages = read_value(shipped.path, checked=False)
+    part = _part(*columns, classes=classes)
     del pages  # held until here: `keep_again` finds in them what need not be copied
     _cache().add(shipped.path, part, shipped.size)
     return part
 
 
-def _part(positions: list[int], rows: list[Any], names: dict[str, int], changeable: list[int]) -> _Part:
+def _part(
+    positions: list[int], rows: list[Any], names: dict[str, int], changeable: list[int], *, classes: Classes
+) -> _Part:
     """Make calls of their rows."""
     calls = [None if row is None else Call(*row) for row in rows]
     lent = keep_again(calls, changeable, is_writable=True)
     return _Part(
-        dict(zip(positions, calls, strict=True)), {positions[at]: notes for at, notes in lent.items()}, names
+        dict(zip(positions, calls, strict=True)),
+        {positions[at]: notes for at, notes in lent.items()},
+        names,
+        classes,
     )
 
 
 def _table_of(orders: list[Order], parts: list[_Part]) -> CallTable:
     """Put parts together; the table has only the calls of these orders."""
     if len(parts) == 1:
-        calls, lent, position = parts[0]
+        calls, lent, position, _ = parts[0]
         return CallTable(cast("list[Call | None]", calls), position, {}, {}, lent)
     calls, lent = {}, {}
     for at in {order.call for order in orders}:

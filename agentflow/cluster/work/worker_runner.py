@@ -218,7 +218,7 @@ class WorkerRunner:
             call = self._traced(order, call, traceparent)
         if self.in_threads:
             call = functools.partial(self._perform_there, order, call)
-        return InTask(CurrentTask(order, self._worker, held), call)
+        return InTask(CurrentTask(order, self._worker, held), call, self._bench.table(order).settings)
 
     def _traced(self, order: Order, call: Call, traceparent: str) -> Call:
         """Let the spans that a call begins elsewhere be children of its attempt's, which is made here."""

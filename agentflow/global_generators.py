@@ -1,0 +1,34 @@
+"""The global random generators of `random` and NumPy.
+
+Law: they are never copied. `np.random.normal`, `random.random` and the distributions of SciPy refer to them, and with a
+copy every task would draw the same numbers. A task in another process uses that process's generator.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from typing import Any, Final
+
+__all__ = ["global_generator", "module_of_generator"]
+
+_MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
+"""By the name of a generator's class, the module whose functions are its methods."""
+
+
+def module_of_generator(value: Any) -> str | None:
+    """Return the name of the module whose global generator a value is; None for any other value.
+
+    Examples
+    --------
+    >>> import random
+    >>> module_of_generator(random.random.__self__), module_of_generator(random.Random())
+    ('random', None)
+    """
+    module = _MODULES.get(type(value).__name__)
+    return module if module and module in sys.modules and value is global_generator(module) else None
+
+
+def global_generator(module: str) -> Any:
+    """Return the global generator of a module in this process."""
+    return importlib.import_module(module).random.__self__
