@@ -56,7 +56,7 @@ def _place_of(link: TracebackType) -> Place:
         end_line,
         column,
         end_column,
-        _is_library(code.co_filename),
+        is_library(code.co_filename),
     )
 
 
@@ -85,7 +85,7 @@ def _libraries() -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=4096)
-def _is_library(file: str) -> bool:
+def is_library(file: str) -> bool:
     """Whether a file belongs to Python or to an installed package, and not to the user."""
     return (
         file.startswith(("<frozen ", "<__array_function__", *_libraries()))
@@ -167,7 +167,7 @@ def up_to_user(trace: TracebackType | None) -> TracebackType | None:
     if sys.flags.dev_mode:
         return trace
     links = [link for link in _links(trace) if not link.tb_frame.f_code.co_filename.startswith(_OURS)]
-    while links and _is_library(links[-1].tb_frame.f_code.co_filename):
+    while links and is_library(links[-1].tb_frame.f_code.co_filename):
         links.pop()
     found: TracebackType | None = None
     for link in reversed(links):
@@ -185,7 +185,7 @@ def text_of(error: BaseException) -> str:
             continue
         seen.add(id(each))
         others = [frame for frame in each.stack if not frame.filename.startswith(_OURS)]
-        mine = (i for i, frame in enumerate(others) if not _is_library(frame.filename))
+        mine = (i for i, frame in enumerate(others) if not is_library(frame.filename))
         each.stack = traceback.StackSummary.from_list(others[next(mine, 0) :])
         before = (each.__cause__, each.__context__, *(each.exceptions or ()))
         waiting += [other for other in before if other is not None]

@@ -51,6 +51,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig, TimedOut, Unpicklable
+from agentflow.executors.choose import stays_in_process
 from agentflow.executors.pickling import pack
 from agentflow.forks import Birthplace, in_children
 from agentflow.ids import NodeId, RunId
@@ -285,6 +286,11 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
 
     _has_locks = True
     _for_a_new_one = "add replace=True"
+
+    def _sends_functions(self) -> bool:
+        deployment = self._deployment
+        executors = map(deployment.executor_of, list(deployment.worker_specs.values()))
+        return not all(map(stays_in_process, executors))
 
     def _goes_on(self) -> bool:
         """Whether it can be handed back when its cell runs again."""

@@ -19,6 +19,7 @@ from agentflow.cluster.submission import Submission
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import map_in_batches
 from agentflow.cluster.work.compile import CallTable, Keep, compile_flow
+from agentflow.cluster.work.copied_generators import warn_of_copied_generators
 from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.cluster.work.slot_lending import level_here
 from agentflow.cluster.work.unchanged import is_other, marks_of
@@ -258,6 +259,7 @@ class Submitting(RunHome):
         if level := level_here():
             command = deeper(command, level)
         check_readable(command)
+        warn_of_copied_generators(command, table, sends_functions=self._sends_functions())
         payload = ("payload", key)
         mine = is_new or payload not in self._bench.objects
         if mine:
@@ -283,6 +285,10 @@ class Submitting(RunHome):
         if flow.sources or reuse is not None:
             self._note_taking(run, reuse)
         return run
+
+    def _sends_functions(self) -> bool:
+        """Whether some tasks run in other processes, with copies of what their functions refer to."""
+        return False
 
     def _note_taking(self, run: Run, reuse: Run | None) -> None:
         """Note that a run takes values of others."""

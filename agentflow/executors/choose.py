@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any, Final, TypeAlias
 
 from agentflow.errors import InvalidConfig
@@ -82,6 +82,13 @@ def runner_for(
     if made is None:
         raise _refusal(f"executor={spec!r}", spec)
     return made
+
+
+def stays_in_process(spec: Any) -> bool:
+    """Whether an executor is known to call functions in this process."""
+    if isinstance(spec, str):
+        return spec in ("threads", "inline")
+    return isinstance(spec, ThreadPoolExecutor | ThreadRunner | InlineRunner)
 
 
 def _made(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: bool) -> Runner | None:

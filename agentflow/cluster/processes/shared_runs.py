@@ -27,6 +27,9 @@ FIRST_NEWS_SECS: Final = 2.0
 class SharedRuns(Cluster):
     """The part of a cluster of processes that knows runs, whoever submitted them."""
 
+    def _sends_functions(self) -> bool:
+        return True
+
     def attach(self, run_id: RunId) -> Run:
         """Give a run that was submitted before, by whatever process.
 

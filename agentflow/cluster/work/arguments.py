@@ -125,8 +125,9 @@ def _share_function(keeper: ValueKeeper, fn: Any) -> None:
     """
     while type(fn) is functools.partial:
         fn = fn.func
-    owner = getattr(fn, "__self__", None)
-    if type(owner).__module__.partition(".")[0] not in _DATA and type(fn) not in IMMUTABLE:
+    module = type(getattr(fn, "__self__", None)).__module__
+    is_data = module.partition(".")[0] in _DATA and not module.startswith("numpy.random")
+    if not is_data and type(fn) not in IMMUTABLE:
         keeper.share(fn)
 
 

@@ -29,7 +29,9 @@ def place(request, tmp_path_factory):
     where = {"home": tmp_path_factory.mktemp("home")} if kind == "home" else {"executor": kind}
     with af.Cluster(masters=1, workers=1, max_tasks=2, **where) as cluster:
         # The threads and processes are there before a test looks at what it leaves behind.
-        assert cluster.map(abs, range(40)).wait(SOON).ok
+        flow = af.Workflow("start")
+        flow.map(abs, flow.add(range, 40))
+        assert cluster.submit(flow).wait(SOON).ok
         yield kind, cluster
         cluster.shutdown()
 
