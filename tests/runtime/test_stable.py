@@ -52,3 +52,13 @@ def test_what_a_file_cannot_hold_is_refused_by_name_and_changes_nothing():
     with pytest.raises(InvalidConfig, match="'stream'"):
         disk.save({"stream": (each for each in "ab")})
     assert disk.load() == {"term": 1}
+
+
+def test_loading_a_value_leaves_its_class_as_it_is(reopened):
+    class Ballot:
+        quorum = 2
+
+    reopened().save({"promised": Ballot()})
+    Ballot.quorum = 3
+    assert type(restored(reopened().load())["promised"]) is Ballot
+    assert Ballot.quorum == 3
