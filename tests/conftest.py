@@ -89,6 +89,9 @@ def in_virtual_time(path, checkout=HERE.parent):
 SECOND_TRIES = 3
 """So many tests of a run may need a second try; with more of them the run has failed."""
 
+FIRST_TRY_LINES = 40
+"""How much of the failure of a first try is printed."""
+
 
 def pytest_collection_modifyitems(config, items):
     places = {HERE / name: place for place, name in enumerate(SLOW)}
@@ -132,6 +135,9 @@ def pytest_sessionfinish(session):
 
 
 def pytest_terminal_summary(terminalreporter, config):
+    for report in terminalreporter.stats.get("rerun", ()):
+        terminalreporter.write_sep("_", f"first try of {report.nodeid}")
+        terminalreporter.write_line("\n".join(report.longreprtext.splitlines()[-FIRST_TRY_LINES:]))
     if again := tried_again(config):
         verdict = "which fails the run" if len(again) > SECOND_TRIES else f"as up to {SECOND_TRIES} may"
         terminalreporter.write_line(

@@ -18,7 +18,7 @@ tried = set()
 def test_late(number):
     if number not in tried:
         tried.add(number)
-        raise TimeoutError
+        raise TimeoutError("late " + str(number))
 """
 
 
@@ -44,6 +44,7 @@ def test_more_than_three_second_tries_fail_a_run_and_each_is_named(tmp_path, cou
     assert done.returncode == status, done.stdout
     last = next(line for line in done.stdout.splitlines() if said in line)
     assert all(f"test_late.py::test_late[{number}]" in last for number in range(count))
+    assert all(f"TimeoutError: late {number}" in done.stdout for number in range(count))
 
 
 @pytest.mark.parametrize(
