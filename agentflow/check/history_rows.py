@@ -12,7 +12,12 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from agentflow import numeric
+from agentflow.core.scheduling.check_settings import nearest
 from agentflow.errors import InvalidConfig
+from agentflow.user_files.grids import grid_of, grid_of_records
+from agentflow.user_files.header import Layout
+from agentflow.user_files.tables import Fit, Table, read_table
+from agentflow.user_files.text import folded
 
 __all__ = ["COLUMNS", "blank", "instant", "rows_of"]
 
@@ -22,6 +27,22 @@ _NOTHING: Final = frozenset({"", "nan", "nat", "none", "null", "na", "<na>"})
 """What programs write into an empty cell."""
 
 _SPAN: Final = re.compile(r"(?:(-?\d+) days?,? ?)?(?:\+?(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
+
+
+def _column_of(heading: str) -> str | None:
+    name = folded(heading).lower()
+    return name if name in COLUMNS else None
+
+
+_LAYOUT: Final = Layout(
+    what="the history",
+    field="history",
+    name_of=_column_of,
+    required=("function", "invoked"),
+    numbers=("invoked", "returned"),
+    verbatim=("argument", "result", "key"),
+    values=("process", "argument", "result", "key"),
+)
 
 
 def blank(value: Any) -> bool:
@@ -87,24 +108,71 @@ def rows_of(source: Any) -> Iterator[tuple[str, Any]]:
             "read a file with pandas.read_csv",
             field="history",
         )
-    table: Any = source
-    columns = getattr(table, "columns", None)
-    if columns is not None and hasattr(table, "to_dict"):
-        records = table.to_dict("records")
-        places = [f"row {label!r}" for label in table.index.tolist()]
-    else:
-        records = [_plain(row) for row in source]
-        places = [f"row {number}" for number in range(len(records))]
-    tables = {at: row for at, row in enumerate(records) if isinstance(row, Mapping)}
-    if tables:
-        given = dict.fromkeys(name for row in tables.values() for name in row)
-        _check_columns(list(given if columns is None else columns))
-    read = _read(tables, places, is_text=columns is not None)
+    grid = grid_of(source)
+    records = [] if grid is not None else [_plain(row) for row in source]
+    if records and all(map(_is_text_row, records)):
+        grid = grid_of_records(records)
+    if grid is not None:
+        yield from _read_table(read_table(grid, _LAYOUT, _fit))
+        return
+    places = [f"row {number}" for number in range(len(records))]
+    dicts = {at: _renamed(row) for at, row in enumerate(records) if isinstance(row, Mapping)}
+    if dicts:
+        _check_columns(list(dict.fromkeys(name for row in dicts.values() for name in row)))
+    read = _read(dicts, places, is_text=False)
     for at, row in enumerate(records):
         if at in read:
             yield places[at], read[at]
-        elif at not in tables:
+        elif at not in dicts:
             yield places[at], row
+
+
+def _is_text_row(row: Any) -> bool:
+    """Whether a row is like those of `csv.DictReader`."""
+    return isinstance(row, Mapping) and all(
+        key is None or cell is None or isinstance(cell, str) for key, cell in row.items()
+    )
+
+
+def _renamed(row: Mapping[Any, Any]) -> dict[Any, Any]:
+    """Return a dict with its keys spelt as the columns are; a key that is already spelt so comes first."""
+    return {
+        name if (name := _column_of(str(key))) and name not in row else key: cell for key, cell in row.items()
+    }
+
+
+def _read_table(table: Table) -> list[tuple[str, dict[str, Any]]]:
+    if table.labels or (table.columns and not any(name in COLUMNS for name in table.columns)):
+        _check_columns(list(table.columns))
+    places = [f"row {label!r}" for label in table.labels]
+    rows = _read(dict(enumerate(table.records())), places, is_text=True)
+    _check_spellings(rows.values(), ("key",))
+    if not any(fields["function"] == "append" for fields in rows.values()):
+        _check_spellings(rows.values(), ("argument", "result"))
+    return [(places[at], fields) for at, fields in rows.items()]
+
+
+def _fit(table: Table) -> Fit:
+    """Judge a reading of a table by whether each row has a function and times."""
+    try:
+        rows = _read_table(table)
+    except InvalidConfig:
+        return Fit.INVALID
+    return Fit.CONFIRMED if all(isinstance(fields["function"], str) for _, fields in rows) else Fit.INVALID
+
+
+def _check_spellings(rows: Iterable[Mapping[str, Any]], names: tuple[str, ...]) -> None:
+    """Refuse texts that only look alike. The verdict depends on whether they are equal, and a cell cannot say."""
+    seen: dict[str, str] = {}
+    for fields in rows:
+        for name in names:
+            text = fields.get(name)
+            if isinstance(text, str) and (other := seen.setdefault(folded(text), text)) != text:
+                raise InvalidConfig(
+                    f"the history has {name}={text!a} and also {other!a}, which differ only in spaces or in how "
+                    "accents are stored; write them alike, or give a list of Operations if they do differ",
+                    field=name,
+                )
 
 
 def _plain(row: Any) -> Any:
@@ -122,6 +190,11 @@ def _check_columns(given: list[Any]) -> None:
             f"a history has the columns {', '.join(COLUMNS)}, but {', '.join(lacking)} "
             f"{'is' if len(lacking) == 1 else 'are'} missing; there are: {', '.join(map(str, given))}. Rename the columns",
             field=lacking[0],
+        )
+    # Other columns are ignored, but without its keys a history would be judged as that of one object.
+    if "key" in missing and (near := next((name for name in strange if nearest(name, ["key"])), None)):
+        raise InvalidConfig(
+            f"a history has no column {near!r}; did you mean 'key'? Rename it or drop it", field="key"
         )
 
 
@@ -188,6 +261,9 @@ def _values_from_text(rows: Collection[dict[str, Any]]) -> None:
 
 def _value(text: str) -> Any:
     try:
-        return ast.literal_eval(text.strip())
+        # Spreadsheets write TRUE and FALSE.
+        return ast.literal_eval(
+            text.strip().title() if text.strip().lower() in ("true", "false") else text.strip()
+        )
     except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
         return text

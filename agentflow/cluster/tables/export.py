@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from agentflow.cluster.tables import schemas
 from agentflow.cluster.tables.cell_text import fitting, guarded, is_formula, printable, unescaped, unguarded
+from agentflow.cluster.tables.read_back import read_csv, restored
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.paths import path_of
-from agentflow.rows import ANY, COUNT, FLAG, INSTANT, TEXT, Column, Schema
+from agentflow.rows import ANY, TEXT, Schema
 from agentflow.tracebacks import level_of_caller
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
     Raises
     ------
     InvalidConfig
-        If the directory has no tables in that format.
+        If the directory has no tables in that format, or a cell was changed to something that its column cannot hold.
     """
     import pandas as pd
 
@@ -133,6 +134,7 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
             ),
             field="format" if there else "directory",
         )
+    known = {name.lower(): each for name, each in vars(schemas).items() if isinstance(each, Schema)}
     found: dict[str, pd.DataFrame] = {}
     if format == "xlsx":
         sheets = pd.read_excel(book, sheet_name=None, dtype=object, na_values=[""], keep_default_na=False)
@@ -146,15 +148,14 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
                 found[name] = pd.DataFrame(cursor.fetchall(), columns=columns, dtype=object)
     else:
         for path in sorted(folder.glob(f"*.{format}")):
+            if (schema := known.get(path.stem.lower())) is None:
+                continue
             if format == "csv":
-                frame = pd.read_csv(path, dtype="string", na_values=[""], keep_default_na=False)
-                found[path.stem] = _each_text(frame, unguarded)
+                found[path.stem] = _each_text(read_csv(path, schema), unguarded)
             else:
                 found[path.stem] = pd.read_parquet(path, engine="pyarrow")
     return {
-        name: restored(frame, schema)
-        for name, frame in found.items()
-        if isinstance(schema := getattr(schemas, name.upper(), None), Schema)
+        name: restored(frame, known[name.lower()]) for name, frame in found.items() if name.lower() in known
     }
 
 
@@ -235,35 +236,6 @@ def _text(value: Any) -> str | None:
         except Exception as error:
             value = f"<{type(value).__name__}: no repr, {type(error).__name__}>"
     return printable(str(value))
-
-
-def restored(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
-    """Give a table that was read the dtypes of its schema."""
-    known = {column.name: column for column in schema.columns}
-    return frame.assign(
-        **{name: _restored(frame[name], known[name]) for name in frame.columns if name in known}
-    )
-
-
-def _restored(series: pd.Series[Any], column: Column) -> pd.Series[Any]:
-    import pandas as pd
-
-    if column.categories:
-        kind = pd.CategoricalDtype(list(column.categories), ordered=column.ordered)
-        return series.astype("object").where(series.notna(), None).astype(kind)
-    if column.kind == INSTANT:
-        return pd.to_datetime(series, utc=True, format="ISO8601").astype("datetime64[us, UTC]")
-    if column.kind in (TEXT, ANY):
-        return series.astype("string")
-    if column.kind == COUNT:
-        values = [pd.NA if pd.isna(value) else int(value) for value in series]
-        return pd.Series(values, dtype="Int64", index=series.index)
-    if column.kind == FLAG:
-        values = [pd.NA if pd.isna(value) else str(value) in ("True", "1", "TRUE") for value in series]
-        return pd.Series(values, dtype="boolean", index=series.index)
-    return pd.Series(
-        [float("nan") if pd.isna(v) else float(v) for v in series], dtype="float64", index=series.index
-    )
 
 
 def _cells(frame: pd.DataFrame) -> Iterator[tuple[Any, ...]]:

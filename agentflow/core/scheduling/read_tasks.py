@@ -7,6 +7,7 @@ allowed. An empty cell is a setting that was not given.
 from __future__ import annotations
 
 import builtins
+import functools
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -14,10 +15,15 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from agentflow.core.scheduling.check_settings import SPELLINGS, brief, check_fields, nearest, respelt
+from agentflow.core.scheduling.task_tables import TaskNames, check_task_table
 from agentflow.core.scheduling.tasks import Backoff, TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.ids import TaskId
 from agentflow.numeric import is_blank, number
+from agentflow.user_files.grids import grid_of, grid_of_records
+from agentflow.user_files.header import Layout
+from agentflow.user_files.tables import Fit, Table, read_table
+from agentflow.user_files.text import folded
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -138,42 +144,59 @@ def entries_of(tasks: Any, read: Read = lambda value: value) -> Iterator[TaskEnt
             f"tasks={brief(tasks)}: 'tasks' is a list of tasks, each a dict with an 'id'", field="tasks"
         )
     found = [_settings_of(row, at) for at, row in enumerate(rows)]
-    ids = {settings["id"] for settings in found}
+    ids = TaskNames(settings["id"] for settings in found)
     return (_entry(settings, ids, read) for settings in found)
 
 
-def _rows_of(table: Any) -> list[Row] | None:
+def _rows_of(source: Any) -> list[Row] | None:
     """Return the rows of a table as dicts, one per task; None if it is not a table."""
-    for method in ("to_dicts", "to_pylist"):  # polars, pyarrow
-        if callable(getattr(table, method, None)):
-            return _joined(getattr(table, method)())
-    if not (hasattr(table, "columns") and callable(getattr(table, "to_dict", None))):
+    grid = grid_of(source)
+    if grid is None and _are_rows(source):
+        grid = grid_of_records(source)
+    if grid is None:
         return None
-    if "id" not in map(field_of, table.columns):
-        table = (
-            table.rename_axis("id").reset_index()
-            if str(table.index.dtype) in ("object", "str", "string")
-            else table
-        )
-    return _joined(table.to_dict("records"))
+    table = read_table(grid, _LAYOUT, _fit)
+    check_task_table(table, _LAYOUT)
+    return _joined(table)
 
 
-def _joined(rows: list[dict[Any, Any]]) -> list[Row]:
-    """Join rows that differ only in the dependency: some tables have one row per edge.
+def _are_rows(tasks: Any) -> bool:
+    """Whether a list holds the rows of a csv file or a DataFrame. What `to_dict` writes is read verbatim."""
+    if not isinstance(tasks, list | tuple) or not tasks or type(tasks[0]) is not dict:
+        return False
+    keys = tasks[0].keys() - {None}
+    if not all(type(row) is dict and row.keys() - {None} == keys for row in tasks):
+        return False
+    cells = [row[key] for row in tasks for key in keys]
+    if not all(cell is None or isinstance(cell, str | int | float) for cell in cells):
+        return False
+    has_gap = any(cell is None or cell == "" or cell != cell for cell in cells)
+    if all(field_of(key) not in (None, "id") for key in keys):
+        return False  # Tasks without ids, which are refused one by one.
+    return has_gap or not keys <= FIELDS or any(None in row for row in tasks)
 
-    Blank rows are skipped: spreadsheets have them between tasks, and at the end.
-    """
+
+def _fit(table: Table) -> Fit:
+    """Judge a reading of a table by whether its tasks are valid and their dependencies exist."""
+    try:
+        nodes = [entry.node for entry in entries_of(_joined(table))]
+    except InvalidConfig:
+        return Fit.INVALID
+    needed = {task for node in nodes for task in node.dependencies}
+    if not needed <= {node.id for node in nodes} or any(node.id in node.dependencies for node in nodes):
+        return Fit.INVALID
+    return Fit.CONFIRMED if needed else Fit.VALID
+
+
+def _joined(table: Table) -> list[Row]:
+    """Join rows that differ only in the dependency: some tables have one row per edge."""
     known: dict[Any, Row] = {}
     found: list[Row] = []
-    for at, row in enumerate(rows):
-        if all(map(is_blank, row.values())):
-            continue
-        settings = _settings_of(row, at, cells=True)
+    for at, (label, row) in enumerate(zip(table.labels, table.records(), strict=True)):
+        given = {table.headings[name]: cell for name, cell in row.items()}
+        settings = _settings_of(given, label if isinstance(label, int) else at, cells=True)
         before = known.get(settings["id"])
-        rest = {field: value for field, value in settings.items() if field != "dependencies"}
-        if before is None or rest != {
-            field: value for field, value in before.items() if field != "dependencies"
-        }:
+        if before is None or {**settings, "dependencies": None} != {**before, "dependencies": None}:
             known[settings["id"]] = settings
             found.append(settings)
         else:
@@ -207,7 +230,7 @@ class Single(str):
 def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
     """Return a task's settings by field name, without the empty ones.
 
-    With `cells` they are those of a table, whose lists are text and whose blanks are empty.
+    With `cells` they are those of a table, whose lists are text and whose names may have become numbers.
     """
     if type(row) is Row:
         return row
@@ -230,7 +253,7 @@ def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
                 value=value,
                 task=row.get("id"),
             )
-        if is_blank(value) and (cells or not value or not isinstance(value, str)):
+        if is_blank(value) and not (isinstance(value, str) and value):
             continue
         if field in found:
             raise InvalidConfig(
@@ -239,13 +262,18 @@ def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
             )
         if field == "dependencies" and (cells or word != field) and _is_one(value):
             value = Single(name_in(value, f"{place}: {word}"))
+        elif cells and field in ("name", "group", "locks") and number(value) is not None:
+            value = name_in(value, f"{place}: {word}")
         found[field], found.words[field] = value, word
     if "id" not in found:
         other = next((f"; is it {name!r}?" for name in ("name", "fn") if isinstance(row.get(name), str)), "")
-        raise InvalidConfig(f"{place} has no 'id'{other}: {brief(dict(row))}", field="id", value=row)
+        advice = (
+            ". Fill it in or remove the row; pandas reads ids such as NA as empty unless keep_default_na=False"
+            if cells
+            else ""
+        )
+        raise InvalidConfig(f"{place} has no 'id'{other}: {brief(dict(row))}{advice}", field="id", value=row)
     found["id"] = name_in(found["id"], f"{place}: id")
-    if cells:
-        found["id"] = found["id"].strip()
     return found
 
 
@@ -265,6 +293,7 @@ def _advice(word: Any) -> str:
     return f"; it can have {', '.join(_WORDS)}. Put anything else into 'metadata'"
 
 
+@functools.lru_cache(maxsize=256)
 def field_of(word: Any) -> str | None:
     """Find the setting that a word means.
 
@@ -281,6 +310,17 @@ def field_of(word: Any) -> str | None:
     return word if word in FIELDS or word in CALL or word == "call" else None
 
 
+_LAYOUT: Final = Layout(
+    what="the table of tasks",
+    field="tasks",
+    name_of=field_of,
+    required=("id",),
+    index="id",
+    numbers=("estimated_duration_secs", "timeout_secs", "retries", "retry_count", "priority"),
+    is_closed=True,
+)
+
+
 def name_in(value: Any, place: str) -> TaskId:
     """Read a task's name in a table or a file, where one of digits has become a number."""
     if isinstance(value, str):
@@ -293,7 +333,7 @@ def name_in(value: Any, place: str) -> TaskId:
     return str(int(found)) if float(found).is_integer() else str(found)
 
 
-def _entry(settings: Row, ids: set[TaskId], read: Read) -> TaskEntry:
+def _entry(settings: Row, ids: TaskNames, read: Read) -> TaskEntry:
     task = settings["id"]
     call = settings.pop("call", None)
     parts = {word: settings.pop(word) for word in CALL if word in settings}
@@ -307,11 +347,9 @@ def _entry(settings: Row, ids: set[TaskId], read: Read) -> TaskEntry:
         call = parts
     before = settings.get("dependencies")
     if isinstance(before, Single):
-        settings["dependencies"] = _names_in(before, ids)
+        settings["dependencies"] = ids.read(before)
     elif isinstance(before, list | tuple):
-        names = [
-            part for each in before for part in (_names_in(each, ids) if isinstance(each, Single) else [each])
-        ]
+        names = [part for each in before for part in (ids.read(each) if isinstance(each, Single) else [each])]
         settings["dependencies"] = [
             name_in(each, f"task {task!r}: a dependency") for each in names if not is_blank(each)
         ]
@@ -333,19 +371,6 @@ def _entry(settings: Row, ids: set[TaskId], read: Read) -> TaskEntry:
         text = respelt(error, settings.words.get(getattr(error, "field", ""), ""))
         named = "" if getattr(error, "task", None) == task else f"task {task!r}: "
         raise InvalidConfig(f"{named}{text}", **{**vars(error), "task": task}) from None
-
-
-def _names_in(text: str, ids: set[TaskId]) -> list[TaskId]:
-    """Read one name, or several with separators between them: the ids of the tasks decide."""
-    if text in ids:
-        return [str(text)]
-    if not text.strip("[](){} "):
-        return []  # a list without anything in it, written into a cell
-    for between in (r"[,;|\[\]()'\"\n]+", r"[\s,;|\[\]()'\"]+"):
-        parts = [part.strip() for part in re.split(between, text) if part.strip()]
-        if parts and ids.issuperset(parts):
-            return parts
-    return [str(text)]
 
 
 def _backoff(given: Mapping[Any, Any]) -> Backoff:
@@ -388,6 +413,14 @@ def nodes_of(graph: nx.DiGraph[Any]) -> list[TaskNode]:
                 f"two nodes of the graph have the id {task!r}: {seen[task]!r} and {node!r}", task=task
             )
         seen[task] = node
+    for node, task in ids.items():
+        # The nodes of a graph made from a table of edges have no attributes.
+        if (plain := folded(task)) != task and plain in seen and not graph.nodes[node]:
+            raise DuplicateTask(
+                f"the nodes {task!a} and {plain!a} differ only in spaces or in how accents are stored; write "
+                "them alike in the table of edges, for example with .str.strip()",
+                task=plain,
+            )
     return [
         _node(task, graph.nodes[node], [ids[other] for other in graph.predecessors(node) if other in ids])
         for node, task in ids.items()
