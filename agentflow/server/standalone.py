@@ -12,7 +12,6 @@ import logging
 import os
 import secrets
 import signal
-import socket
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -36,7 +35,7 @@ from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.tcp import Address, Credentials, Role
 from agentflow.transport.tcp.addresses import spell
-from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in, who_listens
+from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in, own_host, who_listens
 
 __all__ = ["run_master", "run_worker"]
 
@@ -221,7 +220,7 @@ def run_worker(
         ClusterLocks(locks)  # a database that cannot work is refused now, not at the first lock
     # The first process of a container gets no signal that it does not ask for.
     signal.signal(signal.SIGTERM, _leave)
-    found = asyncio.run(_first_masters(credentials, masters, wait_secs))
+    found, here = asyncio.run(_first_masters(credentials, masters, wait_secs))
     log_to_stderr(name, json=log_json)
     warn_of_a_file(name, locks)
     worker = _Worker(name, began=began, credentials=credentials, masters=found, trace_limit=TRACE_LIMIT)
@@ -231,7 +230,6 @@ def run_worker(
         pages = None if metrics is None else worker.show(metrics)
         # A life that begins later has a greater number.
         life = int(10 * (time.time() - began))
-        here = _address_towards(next(iter(found.values())))
         host, port = _listen(worker, listen or (here, 0))
         # Whoever connects to the cluster reads there where its workers and its values are.
         told = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: values.url}
@@ -272,12 +270,13 @@ def warn_of_a_file(name: NodeId, locks: str | None) -> None:
 
 async def _first_masters(
     credentials: Credentials, addresses: tuple[Address, ...], wait_secs: float
-) -> dict[NodeId, Address]:
-    """Find the masters that answer, or the first one that does so in time."""
+) -> tuple[dict[NodeId, Address], str]:
+    """Wait for a master; return those that answer, and the address from which this machine reaches the first."""
     limit = time.monotonic() + wait_secs
     while True:
         try:
-            return await find_masters(credentials, addresses, CONTACT_SECS)
+            found = await find_masters(credentials, addresses, CONTACT_SECS)
+            return found, await own_host(credentials, next(iter(found.values())), CONTACT_SECS)
         except NoResponders:
             if not time.monotonic() < limit:
                 raise
@@ -303,11 +302,3 @@ def _listen(node: NodeProcess, address: Address) -> Address:
             f"{node.id} cannot listen at {spell(address)}: {fact}; name a free port of this machine with --listen",
             field="listen",
         ) from None
-
-
-def _address_towards(place: Address) -> str:
-    """Return the address of this machine from which it reaches another; nothing is sent."""
-    family, kind, protocol, _, address = socket.getaddrinfo(*place, type=socket.SOCK_DGRAM)[0]
-    with socket.socket(family, kind, protocol) as probe:
-        probe.connect(address)
-        return str(probe.getsockname()[0])

@@ -2,16 +2,34 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
 from agentflow.errors import InvalidConfig
 from agentflow.transport.tcp.peer import Address
 
-__all__ = ["PORT", "named_addresses", "read_address", "read_addresses", "spell"]
+__all__ = ["PORT", "named_addresses", "next_address_delay", "read_address", "read_addresses", "spell"]
 
 PORT: Final = 6767
 """Where a master listens, unless something else is said."""
+
+
+def next_address_delay(host: str) -> float | None:
+    """Return asyncio's `happy_eyeballs_delay`: after so many seconds, the next address of a name is tried as well.
+
+    Without it, a silent IPv6 address would use up the time limit and hide a working IPv4 one (RFC 8305).
+
+    Examples
+    --------
+    >>> next_address_delay("m1.lab"), next_address_delay("::1")
+    (0.25, None)
+    """
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return 0.25
+    return None
 
 
 def spell(address: Address) -> str:

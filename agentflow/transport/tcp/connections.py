@@ -21,6 +21,7 @@ import msgspec
 from agentflow.errors import Closed
 from agentflow.forks import in_children
 from agentflow.ids import NodeId
+from agentflow.transport.tcp.addresses import next_address_delay
 from agentflow.transport.tcp.credentials import Credentials
 from agentflow.transport.tcp.dialling import Dialler
 from agentflow.transport.tcp.frames import Kind, frame
@@ -166,7 +167,9 @@ class Connections:
         self._links.add(link)
         try:
             async with asyncio.timeout(self._limits.hello_s):
-                await asyncio.get_running_loop().create_connection(lambda: link, *address)
+                await asyncio.get_running_loop().create_connection(
+                    lambda: link, *address, happy_eyeballs_delay=next_address_delay(address[0])
+                )
                 await link.settled.wait()
         except (OSError, TimeoutError) as error:
             _log.debug("%s could not connect to %s at %s: %s", self._me.id, peer, address, error)

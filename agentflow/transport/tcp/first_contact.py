@@ -18,14 +18,14 @@ from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.ids import NodeId
 from agentflow.paths import path_of
 from agentflow.transport.certificates import CERTIFICATE, Identity, Role
-from agentflow.transport.tcp.addresses import spell
+from agentflow.transport.tcp.addresses import next_address_delay, spell
 from agentflow.transport.tcp.credentials import Credentials
 from agentflow.transport.tcp.links import Links
 from agentflow.transport.tcp.peer import Address
 from agentflow.transport.tcp.refusals import Reason, advice_on
 from agentflow.transport.tcp.tunnel import reason_of
 
-__all__ = ["credentials_for", "find_masters", "let_in", "who_listens"]
+__all__ = ["credentials_for", "find_masters", "let_in", "own_host", "who_listens"]
 
 _log = logging.getLogger("agentflow")
 
@@ -140,10 +140,26 @@ async def who_listens(credentials: Credentials, address: Address, timeout_s: flo
     Refused
         Somebody does, who is not a node of this cluster.
     """
+    return (await _contact(credentials, address, timeout_s))[0]
+
+
+async def own_host(credentials: Credentials, address: Address, timeout_s: float) -> str:
+    """Return the IP address from which this machine reaches a node; errors are those of `who_listens`.
+
+    It connects, because only that shows which of a name's addresses works.
+    """
+    return (await _contact(credentials, address, timeout_s))[1]
+
+
+async def _contact(credentials: Credentials, address: Address, timeout_s: float) -> tuple[Identity, str]:
     place = spell(address)
     try:
         async with asyncio.timeout(timeout_s):
-            _, writer = await asyncio.open_connection(*address, ssl=credentials.context(server_side=False))
+            _, writer = await asyncio.open_connection(
+                *address,
+                ssl=credentials.context(server_side=False),
+                happy_eyeballs_delay=next_address_delay(address[0]),
+            )
     except TimeoutError:
         raise NoResponders(f"{place} does not answer within {timeout_s:g} s") from None
     except ssl.SSLCertVerificationError as error:
@@ -162,9 +178,10 @@ async def who_listens(credentials: Credentials, address: Address, timeout_s: flo
         fact = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error
         raise NoResponders(f"{place}: {fact}") from None
     shown = writer.get_extra_info("peercert") or {}
+    here = writer.get_extra_info("sockname")[0]
     writer.close()
     names = [value for kind, value in shown.get("subjectAltName", ()) if kind == "URI"]
     identity = Identity.parse(names[0]) if len(names) == 1 else None
     if identity is None or identity.cluster != credentials.cluster:
         raise Refused(f"{place} is not a node of cluster {credentials.cluster!r}; it shows {names}")
-    return identity
+    return identity, here

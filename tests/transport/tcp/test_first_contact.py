@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.transport.certificates import Role, issue, make_authority
 from agentflow.transport.tcp import Credentials
-from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in
+from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in, own_host
 
 
 @pytest.fixture
@@ -40,6 +41,34 @@ def test_masters_are_found_by_the_certificates_that_they_show(net, me):
                 await find_masters(me, [silent], 20.0)
 
     asyncio.run(main())
+
+
+def test_a_silent_address_of_a_name_does_not_hide_one_that_works(net, me, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    async def main(silent):
+        async with net() as start:
+            await start("m1")
+            works = start.addresses["m1"]
+
+            def both(host, port, *args, **kwargs):
+                places = [silent, works] if host == "m1.test" else [(host, port)]
+                return [found for place in places for found in resolve(*place, *args, **kwargs)]
+
+            monkeypatch.setattr(socket, "getaddrinfo", both)
+            named = start.addresses["m1"] = ("m1.test", works[1])
+            assert await find_masters(me, [named], 20.0) == {"m1": named}
+            assert await own_host(me, named, 20.0) == "127.0.0.1"
+            worker = await start("w1", "worker")
+            worker.links.keep("m1")
+            assert await worker.change() == ("m1", True)
+
+    # A listener whose queue is full does not answer.
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
+        socket.create_connection(full.getsockname()),
+    ):
+        asyncio.run(main(full.getsockname()))
 
 
 def test_it_is_told_who_listens_that_is_not_a_master(net, me, tmp_path):
