@@ -5,6 +5,7 @@ Law: the authority's key is never among them.
 
 from __future__ import annotations
 
+import base64
 import json
 from pathlib import Path
 from typing import Any
@@ -22,14 +23,15 @@ def secrets_of(folder: Path) -> str:
     Each has `ca.pem`, and `NAME.cert.pem` and `NAME.key.pem` for each of its nodes.
     """
     certificates = CertificateFolder(folder)
-    found: dict[Role, dict[str, str]] = {}
+    # A role without nodes has an empty secret, so that the key of its last node is removed too.
+    found: dict[Role, dict[str, bytes]] = {role: {} for role in Role}
     for name, (identity, _) in certificates.nodes().items():
-        of_role = found.setdefault(identity.role, {})
+        of_role = found[identity.role]
         place = certificates.folder / name
-        of_role[AUTHORITY] = (place / AUTHORITY).read_text("ascii")
+        of_role[AUTHORITY] = (place / AUTHORITY).read_bytes()
         for file in (CERTIFICATE, KEY):
-            of_role[f"{name}.{file}"] = (place / file).read_text("ascii")
-    if not found:
+            of_role[f"{name}.{file}"] = (place / file).read_bytes()
+    if not any(found.values()):
         raise InvalidConfig(f"{folder} has no certificates; make them with `agentflow certs`", field="folder")
     return json.dumps(
         {
@@ -41,5 +43,7 @@ def secrets_of(folder: Path) -> str:
     )
 
 
-def _secret(name: str, files: dict[str, str]) -> dict[str, Any]:
-    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": files}
+def _secret(name: str, files: dict[str, bytes]) -> dict[str, Any]:
+    # Not `stringData`: the server does not track its keys, so `kubectl apply --server-side` would never remove one.
+    data = {file: base64.b64encode(content).decode() for file, content in files.items()}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import json
 import re
@@ -27,7 +28,7 @@ class Pods:
         self.disks = disks
         self.objects = objects_in(folder)
         secrets = json.loads(agentflow("certs", "certs", "--secrets", cwd=folder))["items"]
-        self.secrets = {each["metadata"]["name"]: each["stringData"] for each in secrets}
+        self.secrets = {each["metadata"]["name"]: each["data"] for each in secrets}
 
     def container(self, kind, name, ordinal=0):
         """Return the container of a pod."""
@@ -73,7 +74,7 @@ class Pods:
         )
         for file, text in files.items():
             file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
+            file.write_bytes(base64.b64decode(text))
 
 
 def objects_in(folder):

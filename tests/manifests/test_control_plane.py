@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 
 import pytest
@@ -107,6 +108,21 @@ def test_one_master_at_a_time_may_be_evicted(plane, folder):
     unready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
     plane.kubectl("patch", "pod", "master-1", SPACE, "--subresource=status", f"--patch={json.dumps(unready)}")
     plane.until(lambda: allowed() == 0)
+
+
+def test_applying_the_secrets_again_removes_the_keys_of_nodes_that_are_gone(plane, tmp_path):
+    def apply():
+        said = agentflow("certs", "certs", "--secrets", cwd=tmp_path)
+        plane.kubectl("apply", "--namespace=keys", "--server-side", "-f", "-", said=said)
+        secrets = plane.get("secrets", "--namespace=keys")["items"]
+        return {key.partition(".")[0] for each in secrets for key in each.get("data", ())}
+
+    plane.kubectl("create", "namespace", "keys")
+    agentflow("certs", "certs", "--nodes", "m1,w1,w2", "--clients", "me", cwd=tmp_path)
+    assert apply() == {"ca", "m1", "w1", "w2", "me"}
+    for name in ("w2", "me"):
+        shutil.rmtree(tmp_path / "certs" / name)
+    assert apply() == {"ca", "m1", "w1"}
 
 
 def test_docker_compose_reads_its_file(programs, tmp_path):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import re
+import shutil
 
 import kubernetes_validate
 import pytest
@@ -18,6 +20,7 @@ from agentflow.manifests.compose import compose_files
 from agentflow.manifests.folder import write_files
 from agentflow.manifests.kubernetes import kubernetes_files
 from agentflow.manifests.plan import Plan
+from agentflow.manifests.secrets import secrets_of
 from agentflow.manifests.templates import scalar
 
 BUCKET = "s3://a:b@bucket/va lues?x=$HOME&y=$(POD_NAME)#'\"{}[]: !"
@@ -82,13 +85,27 @@ def test_masters_find_each_other_before_any_is_ready(objects):
 def test_secrets_have_the_keys_of_nodes_and_never_that_of_the_authority(tmp_path):
     agentflow("certs", "certs", "--nodes", "m1,w1", "--clients", "me", cwd=tmp_path)
     said = agentflow("certs", "certs", "--secrets", cwd=tmp_path)
-    found = {each["metadata"]["name"]: set(each["stringData"]) for each in json.loads(said)["items"]}
+    found = {each["metadata"]["name"]: set(each["data"]) for each in json.loads(said)["items"]}
     assert found == {
         f"{role}s": {"ca.pem", f"{name}.cert.pem", f"{name}.key.pem"}
         for role, name in (("master", "m1"), ("worker", "w1"), ("client", "me"))
     }
     authority = (tmp_path / "certs" / "authority" / "ca-key.pem").read_text().splitlines()[1]
-    assert authority not in said
+    texts = [
+        base64.b64decode(text).decode()
+        for each in json.loads(said)["items"]
+        for text in each["data"].values()
+    ]
+    assert (tmp_path / "certs" / "w1" / "key.pem").read_text() in texts
+    assert authority not in "".join([said, *texts])
+    shutil.rmtree(tmp_path / "certs" / "me")
+    emptied = {each["metadata"]["name"]: each for each in json.loads(secrets_of(tmp_path / "certs"))["items"]}
+    assert emptied["clients"]["data"] == {}, "applying it removes the key of the last client"
+
+
+def test_pods_that_run_code_of_users_have_a_first_process_that_reaps(objects):
+    for pod in (("StatefulSet", "worker"), ("Deployment", "notebook")):
+        assert objects[pod]["spec"]["template"]["spec"]["shareProcessNamespace"] is True
 
 
 def test_text_of_users_stays_text():

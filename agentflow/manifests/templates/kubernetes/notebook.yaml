@@ -21,6 +21,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # The pod's pause container is then process 1, and reaps the processes that kernels leave behind.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

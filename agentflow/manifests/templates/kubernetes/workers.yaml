@@ -36,6 +36,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # The pod's pause container is then process 1, and reaps the processes that tasks leave behind.
+      shareProcessNamespace: true
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
