@@ -39,7 +39,7 @@ class Served(ClusterBase):
         token : str, optional
             What the address must carry for the first visit of a browser; by default a random one.
         public_host : str, optional
-            The name by which others reach it, such as that of a proxy.
+            The name by which others reach it, such as that of a proxy: "af.lab" or "af.lab:8443".
 
         Returns
         -------
@@ -49,7 +49,7 @@ class Served(ClusterBase):
         Raises
         ------
         InvalidConfig
-            If it cannot listen there, or the token is too short.
+            If it cannot listen there, the token is too short, or `public_host` is not the name of a host.
 
         Examples
         --------

@@ -6,9 +6,11 @@ refused: a page of somebody else could have it lead here, and would then be aske
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import hmac
 import ipaddress
+import re
 import secrets
 import socket
 from collections.abc import Iterable
@@ -22,6 +24,8 @@ __all__ = ["Access", "names_here"]
 SHORTEST: Final = 16
 """Characters that a token of one's own must have: it is all that keeps others out."""
 
+USUAL_PORTS: Final = {"http": 80, "https": 443}
+
 
 class Access:
     """Judges requests.
@@ -33,7 +37,7 @@ class Access:
     names : iterable of str
         Names, beside `localhost` and numeric addresses, under which the server is reached.
     public_host : str, optional
-        The name of a proxy that leads to it.
+        The name of a proxy that leads to it, with or without a port, or its URL.
 
     Examples
     --------
@@ -56,8 +60,8 @@ class Access:
             )
         self.is_random = token is None
         self.token = secrets.token_urlsafe(24) if token is None else token
-        self._public_host = (public_host or "").lower()
-        self._names = {each.lower() for each in names} | {self._public_host}
+        self._public_name, self._public_port = _read_public_host(public_host) if public_host else ("", None)
+        self._names = {each.lower() for each in names} | {self._public_name}
         # The same token gives the same cookie, so that a page finds a server again that was started anew.
         self.cookie = hmac.new(self.token.encode(), b"cookie", hashlib.sha256).hexdigest()
         self.cookie_name = f"agentflow-{hashlib.sha256(self.cookie.encode()).hexdigest()[:12]}"
@@ -92,14 +96,36 @@ class Access:
         >>> access.is_own_page("http://127.0.0.1:8888", "127.0.0.1:6768"), access.is_own_page("null", "af.lab")
         (False, False)
         """
-        place = urlsplit(origin).netloc.lower()
+        try:
+            page = urlsplit(origin)
+            port = page.port or USUAL_PORTS.get(page.scheme)
+        except ValueError:
+            return False
         # A proxy may hand on requests under the name by which it knows this server.
-        return bool(place) and (place == host.lower() or _name_of(place) == self._public_host)
+        is_public = page.hostname == self._public_name and self._public_port in (None, port)
+        return bool(page.netloc) and (page.netloc.lower() == host.lower() or is_public)
 
 
 def names_here(listen_host: str) -> set[str]:
     """Return the names of this machine under which a server is reached that listens there."""
     return {listen_host} if _is_loopback(listen_host) else {listen_host, socket.gethostname()}
+
+
+def _read_public_host(given: object) -> tuple[str, int | None]:
+    """Return the name and the port, if there is one, of "af.lab", "af.lab:8443" or "https://af.lab:8443/etl/"."""
+    if isinstance(given, str):
+        if _is_numeric(given):
+            return given.lower(), None
+        with contextlib.suppress(ValueError):  # it is refused below
+            parts = urlsplit(given if "://" in given else f"//{given}")
+            name = parts.hostname or ""
+            if _is_numeric(name) or re.fullmatch(r"[\w.-]+", name):
+                return name.encode("idna").decode(), parts.port
+    raise InvalidConfig(
+        f"public_host={given!r} is not the name of a host; write it as in the browser's address bar, such as "
+        '"af.lab" or "af.lab:8443"',
+        field="public_host",
+    )
 
 
 def _name_of(host: str) -> str:

@@ -28,6 +28,7 @@ from agentflow.notebook.own_nodes import are_alone
 from agentflow.web.access import Access, names_here
 from agentflow.web.connection import Connection
 from agentflow.web.files import Files, Start
+from agentflow.web.jupyterhub import hub_origin, proxied_url
 from agentflow.web.shared_view import SharedView
 from agentflow.web_server import WebServer, read_listen
 
@@ -75,7 +76,7 @@ class Page:
         self._views: dict[str, SharedView] = {}
         self._lock = threading.Lock()
         host = read_listen(PORT if listen is None else listen)[0]
-        self._access = access = Access(token, names_here(host), public_host)
+        self._access = access = Access(token, names_here(host), public_host or hub_origin())
         application = Application(
             [
                 ("/", Start, {"access": access}),
@@ -92,13 +93,14 @@ class Page:
 
     @property
     def url(self) -> str:
-        """Its address, with the token."""
+        """Its address on this machine, with the token."""
         return f"{self._server.url}/?token={quote(self._access.token, safe='')}"
 
     @property
     def shown_url(self) -> str:
         """The address as it may stand in a notebook or a log, which others may read: without a token that stays."""
-        return self.url if self._access.is_random else f"{self._server.url}/?token=..."
+        token = quote(self._access.token, safe="") if self._access.is_random else "..."
+        return f"{proxied_url(self._server.url)}/?token={token}"
 
     def close(self) -> None:
         """End it; the cluster goes on. A second time does nothing."""
@@ -128,7 +130,7 @@ class Page:
         may = "with control" if self.control else "read only"
         said = f"Open the page of {escape(self._cluster.called)}"
         if self._access.is_random:
-            said = f"<a href='{escape(self.url)}' target='_blank' rel='noopener'>{said}</a>"
+            said = f"<a href='{escape(self.shown_url)}' target='_blank' rel='noopener'>{said}</a>"
         else:
             said = f"{said} at {escape(self.shown_url)}"
         return f"<p>{said}, {may}</p>"

@@ -2,11 +2,13 @@
 
 import asyncio
 import socket
+from urllib.parse import urlsplit
 
 import pytest
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
+from agentflow.web.access import Access
 
 
 class Talker:
@@ -57,6 +59,40 @@ def test_a_proxy_is_known_by_its_name(cluster, play):
         one = await browser(page).connect(Host="af.lab", Origin="https://af.lab")
         entered = await one.get(page.url, Host="af.lab", **{"X-Forwarded-Proto": "https"})
         assert "Secure" in entered.headers["Set-Cookie"]
+
+    play(visit)
+    page.close()
+
+
+@pytest.mark.parametrize("given", ["af.lab:8443", "AF.lab:8443", "https://af.lab:8443/etl/"])
+def test_a_proxy_with_a_port_is_known_and_pages_of_its_other_ports_are_not(given):
+    access = Access(public_host=given)
+    assert access.is_ours("af.lab:8443")
+    assert access.is_ours("af.lab"), "nginx's $host has no port"
+    assert not access.is_ours("other.lab:8443")
+    assert access.is_own_page("https://af.lab:8443", "127.0.0.1:6768")
+    for origin in ("https://af.lab", "https://af.lab:9000", "https://af.lab:x", "null"):
+        assert not access.is_own_page(origin, "127.0.0.1:6768")
+    assert Access(public_host="af.lab:443").is_own_page("https://af.lab", "127.0.0.1:6768")
+
+
+@pytest.mark.parametrize("given", ["af.lab:port", "af lab", "*.lab", "a.lab,b.lab", ":8443", "[::1", 8443])
+def test_a_public_host_that_could_never_match_is_refused(given):
+    with pytest.raises(af.InvalidConfig, match="is not the name of a host"):
+        Access(public_host=given)
+
+
+@pytest.mark.parametrize("origin", ["", "https://hub.lab"])
+def test_on_a_jupyterhub_the_link_leads_through_the_proxy(cluster, play, monkeypatch, origin):
+    monkeypatch.setenv("JUPYTERHUB_SERVICE_PREFIX", "/user/ada/")
+    monkeypatch.setenv("JUPYTERHUB_PUBLIC_URL", origin and f"{origin}/user/ada/")
+    page = cluster.serve(0, public_host=None if origin else "hub.lab")
+    local = urlsplit(page.url)
+    assert local.hostname == "127.0.0.1"
+    assert f"href='{origin}/user/ada/proxy/{local.port}/?{local.query}'" in page._repr_html_()
+
+    async def visit(browser):
+        await browser(page).connect(Host="hub.lab", Origin="https://hub.lab")
 
     play(visit)
     page.close()
