@@ -1,10 +1,12 @@
 """The masters of several machines are replaced, and nobody else is told by hand."""
 
+import asyncio
 import signal
 
 import pytest
 
 import agentflow as af
+from agentflow.cluster.processes.mirrors import Mirrors
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -80,3 +82,23 @@ def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
         start(machines, master)
     with af.connect(machines.places["m3"], tls=machines.certs / "me", timeout=SOON) as late:
         assert (set(late.masters), late.client("c").get("key", timeout=SOON)) == ({"m2", "m3"}, 1)
+
+
+def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(machines, monkeypatch):
+    ask, delay_secs = Mirrors._ask, 1.0
+
+    async def ask_slowly(self, node, *args):
+        if node == "m2" and self.sight(node) is None:
+            await asyncio.sleep(delay_secs)
+        await ask(self, node, *args)
+
+    monkeypatch.setattr(Mirrors, "_ask", ask_slowly)
+    start(machines, "m1")
+    start(machines, "m2", "--join")
+    with af.connect(machines.places.values(), tls=machines.certs / "me", timeout=SOON) as admin:
+        assert admin.add_master(timeout=SOON).id == "m2"
+        admin.transfer_leadership("m1", timeout=SOON)
+    delay_secs = SOON
+    with machines.connect() as late:  # it learns of m2 from m1
+        late.shutdown()
+    assert [machines.await_end(name) for name in ("m1", "m2")] == [0, 0]

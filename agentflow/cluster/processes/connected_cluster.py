@@ -49,6 +49,9 @@ KEPT_BYTES: Final = 8 << 30
 CONTACT_SECS: Final = 15.0
 """How long the masters may take to answer, unless it is said otherwise."""
 
+REPORT_SECS: Final = 5.0
+"""How long a new client waits for the state of the masters that answered it."""
+
 FIRST_WORKER_SECS: Final = 5.0
 """How long the first submission waits for a worker, which tells where values are kept."""
 
@@ -135,9 +138,9 @@ def reach(masters: str, tls: str | os.PathLike[str]) -> ConnectedCluster:
 async def _introduced(
     credentials: Credentials, addresses: tuple[Address, ...], timeout_s: float
 ) -> tuple[Introduction, dict[NodeId, Address], dict[NodeId, Address]]:
-    """Learn from the masters that answer how the cluster is set, and where its masters listen: for us, and for nodes.
+    """Return the cluster's settings, the masters that answer with their addresses, and where nodes find the masters.
 
-    The two differ where ports are forwarded.
+    The addresses differ where ports are forwarded.
     """
     found = await find_masters(credentials, addresses, timeout_s)
     process = f"{credentials.name}.{secrets.token_hex(4)}"
@@ -152,7 +155,7 @@ async def _introduced(
     finally:
         await links.close()
     known = {name: place for each in told for name, place in each.masters.items()}
-    return told[0], dict(sorted({**known, **found}.items())), known
+    return told[0], found, known
 
 
 class ConnectedCluster(ProcessCluster):
@@ -187,9 +190,10 @@ class ConnectedCluster(ProcessCluster):
         contact_s = CONTACT_SECS if timeout_s is None else timeout_s
         loops = LoopThread.acquire()
         try:
-            introduction, self._found, self._known = loops.run(_introduced(credentials, addresses, contact_s))
+            introduction, answered, self._known = loops.run(_introduced(credentials, addresses, contact_s))
         finally:
             loops.release()
+        self._found = dict(sorted({**self._known, **answered}.items()))
         self._raft = RaftConfig(**introduction.raft)
         self._health = HealthCheckConfig(**introduction.health)
         self._unreached: list[NodeId] = []
@@ -212,6 +216,8 @@ class ConnectedCluster(ProcessCluster):
         self.read(self._wires.take_over)
         self._opened()
         try:
+            # The leader may answer first; a master that has just answered must not be taken to be down.
+            self.wait(None, lambda: self._are_up(answered), REPORT_SECS)
             if needs_leader:
                 self._open_again()
             else:
@@ -219,6 +225,11 @@ class ConnectedCluster(ProcessCluster):
         except BaseException:
             self.close()
             raise
+
+    def _are_up(self, masters: Iterable[NodeId]) -> bool:
+        """Whether these masters have reported their state, except those that have left the cluster."""
+        fleet = self._fleet
+        return self.read(lambda: all(fleet.state(each) == "up" for each in masters if each in fleet.masters))
 
     def _deploy(self, host: ProcessHost) -> ConnectedDeployment:
         self._fleet = host.fleet = ConnectedFleet(self._found, self._known, self._links, self._mirrors)

@@ -176,7 +176,8 @@ class ConnectedFleet(ProcessFleet):
         called = [each for each in nodes if self.address_of(each)]
         await until(lambda: all(map(self.is_connected, called)), REACH_SECS)
         unreached = [each for each in nodes if not self.is_connected(each)]
-        await self.tell_and_wait(End(), nodes)
+        # Also a master that was connected just now, and is not "up" because it has not reported its state yet.
+        await self._tell_each(End(), [each for each in nodes if each not in unreached])
         await until(lambda: not any(map(self.is_connected, nodes)), END_SECS)
         return [each for each in nodes if each in unreached or self.is_connected(each)]
 

@@ -91,15 +91,15 @@ class ProcessFleet:
 
     async def tell_and_wait(self, operation: Operation, nodes: Iterable[NodeId] | None = None) -> None:
         """Have processes do something, and wait for those that answer in time."""
+        await self._tell_each(operation, [node for node in nodes or self.nodes if self.state(node) == "up"])
 
+    async def _tell_each(self, operation: Operation, nodes: Iterable[NodeId]) -> None:
         async def tell(node_id: NodeId) -> None:
             # One that misses it learns of the masters by their rosters, and of the wires by `SharedWires`.
             with contextlib.suppress(AgentflowError):
                 await ask(self._links, node_id, operation, OPERATION_SECS)
 
-        there = [node for node in nodes or self.nodes if self.state(node) == "up"]
-        if there:
-            await asyncio.gather(*map(tell, there))
+        await asyncio.gather(*map(tell, nodes))
 
     async def measures(self) -> dict[NodeId, bytes | None]:
         """Ask every process for its metrics; None of one that does not answer in time."""
