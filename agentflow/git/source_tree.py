@@ -22,7 +22,9 @@ from importlib.machinery import ModuleSpec
 from importlib.resources.abc import TraversableResources
 from typing import Any, Final
 
+from agentflow.errors import InvalidConfig
 from agentflow.executors.pickling import add_reducer
+from agentflow.user_files.text import wide_encoding
 
 __all__ = ["SourceTree", "tree_of"]
 
@@ -150,6 +152,11 @@ class TreeLoader(importlib.abc.SourceLoader):
 
     def exec_module(self, module: types.ModuleType) -> None:
         """Run the module's code, with imports that find the tree."""
+        # Python's own error for such a file only says that it has null bytes.
+        if self._file and (encoding := wide_encoding(self._tree.read(self._file))):
+            raise InvalidConfig(
+                f"{self._file} is in {encoding}, which Python cannot run; save it as UTF-8", field="path"
+            )
         vars(module)["__builtins__"] = self._tree.builtins
         super().exec_module(module)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
+from agentflow.user_files.text import read_text
 
 __all__ = ["write_files"]
 
@@ -65,4 +66,7 @@ def write_files(
 
 def _is_free(path: Path, text: str) -> bool:
     """Whether a file may be written there: it does not exist, or has this text."""
-    return not path.exists() or (path.is_file() and path.read_text("utf-8", errors="replace") == text)
+    try:
+        return not path.exists() or (path.is_file() and read_text(path, field="out") == text)
+    except InvalidConfig:  # It is not text, so it differs.
+        return False

@@ -12,7 +12,7 @@ from typing import Any
 
 from agentflow.errors import InvalidConfig
 from agentflow.transport.certificate_folder import CertificateFolder
-from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Role
+from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Role, read_pem
 
 __all__ = ["secrets_of"]
 
@@ -28,9 +28,9 @@ def secrets_of(folder: Path) -> str:
     for name, (identity, _) in certificates.nodes().items():
         of_role = found[identity.role]
         place = certificates.folder / name
-        of_role[AUTHORITY] = (place / AUTHORITY).read_bytes()
+        of_role[AUTHORITY] = read_pem(place / AUTHORITY)
         for file in (CERTIFICATE, KEY):
-            of_role[f"{name}.{file}"] = (place / file).read_bytes()
+            of_role[f"{name}.{file}"] = read_pem(place / file)
     if not any(found.values()):
         raise InvalidConfig(f"{folder} has no certificates; make them with `agentflow certs`", field="folder")
     return json.dumps(

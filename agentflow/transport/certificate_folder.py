@@ -25,6 +25,7 @@ from agentflow.transport.certificates import (
     make_authority,
     read_cluster,
     read_identity,
+    read_pem,
     replace_file,
 )
 
@@ -130,11 +131,11 @@ class CertificateFolder:
 
     def _is_trusted(self, authority: Path) -> bool:
         """Whether all nodes trust an authority already."""
-        own = (authority / AUTHORITY).read_bytes()
-        return all(own in (self.folder / name / AUTHORITY).read_bytes() for name in self.nodes())
+        own = read_pem(authority / AUTHORITY)
+        return all(own in read_pem(self.folder / name / AUTHORITY) for name in self.nodes())
 
     def _trust(self, *authorities: Path) -> None:
         """Have all nodes trust these authorities, and no others."""
-        trusted = b"".join((each / AUTHORITY).read_bytes() for each in authorities)
+        trusted = b"".join(read_pem(each / AUTHORITY) for each in authorities)
         for name in self.nodes():
             replace_file(self.folder / name / AUTHORITY, trusted)

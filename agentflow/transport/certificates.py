@@ -20,6 +20,7 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
+from agentflow.user_files.text import read_text
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -35,6 +36,7 @@ __all__ = [
     "make_authority",
     "read_cluster",
     "read_identity",
+    "read_pem",
     "replace_file",
 ]
 
@@ -190,8 +192,8 @@ def issue(
     if not isinstance(days, (int, float)) or not 0 < days <= AUTHORITY_DAYS:
         raise InvalidConfig(f"days={days!r} must be above 0 and at most {AUTHORITY_DAYS:.0f}", field="days")
     try:
-        own = (source / AUTHORITY).read_bytes()
-        signer = serialization.load_pem_private_key((source / AUTHORITY_KEY).read_bytes(), password=None)
+        own = read_pem(source / AUTHORITY)
+        signer = serialization.load_pem_private_key(read_pem(source / AUTHORITY_KEY), password=None)
     except FileNotFoundError as error:
         raise InvalidConfig(
             f"{source} has no authority: {error.filename} is missing; make_authority makes one",
@@ -235,7 +237,7 @@ def read_identity(certificate: Path) -> tuple[Identity, float]:
     from cryptography import x509
 
     try:
-        read = x509.load_pem_x509_certificate(certificate.read_bytes())
+        read = x509.load_pem_x509_certificate(read_pem(certificate))
         identity = Identity.parse(_uri_in(read))
     except (ValueError, x509.ExtensionNotFound) as error:
         raise InvalidConfig(f"{certificate} is not a node's certificate: {error}", field="folder") from None
@@ -251,7 +253,13 @@ def read_cluster(authority: Path) -> str:
     """Return the id of the cluster that an authority vouches for."""
     from cryptography import x509
 
-    return _uri_in(x509.load_pem_x509_certificate(authority.read_bytes())).removeprefix(_SCHEME)
+    return _uri_in(x509.load_pem_x509_certificate(read_pem(authority))).removeprefix(_SCHEME)
+
+
+def read_pem(path: Path) -> bytes:
+    """Return a PEM file as ASCII that ends in one line break, however an editor or a shell has saved it."""
+    # Only comments outside the blocks can have other characters.
+    return read_text(path, field="folder", fallback="latin-1").encode("ascii", "ignore").strip() + b"\n"
 
 
 def _uri_in(certificate: x509.Certificate) -> str:

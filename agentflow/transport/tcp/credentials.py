@@ -14,6 +14,7 @@ from typing import Final
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Identity, Role, read_identity
+from agentflow.user_files.text import wide_encoding
 
 __all__ = ["Credentials"]
 
@@ -111,6 +112,11 @@ class Credentials:
         return tuple(stamps)
 
     def _read(self) -> tuple[Identity, float, ssl.SSLContext, ssl.SSLContext]:
+        for path in (self.folder / name for name in _FILES):
+            if encoding := wide_encoding(path.read_bytes()):
+                raise InvalidConfig(
+                    f"{path} is in {encoding}, which OpenSSL cannot read; save it as UTF-8", field="folder"
+                )
         identity, expires = read_identity(self.folder / CERTIFICATE)
         return (
             identity,
