@@ -18,7 +18,7 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -26,6 +26,7 @@ from agentflow.cluster.call_window import CallWindow, Place
 from agentflow.cluster.submit import Spread
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import InBatches
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.slot_lending import level_here
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_of
@@ -49,16 +50,21 @@ POLL_SECS: Final = 0.05
 """While calls wait, the cluster's slots are counted this often."""
 
 
-class _Call(NamedTuple):
-    """A call and its future; `carried` is what a run takes from the caller's `context`."""
+class _Caller(NamedTuple):
+    """What a run takes from the code that submits it; `context` has its place in a task and its span."""
 
+    level: int
+    span: str
+    settings: CallerSettings
+    context: contextvars.Context
+
+
+class _Call(NamedTuple):
     future: Future[Any]
     fn: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
-    name: str
-    context: contextvars.Context
-    carried: Hashable
+    caller: _Caller
 
 
 class _Running(NamedTuple):
@@ -106,6 +112,7 @@ class ClusterExecutor(Executor):
         self._counted_at = time.monotonic()
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        self._last_caller: _Caller | None = None
         _finish_at_exit()
         _executors.add(self)
 
@@ -124,13 +131,24 @@ class ClusterExecutor(Executor):
 
         As with Python's own pools, do not change the arguments until the call has finished.
         """
+        return self._submit(self._caller(), fn, args, kwargs)
+
+    def _caller(self) -> _Caller:
+        """Describe the calling code; equal descriptions in a row are one object."""
+        spans = spans_here()
+        facts = level_here(), spans.traceparent() if spans else "", CallerSettings.capture()
+        last = self._last_caller
+        if last is None or last[:3] != facts:
+            last = self._last_caller = _Caller(*facts, contextvars.copy_context())
+        return last
+
+    def _submit(
+        self, caller: _Caller, fn: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Future[T]:
         self._birthplace.check()
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = Future()
-        spans = spans_here()
-        carried = (level_here(), spans and spans.traceparent())
-        call = _Call(future, fn, args, kwargs, name_of(fn), contextvars.copy_context(), carried)
         with self._news:
             if self._is_closed:
                 raise RuntimeError(
@@ -141,7 +159,7 @@ class ClusterExecutor(Executor):
                 thread = threading.Thread(target=self._work, name="agentflow executor", daemon=False)
                 thread.start()
                 self._thread = thread
-            self._waiting.append(call)
+            self._waiting.append(_Call(future, fn, args, kwargs, caller))
             if self._admit() or len(self._waiting) == 1:
                 self._news.notify_all()
         return future
@@ -181,13 +199,14 @@ class ClusterExecutor(Executor):
         if buffersize is not None and buffersize < 1:
             raise ValueError(f"buffersize must be None or > 0, not {buffersize!r}")
         deadline = None if timeout is None else time.monotonic() + timeout
-        items = zip(*iterables, strict=False)
+        items, caller = zip(*iterables, strict=False), self._caller()
         unsubmitted: Iterator[Future[Any]]
         if chunksize == 1:
-            unsubmitted = (self.submit(fn, *each) for each in items)
+            unsubmitted = (self._submit(caller, fn, each, {}) for each in items)
         else:
             chunks = iter(lambda: list(itertools.islice(items, chunksize)), [])
-            unsubmitted = map(functools.partial(self.submit, InBatches(Spread(fn))), chunks)
+            for_each = InBatches(Spread(fn))
+            unsubmitted = (self._submit(caller, for_each, (each,), {}) for each in chunks)
         results = _results(deque(itertools.islice(unsubmitted, buffersize)), unsubmitted, deadline)
         return results if chunksize == 1 else _flattened(results)
 
@@ -228,7 +247,7 @@ class ClusterExecutor(Executor):
             while waiting and window.has_room:
                 call = waiting.popleft()
                 if call.future.set_running_or_notify_cancel():
-                    function = call.name, id(getattr(call.fn, "__code__", None))
+                    function = name_of(call.fn), id(getattr(call.fn, "__code__", None))
                     self._admitted.append((call, window.enter(function, now)))
             if not window.count:  # all were cancelled
                 window.reset()
@@ -251,11 +270,11 @@ class ClusterExecutor(Executor):
             admitted, self._admitted = self._admitted, []
             changed, self._changed = self._changed, []
             if not (changed or self._window.count or self._waiting):
-                self._thread = None
+                self._thread = self._last_caller = None
                 return False
-        alike: dict[Hashable, list[tuple[_Call, Place]]] = {}
+        alike: dict[int, list[tuple[_Call, Place]]] = {}
         for each in admitted:
-            alike.setdefault(each[0].carried, []).append(each)
+            alike.setdefault(id(each[0].caller), []).append(each)
         for calls in alike.values():
             self._hand_over(calls)
         for batch in changed:
@@ -263,9 +282,9 @@ class ClusterExecutor(Executor):
         return True
 
     def _hand_over(self, calls: list[tuple[_Call, Place]]) -> None:
-        """Submit calls as one run, in the context of the first."""
+        """Submit calls of one caller as one run."""
         first = calls[0][0]
-        flow, running = Workflow(first.name), {}
+        flow, running = Workflow(name_of(first.fn)), {}
         for call, place in calls:
             try:
                 task = flow.add(call.fn, *call.args, kwargs=call.kwargs)
@@ -279,7 +298,7 @@ class ClusterExecutor(Executor):
         if not running:
             return
         try:
-            run = first.context.run(self._submit_run, flow)
+            run = first.caller.context.run(self._submit_run, flow, first.caller.settings)
         except Exception as error:
             if isinstance(error, Unpicklable | InvalidConfig) and len(running) > 1:
                 for each in calls:  # only one of them may be to blame
@@ -292,13 +311,14 @@ class ClusterExecutor(Executor):
             return
         self._follow(_Batch(run, running))
 
-    def _submit_run(self, flow: Workflow) -> Run:
+    def _submit_run(self, flow: Workflow, settings: CallerSettings) -> Run:
         """Submit a workflow. Work that has begun waits for a leader as a run does, however long that takes."""
         key = None
         while True:
             began = time.monotonic()
             try:
-                run = self._cluster.submit(flow, idempotency_key=key)
+                self._cluster._check_open()
+                run = self._cluster._submit(flow, key, None, settings=settings)
             except (NoQuorum, Unknown) as error:
                 if not self._window.was_answered:
                     raise

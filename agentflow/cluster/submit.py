@@ -18,6 +18,7 @@ from agentflow.cluster.run_news import News
 from agentflow.cluster.submission import Submission
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import map_in_batches
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.compile import CallTable, Keep, compile_flow
 from agentflow.cluster.work.copied_generators import warn_of_copied_generators
 from agentflow.cluster.work.locks import NO_LOCKS
@@ -216,13 +217,17 @@ class Submitting(RunHome):
         *,
         keep: Keep = None,
         reuse: Run | None = None,
+        settings: CallerSettings | None = None,
     ) -> Run:
+        """Submit a workflow; its tasks get `settings`, by default those of this thread."""
         if self._can_only_await():
-            return cast("Run", Submission(lambda: self._submit(flow, key, timeout, keep=keep, reuse=reuse)))
+            later = functools.partial(
+                self._submit, flow, key, timeout, keep=keep, reuse=reuse, settings=settings
+            )
+            return cast("Run", Submission(later))
         spans = spans_here() if self._is_traced else None
-        if spans is None:
-            return self._begin(flow, key, timeout, keep, reuse)
-        run: Run = spans.submit(flow.name, functools.partial(self._begin, flow, key, timeout, keep, reuse))
+        begin = functools.partial(self._begin, flow, key, timeout, keep, reuse, settings)
+        run: Run = begin() if spans is None else spans.submit(flow.name, begin)
         return run
 
     def _can_only_await(self) -> bool:
@@ -236,6 +241,7 @@ class Submitting(RunHome):
         timeout: float | None,
         keep: Keep,
         reuse: Run | None,
+        settings: CallerSettings | None,
         traceparent: str = "",
     ) -> Run:
         if key is not None and (not isinstance(key, str) or not key):
@@ -251,7 +257,7 @@ class Submitting(RunHome):
                 )
         marks = marks_of(flow)
         taken = None if reuse is None else reusable(self, flow, marks, reuse)
-        command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken)
+        command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
         table.about, table.traceparent = (flow, marks), traceparent
         if not self._has_locks and any(each.locks for each in command.options):
             task = next(node.id for node in flow.tasks.values() if node.locks)

@@ -1,6 +1,7 @@
 """A cluster as an executor: what programs written for `concurrent.futures` find when they use one."""
 
 import asyncio
+import decimal
 import gc
 import itertools
 import os
@@ -12,6 +13,8 @@ import weakref
 from concurrent.futures import FIRST_COMPLETED, wait
 
 import dask
+import numpy as np
+import pandas as pd
 import pytest
 
 import agentflow as af
@@ -230,6 +233,26 @@ def test_a_call_that_failed_can_be_run_again_and_one_that_succeeded_says_why_not
     assert succeeded.result() == 1
     with pytest.raises(af.ObjectLost, match="an executor keeps no functions and arguments"):
         succeeded.rerun()
+
+
+def test_a_call_has_the_settings_of_the_moment_of_its_submission_however_long_it_waits(anywhere, tmp_path):
+    def settings(*_):
+        return decimal.getcontext().prec, np.geterr()["divide"], pd.get_option("display.max_rows")
+
+    with anywhere.as_executor() as pool, decimal.localcontext() as context:
+        for _ in range(pool._max_workers):
+            pool.submit(wait_for, tmp_path / "go")
+        futures = []
+        for context.prec in (3, 5):
+            futures.append(pool.submit(settings))
+        with np.errstate(divide="raise"), pd.option_context("display.max_rows", 7):
+            mapped = pool.map(settings, range(3), buffersize=1, timeout=SOON)
+        context.prec = 9
+        (tmp_path / "go").touch()
+        assert [each.result(SOON)[:2] for each in futures] == [(3, "warn"), (5, "warn")]
+        # Threads share the options of pandas with the notebook.
+        rows = 7 if hasattr(anywhere, "home") else pd.get_option("display.max_rows")
+        assert list(mapped) == [(5, "raise", rows)] * 3
 
 
 def test_calls_that_wait_outlast_a_time_without_masters_and_new_work_is_refused(fresh):

@@ -8,6 +8,7 @@ Only what differs from a library's defaults is recorded, and only of libraries t
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import importlib.util
 import sys
@@ -166,11 +167,18 @@ def _apply_errors(values: Values) -> AbstractContextManager[Any]:
     return np.errstate(**values)
 
 
+@functools.cache
+def _is_printing_per_thread() -> bool:
+    """Before NumPy 2.1 these options belong to the process, so a task that set them would change the notebook's."""
+    import numpy as np
+
+    return np.lib.NumpyVersion(np.__version__) >= "2.1.0"
+
+
 def _read_printing() -> Values:
     import numpy as np
 
-    # Before 2.1 these options belong to the process, so a task that set them would change the notebook's.
-    if np.lib.NumpyVersion(np.__version__) < "2.1.0":
+    if not _is_printing_per_thread():
         return {}
     options: Mapping[str, Any] = np.get_printoptions()
     return _changed({name: options[name] for name in _PRINT_DEFAULTS}, _PRINT_DEFAULTS)

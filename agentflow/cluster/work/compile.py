@@ -324,6 +324,7 @@ def compile_flow(
     payload: str,
     keep: Keep = None,
     taken: Mapping[TaskId, AttemptId] | None = None,
+    settings: CallerSettings | None = None,
 ) -> tuple[SubmitRun, CallTable]:
     """Turn a workflow into a submission and the calls that it refers to.
 
@@ -339,9 +340,11 @@ def compile_flow(
         Whose values stay when no task needs them any more.
     taken : mapping, optional
         Tasks whose values attempts of another run made.
+    settings : CallerSettings, optional
+        What the tasks compute with; by default the settings of this thread.
     """
     parts, table = take_apart(flow)
-    table.settings = CallerSettings.capture()
+    table.settings = CallerSettings.capture() if settings is None else settings
     kept, budget = _kept(table.position, parts, keep)
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls

@@ -37,10 +37,18 @@ _loans: Final[dict[str, _Loan]] = {}
 
 def changed() -> dict[str, Any]:
     """Return the options of this process that differ from their defaults."""
-    found = {key: (_get(key), option.defval) for key, option in list(_config()._registered_options.items())}
     return {
-        key: value for key, (value, default) in found.items() if value is not default and value != default
+        key: value
+        for key, values, name, default in _places(len(_config()._registered_options))
+        if (value := values[name]) is not default and value != default
     }
+
+
+@functools.cache
+def _places(count: int) -> list[tuple[str, dict[str, Any], str, Any]]:
+    """Find where each of the first `count` options is stored, with its default; an executor reads them for every call."""
+    options = list(_config()._registered_options.items())[:count]
+    return [(key, *_config()._get_root(key), option.defval) for key, option in options]
 
 
 def are_borrowed() -> bool:
