@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from agentflow.cluster.run import Run
 from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.files import is_as_it_was
-from agentflow.cluster.work.incomparable import warn_of_unsure
+from agentflow.cluster.work.incomparable import warn_of_doubts
 from agentflow.cluster.work.unchanged import CodeMarks, unchanged
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
@@ -44,8 +44,8 @@ def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> di
         at = table.position.get(task)  # the workflow may have grown since
         return None if at is None else table.calls[at]
 
-    unsure: list[TaskId] = []
-    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, unsure=unsure)
+    doubts: dict[TaskId, str] = {}
+    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, doubts=doubts)
     sizes = _sizes_of(home, run.id)
 
     def has_its_files(task: TaskId) -> bool:
@@ -62,8 +62,7 @@ def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> di
 
     there = _up_to_date(run, flow, same, has_its_files)
     found = {task: made[task] for task in there if task in made}
-    if (again := next((task for task in unsure if task in made), None)) is not None:
-        warn_of_unsure(flow, again)
+    warn_of_doubts({task: reason for task, reason in doubts.items() if task in made})
     return found
 
 

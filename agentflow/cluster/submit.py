@@ -79,7 +79,7 @@ class Submitting(RunHome):
         reuse : Run, optional
             Take over from this run the values of tasks whose code, arguments and inputs are the same. What the code
             refers to counts: helpers, globals, closures, classes, modules of your own; installed packages by their
-            version. In doubt a task is computed again, as one that reads more than 64 kB of globals always is.
+            version. In doubt a task is computed again, and a warning says why.
 
         Returns
         -------
@@ -255,7 +255,7 @@ class Submitting(RunHome):
                 raise InvalidConfig(
                     f"{output!r} belongs to another cluster; pass its value instead", field="args"
                 )
-        marks = marks_of(flow)
+        marks = marks_of(flow, is_thorough=reuse is not None)
         taken = None if reuse is None else reusable(self, flow, marks, reuse)
         command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
         table.about, table.traceparent = (flow, marks), traceparent

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["SharedRuns"]
 
 FIRST_NEWS_SECS: Final = 2.0
-"""How long somebody who lists the runs waits to hear how those went that have ended."""
+"""How long attaching or listing runs waits for the state of their tasks."""
 
 
 class SharedRuns(Cluster):
@@ -49,7 +49,21 @@ class SharedRuns(Cluster):
                     # The masters that told of their runs may be behind: once the leader has answered, it tells of all.
                     self._command(CLIENT, KeyGet(""))
                     self._take_up(run_id)
-        return super().attach(run_id)
+        run = super().attach(run_id)
+        self._await_news([run])
+        return run
+
+    def _await_news(self, runs: list[Run]) -> None:
+        """Wait until runs that were just taken up know what the masters know: their news arrives a moment later."""
+        if self._closed or self._driver.here:
+            return
+
+        def count_changes() -> list[tuple[Run, int]]:
+            states = self.plane().runs
+            return [(run, len(states[run.id].changes)) for run in runs if not run.done and run.id in states]
+
+        due = self.read(count_changes)
+        wait_until(None, lambda: all(run.done or run._heard >= count for run, count in due), FIRST_NEWS_SECS)
 
     def _catch_up(self, run: Run) -> None:
         """Follow a run again that had ended, if another process has tried it again since."""
@@ -62,15 +76,10 @@ class SharedRuns(Cluster):
     def runs(self) -> dict[RunId, Run]:
         """Every run that the masters know, by id, whoever submitted it."""
         if not self._closed:
-            new = self.read(
-                lambda: {each: run.done for each, run in self.plane().runs.items() if each not in self._shelf}
-            )
+            new = self.read(lambda: [each for each in self.plane().runs if each not in self._shelf])
             if new:
                 self._take_up(*new)
-            ended = [run for run_id, is_done in new.items() if is_done and (run := self._runs.get(run_id))]
-            if ended and not self._driver.here:
-                # How a run went is told a moment later, and one that has ended would look unfinished till then.
-                wait_until(None, lambda: all(run.done for run in ended), FIRST_NEWS_SECS)
+                self._await_news([run for run_id in new if (run := self._runs.get(run_id)) is not None])
         return super().runs
 
     def _count_runs(self) -> int:

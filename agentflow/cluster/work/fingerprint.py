@@ -1,362 +1,303 @@
-"""What tells one piece of code from another: a short mark of a function and of all that it refers to.
+"""The fingerprint of a call: a digest of its function and arguments as they were at submission.
 
-Law: two marks are equal only if the code is the same and reads the same data; whoever cannot say so gives none. What a
-function refers to is followed through helpers, globals, closures, defaults, decorators, classes and local modules.
-Installed packages count by name and version.
+Law: two calls have the same fingerprint only if everything that they can reach was understood and is equal. It does not
+depend on the process, nor on when the arguments were hashed.
 
-A mark is taken when work is submitted, because a global that is written anew shows in the old function too. So it must
-cost microseconds: Python's own pickler, written in C, does the walk, and stops when it has seen too much.
+Most runs are never compared with another, so a submission hashes only a little. Code and what it reads can change at any
+time and is always hashed at once, up to `CODE_BYTES`. Arguments beyond `ARGUMENT_BYTES` are postponed: the run keeps a
+private copy of them, which is hashed when it is needed. Whatever turns out not to be private then makes the call
+incomparable.
 """
 
 from __future__ import annotations
 
-import collections
-import dis
 import functools
+import gc
 import hashlib
-import importlib.util
-import os
-import pickle
+import itertools
+import math
 import sys
-import threading
 import types
-from typing import Any, NamedTuple, TypeAlias
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.cluster.work.code_origin import is_installed_as, is_installed_unseen, is_local, version_of
-from agentflow.cluster.work.files import File, stamp_of
-from agentflow.objects.sizes import is_pandas, size_bytes
+from agentflow.cluster.work.code_hash import CodeHash, Scope, variables_named
+from agentflow.cluster.work.code_origin import installed_name, is_local
+from agentflow.cluster.work.files import File
+from agentflow.cluster.work.incomparable import Incomparable, TooLarge
+from agentflow.cluster.work.value_hash import ArgumentHash, Budget, is_code
+from agentflow.cluster.work.value_parts import library_of
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle
+from agentflow.core.scheduling.argument_search import ATOMS
 
-__all__ = ["UnsureFingerprint", "mark_of", "plain_code", "reading_of"]
+__all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
 
-MOST_BYTES = 64 << 10
-"""A function that reads more data than this has no mark: it counts as changed."""
+CODE_BYTES: Final = 256 << 10
+"""How much of what one function reads is hashed by a submission without `reuse=`."""
 
-Reduced: TypeAlias = tuple[Any, ...]
+ARGUMENT_BYTES: Final = 64 << 10
+"""How much of all its arguments together is hashed at once by such a submission."""
 
-_LOCKS = (type(threading.Lock()), type(threading.RLock()))
-_WILD = frozenset({"globals", "locals", "vars", "eval", "exec", "__import__"})
-"""Whoever calls these may read anything."""
+_SEARCHED_ITEMS: Final = 32
+_SEARCHED_OBJECTS: Final = 512
+"""A postponed argument is searched for code in so many items of a container, and in so many objects in all."""
 
-_NOT_CODE = frozenset(
-    {
-        "__dict__",
-        "__weakref__",
-        "__module__",
-        "__doc__",
-        "__abstractmethods__",
-        "_abc_impl",
-        "__slotnames__",
-        "__firstlineno__",
-        "__static_attributes__",
-        "__annotations_cache__",
-    }
-)
+_WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
+_PYTHON: Final = f"{sys.implementation.name} {sys.version_info[:3]}".encode()
 
 
-class UnsureFingerprint(Exception):
-    """No fingerprint of this can be relied on."""
+class Fingerprint(NamedTuple):
+    """What identifies a call, apart from the results of other tasks that it takes."""
+
+    data: bytes
+    """The digest of the data in its arguments; empty if there is none."""
+    code: bytes
+    """The digest of the code in its function and arguments, and of what that reads."""
+    doubt: str
+    """Why it cannot be compared; empty if it can."""
 
 
-class _Sink:
-    """Where a pickle goes: into a digest, and no further than a limit."""
+_CodeMark: TypeAlias = tuple[str, bytes, str]
+"""The type name of a piece of code, its digest, and why it has none."""
 
-    __slots__ = ("digest", "left")
+Mark: TypeAlias = tuple[bytes, bytes, str] | list[_CodeMark]
+"""What a submission records of a call, in builtin types: its fingerprint, or, if that is postponed, the marks of its code.
 
-    def __init__(self, most: int) -> None:
-        self.digest = hashlib.blake2b(digest_size=16)
-        self.left = most
-
-    def write(self, data: Any) -> None:
-        """Take some bytes."""
-        self.left -= memoryview(data).nbytes
-        if self.left < 0:
-            raise UnsureFingerprint("there is more of it than is looked at")
-        self.digest.update(data)
+The first of these is for the globals that its arguments name in queries, the others for what `_find_code` returns.
+"""
 
 
-class Marker(pickle.Pickler):
-    """Writes code out as what it does, where a pickle would have its name."""
-
-    def __init__(self, sink: Any, most: int = MOST_BYTES) -> None:
-        super().__init__(sink, protocol=5)
-        self._most = most
-
-    def reducer_override(self, obj: Any) -> Any:
-        """Say what stands for an object that is not plain data."""
-        kind = type(obj)
-        if kind is types.FunctionType:
-            return self._function(obj)
-        if isinstance(obj, type):
-            return self._class(obj)
-        if kind is types.ModuleType:
-            return _named(obj.__name__, "") if not is_local(obj.__name__) else _said("module", _stamp(obj))
-        if kind is File:
-            return _said("file", (str(obj), stamp_of(obj)))
-        if kind in _LOCKS:
-            return _said("a lock")
-        if kind is property:
-            return _said("property", (obj.fget, obj.fset, obj.fdel))
-        if kind in (staticmethod, classmethod):
-            return _said(kind.__name__, obj.__func__)
-        if kind is functools.cached_property:
-            return _said("cached_property", obj.func)
-        if kind is types.MappingProxyType:
-            return dict, (dict(obj),)
-        if callable(obj) and hasattr(obj, "__wrapped__"):
-            return _said(kind.__qualname__, obj.__wrapped__)  # `functools.cache` pickles by name
-        if size_bytes(obj) > self._most:
-            raise UnsureFingerprint(f"{kind.__qualname__} is too large to be looked at")
-        if is_pandas(obj):
-            return _said(kind.__qualname__, _frame(obj))
-        return NotImplemented
-
-    def _function(self, fn: types.FunctionType) -> Reduced:
-        space, code = fn.__globals__, fn.__code__
-        if is_installed_as(fn):
-            return _named(fn.__module__, fn.__qualname__)
-        reading = reading_of(code)
-        closure = [
-            _written(_content(cell)) if name in reading.written else _content(cell)
-            for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True)
-        ]
-        own = (fn.__defaults__, fn.__kwdefaults__, closure, fn.__dict__)
-        home = space.get("__name__", "")
-        if not is_local(home):
-            return _said("installed", (version_of(home), code.co_qualname, own))
-        if not _WILD.isdisjoint(reading.names):
-            raise UnsureFingerprint(f"{fn.__qualname__} may read anything")
-        found: dict[str, Any] = {}
-        for name in reading.names:
-            if name in space:
-                value = space[name]
-                if type(value) is types.ModuleType:
-                    value = _used(value, reading.attributes)
-                found[name] = _written(value) if name in reading.written else value
-        for name, level in reading.imports:
-            found[f"import {name}"] = _imported(name, level, space, reading.attributes)
-        return _said("function", (plain_code(code), own, found))
-
-    def _class(self, cls: type) -> Any:
-        if not is_local(cls.__module__):
-            return (
-                NotImplemented if cls.__module__ == "builtins" else _named(cls.__module__, cls.__qualname__)
-            )
-        inside = {name: value for name, value in vars(cls).items() if name not in _NOT_CODE}
-        return _said("class", (cls.__qualname__, cls.__bases__, type(cls), inside))
+def mark_of(code: Any) -> bytes:
+    """Return the digest of a function or class and of all that it reaches; empty if it has none."""
+    return Fingerprinter().code_mark(code)[1]
 
 
-def mark_of(*code: Any) -> bytes:
-    """Give the mark of some functions, classes or objects that hold them; empty if there is none."""
-    alone = code[0].__code__ if len(code) == 1 and _stands_alone(code[0]) else None
-    if alone is not None and (known := _marks.get(id(alone))) is not None and known[0] is alone:
-        return known[1]
-    sink = _Sink(MOST_BYTES)
-    try:
-        Marker(sink).dump(code)
-    except Exception:  # whatever it is that cannot be looked at: then nothing is known of it
-        return b""
-    mark = sink.digest.digest()
-    if alone is not None:
-        if len(_marks) >= _KNOWN_AT_MOST:
-            _marks.clear()
-        _marks[id(alone)] = alone, mark
-    return mark
+class Fingerprinter:
+    """Takes the fingerprints of calls at one moment. What several calls share is hashed once.
 
+    Parameters
+    ----------
+    is_thorough : bool
+        Hash everything at once, however large it is.
 
-def _stands_alone(fn: Any) -> bool:
-    """Whether a function refers to nothing but its arguments and what is built in."""
-    if (
-        type(fn) is not types.FunctionType
-        or fn.__closure__
-        or fn.__defaults__
-        or fn.__kwdefaults__
-        or fn.__dict__
-    ):
-        return False
-    reading = reading_of(fn.__code__)
-    return (
-        not reading.imports
-        and fn.__globals__.keys().isdisjoint(reading.names)
-        and _WILD.isdisjoint(reading.names)
-    )
-
-
-def _said(word: str, state: Any = None) -> Reduced:
-    # What is inside comes as the state, which is written when the object is known: so it may refer to itself.
-    return str, (word,), state
-
-
-def _frame(frame: Any) -> Any:
-    """What is in a DataFrame or a Series, however it is laid out inside."""
-    from pandas.util import hash_pandas_object
-
-    labels = list(frame.columns) if hasattr(frame, "columns") else frame.name
-    kinds = str(list(frame.dtypes)) if hasattr(frame, "columns") else str(frame.dtype)
-    names = (list(frame.index.names), str(frame.index.dtype), labels, kinds, frame.attrs)
-    return names, hash_pandas_object(frame).to_numpy().tobytes()
-
-
-def _named(module: str, name: str) -> Reduced:
-    return str, (f"{version_of(module)}:{name}",)
-
-
-def _content(cell: types.CellType) -> Any:
-    try:
-        return cell.cell_contents
-    except ValueError:  # not filled yet
-        return "an empty cell"
-
-
-def _written(value: Any) -> Any:
-    """What stands for something that code only writes to, as `calls.append(1)` does: what is in it is not read."""
-    return f"written: {type(value).__name__}" if type(value) in _RECORDS else value
-
-
-def _used(module: types.ModuleType, attributes: frozenset[str], depth: int = 4) -> Any:
-    """Of a module, what code that names these attributes can read."""
-    if not is_local(module.__name__):
-        return version_of(module.__name__)
-    if "getattr" in attributes or not depth:
-        raise UnsureFingerprint(f"anything of {module.__name__} may be read")
-    space = vars(module)
-    found = {name: space[name] for name in sorted(attributes & space.keys())}
-    for name, value in found.items():
-        if type(value) is types.ModuleType:
-            found[name] = _used(value, attributes, depth - 1)
-    return _stamp(module), found
-
-
-def _stamp(module: types.ModuleType) -> Any:
-    """When the file of a module was written: processes read it anew."""
-    try:
-        seen = os.stat(module.__file__ or "")
-    except (OSError, TypeError, AttributeError):
-        return None
-    return seen.st_mtime_ns, seen.st_size
-
-
-def _imported(name: str, level: int, space: dict[str, Any], attributes: frozenset[str]) -> Any:
-    """What code that names these attributes can read of a module that it imports itself.
-
-    A task may be the first to import it, as of a large package that only the workers need.
+    Examples
+    --------
+    >>> def fingerprint(*args):
+    ...     fingerprinter, call = Fingerprinter(), Call(sum, args)
+    ...     return fingerprinter.complete(fingerprinter.mark(call), call)
+    >>> fingerprint([1, 2]) == fingerprint([1, 2]), fingerprint([1, 2]) == fingerprint([1, 2.0])
+    (True, False)
     """
-    full = importlib.util.resolve_name("." * level + name, space.get("__package__") or "") if level else name
-    module = sys.modules.get(full)
-    if module is not None:
-        return _used(module, attributes)
-    if not is_installed_unseen(full):
-        raise UnsureFingerprint(f"{full} is not imported yet")
-    return version_of(full)
+
+    def __init__(self, *, is_thorough: bool = False) -> None:
+        self._code_bytes = math.inf if is_thorough else CODE_BYTES
+        self._budget = Budget(math.inf if is_thorough else ARGUMENT_BYTES)
+        # All by `id`; each entry keeps its object alive.
+        self._code: dict[int, tuple[Any, _CodeMark, list[Scope]]] = {}
+        self._arguments: dict[int, tuple[Any, bytes | tuple[str, ...], ArgumentHash]] = {}
+        self._found: dict[int, tuple[Any, list[Any]]] = {}
+        self._strings: dict[int, tuple[Any, list[str]]] = {}
+        self._private: set[ArgumentHash] = set()
+        self._postponed: dict[tuple[int, ...], Mark] = {}
+
+    def mark(self, call: Call) -> Mark:
+        """Record a call as it is now. Calls that differ only in postponed data get the same object."""
+        values = (*call.args, *call.kwargs.values())
+        if self._budget.left > 0 and not (is_code(call.fn) and _WITHOUT_CODE.issuperset(map(type, values))):
+            try:
+                data, hashes = self._hash_data(call)
+            except TooLarge:
+                self._budget.left -= ARGUMENT_BYTES // 16  # or a map of large items would try each
+            except Incomparable as error:
+                return b"", b"", error.reason("an argument")
+            else:
+                code = _code_in(hashes)
+                marks = [self._queried(code, call), *map(self.code_mark, code)]
+                return (data, *_join(marks))
+        code = self._find_code(call)
+        key = tuple(map(id, code))
+        known = self._postponed.get(key)
+        if known is None:
+            known = [self._queried(code, call), *map(self.code_mark, code)]
+            if self.is_shared(known):
+                self._postponed[key] = known
+        return known
+
+    def is_shared(self, mark: Mark) -> bool:
+        """Whether a mark holds for the same code with any other plain arguments."""
+        return isinstance(mark, list) and not mark[0][1]
+
+    def complete(self, mark: Mark, call: Call | None) -> Fingerprint:
+        """Return a call's fingerprint, from its mark and the copy of the call that was made at submission."""
+        if not isinstance(mark, list):
+            return Fingerprint(*mark)
+        if call is None:
+            return Fingerprint(b"", b"", "the arguments of the earlier run are gone")
+        try:
+            data, hashes = self._hash_data(call)
+            for each in set(hashes) - self._private:
+                each.check_private()
+                self._private.add(each)
+            found, code = self._find_code(call), _code_in(hashes)
+            marks = dict(zip(map(id, found), mark[1:], strict=False))
+            is_aligned = [type(each).__name__ for each in found] == [each[0] for each in mark[1:]]
+            if not is_aligned or not all(id(each) in marks for each in code):
+                raise Incomparable(
+                    "it is large, and code or a file deep inside was not hashed when the earlier run was submitted",
+                    "pass that as an argument of its own, or reuse this run next time",
+                )
+        except Incomparable as error:
+            return Fingerprint(b"", b"", error.reason("an argument"))
+        return Fingerprint(data, *_join([mark[0], *(marks[id(each)] for each in code)]))
+
+    def data_digest(self, call: Call) -> bytes:
+        """Return the digest of the data in a call's arguments; empty if there is none."""
+        try:
+            return self._hash_data(Call(abs, call.args, call.kwargs))[0]
+        except Incomparable:
+            return b""
+
+    def code_mark(self, code: Any) -> _CodeMark:
+        """Hash a piece of code with all that it reaches."""
+        known = self._code.get(id(code))
+        if known is None:
+            hashed, kind = CodeHash(Budget(self._code_bytes)), type(code).__name__
+            try:
+                mark = kind, hashed.digest_of(code), ""
+            except Incomparable as error:
+                mark = kind, b"", error.reason("its function")
+            known = self._code[id(code)] = code, mark, hashed.scopes
+        return known[1]
+
+    def _hash_data(self, call: Call) -> tuple[bytes, list[ArgumentHash]]:
+        """Hash each argument on its own, as other calls may take it too; all together if they share a mutable part."""
+        values = _parts(call)
+        digests, hashes = zip(*map(self._hash_argument, values), strict=True)
+        mutable = [each.seen.keys() for each in hashes if each.seen]
+        if len(mutable) > 1 and _overlap(mutable):
+            digests, hashes = zip(self._hash_argument(values), strict=True)
+        shape = ascii((len(call.args), *call.kwargs)).encode()
+        return hashlib.sha256(b"".join((shape, *digests))).digest(), list(hashes)
+
+    def _hash_argument(self, value: Any) -> tuple[bytes, ArgumentHash]:
+        known = self._arguments.get(id(value))
+        if known is None:
+            hashed = ArgumentHash(self._budget)
+            try:
+                known = value, hashed.digest_of(value), hashed
+            except TooLarge:
+                raise
+            except Incomparable as error:
+                known = value, error.args, hashed  # the error's traceback would keep the arguments alive
+            self._arguments[id(value)] = known
+        if isinstance(known[1], tuple):
+            raise Incomparable(*known[1])
+        return known[1], known[2]
+
+    def _find_code(self, call: Call) -> list[Any]:
+        """List the code that a quick search finds in a call. A copy of the call gives the same places."""
+        found: list[Any] = []
+        for value in _parts(call):
+            kind = type(value)
+            if kind in _WITHOUT_CODE or (
+                kind in _SEARCHED and _WITHOUT_CODE.issuperset(map(type, _first(value)))
+            ):
+                continue
+            known = self._found.get(id(value))
+            if known is None:
+                known = self._found[id(value)] = value, list(_search(value))
+            found += known[1]
+        return found
+
+    def _scopes(self, code: list[Any]) -> list[Scope]:
+        for each in code:
+            self.code_mark(each)
+        return [scope for each in code for scope in self._code[id(each)][2]]
+
+    def _queried(self, code: list[Any], call: Call) -> _CodeMark:
+        """Hash the globals that strings in the arguments name, if the code evaluates strings."""
+        scopes = self._scopes(code)
+        if not scopes:
+            return "", b"", ""
+        strings: list[str] = []
+        for value in _parts(call):
+            if id(value) not in self._strings:
+                self._strings[id(value)] = value, _strings_in(value)
+            strings += self._strings[id(value)][1]
+        marks = list(map(self.code_mark, variables_named(scopes, strings).values()))
+        return ("", *_join(marks))
 
 
-# --- code -----------------------------------------------------------------------------------------------------
-
-_RECORDS = (int, list, set, dict, collections.deque, collections.Counter, collections.defaultdict)
-_WRITERS = frozenset({"append", "appendleft", "extend", "add", "update", "clear"})
-"""Methods of these that give None whatever is in there."""
-
-_LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_CLASSDEREF"})
-_SIMPLE = frozenset({"LOAD_CONST", "LOAD_FAST"})
-_COUNTING = ("COPY", "COPY", "BINARY_SUBSCR", "LOAD_CONST", "BINARY_OP", "SWAP", "SWAP", "STORE_SUBSCR")
-"""What follows the place in `counts["calls"] += 1`."""
+def _parts(call: Call) -> tuple[Any, ...]:
+    return (call.fn, *call.args, *call.kwargs.values())
 
 
-class _Reading(NamedTuple):
-    """What code refers to, its inner functions included."""
-
-    names: tuple[str, ...]
-    """Globals that it reads."""
-    attributes: frozenset[str]
-    """Every name that it uses."""
-    imports: tuple[tuple[str, int], ...]
-    """Modules that it imports, each with its level."""
-    written: frozenset[str]
-    """Variables from outside that it only writes to."""
+def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:
+    return [code for each in hashes for _, code in each.code.values()]
 
 
-_known: dict[int, tuple[types.CodeType, Any, _Reading]] = {}
-"""Code, by its place in memory, with what was read of it: it cannot change."""
-
-_marks: dict[int, tuple[types.CodeType, bytes]] = {}
-"""The marks of code that refers to nothing else."""
-
-_KNOWN_AT_MOST = 4096
+def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
+    digest = hashlib.sha256(b"".join([_PYTHON, *(mark[1] for mark in marks)])).digest()
+    return digest, next((mark[2] for mark in marks if mark[2]), "")
 
 
-def _read(code: types.CodeType) -> tuple[types.CodeType, Any, _Reading]:
-    known = _known.get(id(code))
-    if known is None:
-        if len(_known) >= _KNOWN_AT_MOST:
-            _known.clear()
-        known = _known[id(code)] = (code, _plain(code), _look(code))
-    return known
+def _overlap(groups: list[Any]) -> bool:
+    """Whether two of some sets have a member in common; the largest is not iterated."""
+    *others, largest = sorted(groups, key=len)
+    members = set(itertools.chain.from_iterable(others))
+    return len(members) < sum(map(len, others)) or not largest.isdisjoint(members)
 
 
-def plain_code(code: types.CodeType) -> Any:
-    """What code does, as plain data: without the lines and the file that it stands in."""
-    return _read(code)[1]
+_SEARCHED: Final = frozenset({list, tuple, dict})
 
 
-def reading_of(code: types.CodeType) -> _Reading:
-    """What code refers to."""
-    return _read(code)[2]
+def _first(container: Any) -> Iterable[Any]:
+    """Return the items of a container that are searched for code: the first few, or all of a list of files."""
+    items = container.values() if type(container) is dict else container
+    if len(items) <= _SEARCHED_ITEMS or type(next(iter(items))) is File:
+        return items  # type: ignore[no-any-return]
+    return itertools.islice(items, _SEARCHED_ITEMS)
 
 
-def _plain(code: types.CodeType) -> tuple[Any, ...]:
-    return (
-        code.co_code,
-        tuple(_constant(each) for each in code.co_consts),
-        code.co_names,
-        code.co_varnames,
-        code.co_freevars,
-        code.co_cellvars,
-        (code.co_flags, code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount),
-        code.co_exceptiontable,
-    )
+def _search(value: Any) -> Iterator[Any]:
+    """Yield the code near the top of an argument, breadth first."""
+    waiting = [value]
+    for each in waiting:
+        kind = type(each)
+        inside: Iterable[Any] = ()
+        if kind in _WITHOUT_CODE:
+            continue
+        if kind in _SEARCHED:
+            inside = _first(each)
+        elif kind is functools.partial:
+            inside = each.func, each.args, each.keywords
+        elif is_code(each):
+            if not (callable(each) and installed_name(each)):
+                yield each
+        elif kind is types.MethodType:
+            inside = (each.__func__,)
+        elif library_of(kind) not in ("numpy", "pandas"):
+            if is_local(kind.__module__):
+                yield kind
+            inside = _first(getattr(each, "__dict__", ())) if kind.__dictoffset__ else ()
+        if len(waiting) < _SEARCHED_OBJECTS:
+            waiting += [part for part in inside if type(part) not in _WITHOUT_CODE]
 
 
-def _constant(value: Any) -> Any:
-    if isinstance(value, types.CodeType):
-        return _plain(value)
-    if isinstance(value, frozenset):
-        return sorted(map(repr, value))
-    return repr(value)
-
-
-def _look(code: types.CodeType) -> _Reading:
-    names: dict[str, None] = {}
-    imports: dict[tuple[str, int], None] = {}
-    attributes: set[str] = set()
-    read: set[str] = set()
-    written: set[str] = set()
-    waiting = [code]
-    while waiting:
-        each = waiting.pop()
-        attributes.update(each.co_names)
-        waiting += [constant for constant in each.co_consts if isinstance(constant, types.CodeType)]
-        steps = list(dis.get_instructions(each))
-        for at, step in enumerate(steps):
-            if step.opname in _LOADS:
-                (written if _is_written(steps, at) else read).add(step.argval)
-                if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
-                    names[step.argval] = None
-            elif step.opname == "IMPORT_NAME":
-                before = (known.argval for known in steps[max(0, at - 2) : at])
-                level = next((level for level in before if isinstance(level, int)), 0)
-                imports[step.argval, level] = None
-    return _Reading(tuple(names), frozenset(attributes), tuple(imports), frozenset(written - read))
-
-
-def _is_written(steps: list[dis.Instruction], at: int) -> bool:
-    """Whether what is loaded here is written to, and not read."""
-    then = steps[at + 1 : at + 10]
-    if not then:
-        return False
-    if then[0].opname in ("LOAD_METHOD", "LOAD_ATTR"):
-        return then[0].argval in _WRITERS
-    if then[0].opname not in _SIMPLE or len(then) < 2:
-        return False
-    after = tuple(step.opname for step in then[1:])
-    if after[0] == "BINARY_OP" and after[1:2] in (("STORE_GLOBAL",), ("STORE_DEREF",)):
-        return bool(then[2].argval == steps[at].argval)  # calls += 1
-    return after[0] == "STORE_SUBSCR" or after[: len(_COUNTING)] == _COUNTING
+def _strings_in(value: Any) -> list[str]:
+    """List the strings in an argument, except those in code, arrays and tables."""
+    strings: list[str] = []
+    seen: set[int] = set()
+    level = [value]
+    while level:
+        strings += [each for each in level if isinstance(each, str)]
+        holders = {
+            id(each): each
+            for each in level
+            if type(each) not in _WITHOUT_CODE and id(each) not in seen and not is_code(each)
+            if library_of(type(each)) not in ("numpy", "pandas")
+        }
+        seen.update(holders)
+        level = gc.get_referents(*holders.values())
+        level += [key for each in holders.values() if type(each) is dict for key in each]
+    return strings

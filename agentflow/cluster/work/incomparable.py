@@ -1,75 +1,67 @@
-"""What keeps a function's results from being taken over, for a person who asked for that in vain.
-
-Law: it says only what is so: a part that it names has no mark of its own.
-"""
+"""The error for what has no fingerprint, and the warning that tells the user about it."""
 
 from __future__ import annotations
 
-import inspect
-import types
 import warnings
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Mapping
+from typing import Final
 
-from agentflow.cluster.work.code_origin import is_local
-from agentflow.cluster.work.fingerprint import mark_of, reading_of
-from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.task_options import name_of
 from agentflow.ids import TaskId
 from agentflow.tracebacks import level_of_caller
 
-__all__ = ["ComputedAgain", "incomparable_part", "warn_of_unsure"]
+__all__ = ["ComputedAgain", "Incomparable", "TooLarge", "warn_of_doubts"]
+
+_ADVICE: Final = (
+    "pass data as an argument, and make a model or a connection in a function with @af.once_per_process"
+)
 
 
 class ComputedAgain(UserWarning):
-    """Tasks of a run given as `reuse=` are computed again, because nobody can say whether they are the same."""
+    """Tasks of a run given as `reuse=` are computed again, because it is unknown whether they are the same."""
 
 
-def warn_of_unsure(flow: Workflow, task: TaskId) -> None:
-    """Warn of a task that is computed again only because it cannot be compared; name what of its function cannot."""
-    fn = flow.calls[task].fn
-    part = incomparable_part(getattr(fn, "fn", fn))
-    why = f"{part} cannot be compared with what it was" if part else "its code cannot be compared"
-    warnings.warn(
-        f"{task!r} is computed again in spite of reuse=: {why}; pass data as an argument, and make a model or a connection "
-        "in a function with @af.once_per_process",
-        ComputedAgain,
-        stacklevel=level_of_caller(),
-    )
+class Incomparable(Exception):
+    """Something that a call can reach is not understood, so the call has no fingerprint.
 
-
-def incomparable_part(fn: Any, depth: int = 4) -> str:
-    """Name the variable that keeps a function from having a mark; empty if it is not that.
-
-    Examples
-    --------
-    >>> guard = open(__file__)
-    >>> def embed(text): return guard, text
-    >>> incomparable_part(embed)
-    "'guard' (a TextIOWrapper), which embed() reads,"
-    >>> guard.close()
+    Parameters
+    ----------
+    cause : str
+        Why, as a clause.
+    advice : str
+        What the user can do.
     """
-    fn = inspect.unwrap(fn)
-    if type(fn) is not types.FunctionType or not depth:
-        return ""
-    for name, value in _read_by(fn):
-        if isinstance(value, types.ModuleType) or mark_of(value):
-            continue
-        if callable(value) and is_local(getattr(value, "__module__", None)):
-            if inner := incomparable_part(value, depth - 1):
-                return inner
-            continue
-        return f"{name!r} (a {type(value).__name__}), which {name_of(fn)}() reads,"
-    return ""
+
+    def __init__(self, cause: str, advice: str = _ADVICE) -> None:
+        super().__init__(cause, advice)
+        self._place = ""
+
+    def locate(self, variable: str, kind: str, function: str) -> None:
+        """Record the variable through which it was reached; the innermost one is kept."""
+        self._place = self._place or f"{variable!r} ({kind}), which {function}() reads,"
+
+    def reason(self, subject: str) -> str:
+        """Explain it to the user; `subject` is named if no variable is."""
+        cause, advice = self.args
+        return f"{self._place or subject} cannot be compared with what it was: {cause}; {advice}"
 
 
-def _read_by(fn: types.FunctionType) -> Iterator[tuple[str, Any]]:
-    """The globals and the variables of outer functions that a function reads."""
-    for name in reading_of(fn.__code__).names:
-        if name in fn.__globals__:
-            yield name, fn.__globals__[name]
-    for name, cell in zip(fn.__code__.co_freevars, fn.__closure__ or (), strict=True):
-        try:
-            yield name, cell.cell_contents
-        except ValueError:  # not filled yet
-            continue
+class TooLarge(Incomparable):
+    """There is more data than a submission without `reuse=` hashes."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "it was too large to hash when the earlier run was submitted",
+            "pass large data as an argument, or reuse this run next time",
+        )
+
+
+def warn_of_doubts(doubts: Mapping[TaskId, str]) -> None:
+    """Warn once of tasks that are computed again only because they cannot be compared, with the first one's reason."""
+    if doubts:
+        task, reason = next(iter(doubts.items()))
+        more = f" (so are {len(doubts) - 1:,} more)" if len(doubts) > 1 else ""
+        warnings.warn(
+            f"{task!r} is computed again in spite of reuse={more}: {reason}",
+            ComputedAgain,
+            stacklevel=level_of_caller(),
+        )

@@ -228,9 +228,13 @@ def test_functions_among_the_arguments_are_code_too(notebook):
     assert not list(unchanged(old, flow(apply, module.task, 2), was=was))
 
 
-def test_functions_deep_in_the_arguments_count_as_changed(notebook):
+def test_functions_deep_in_the_arguments_are_code_too(notebook):
     deep = [[[[[[notebook("def task(x): return tax(x)").task]]]]]]
-    assert not list(unchanged(flow(len, deep), flow(len, deep)))
+    old = flow(len, deep)
+    was = marks_of(old)
+    assert list(unchanged(old, flow(len, deep), was=was)) == ["task"]
+    notebook("def tax(price): return price * 3")
+    assert not list(unchanged(old, flow(len, deep), was=was))
     assert list(unchanged(flow(len, [[[[[[1]]]]]]), flow(len, [[[[[[1]]]]]]))) == ["task"]
 
 
