@@ -5,6 +5,7 @@ Law: a value is taken over only if its task would make it again; in doubt the ta
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -45,7 +46,10 @@ def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> di
         return None if at is None else table.calls[at]
 
     doubts: dict[TaskId, str] = {}
-    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, doubts=doubts)
+    compare = functools.partial(unchanged, run.flow, flow, now=marks, call_of=call_of, doubts=doubts)
+    same = list(compare(was=run.marks))
+    for later in run._marks_at_retries:
+        same = list(filter(set(compare(was=later)).__contains__, same))
     sizes = _sizes_of(home, run.id)
 
     def has_its_files(task: TaskId) -> bool:

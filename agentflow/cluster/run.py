@@ -17,6 +17,7 @@ from agentflow.cluster.work.call_runner import Missing
 from agentflow.cluster.work.compile import task_id_of
 from agentflow.cluster.work.failures import own_error
 from agentflow.cluster.work.slot_lending import is_in_task
+from agentflow.cluster.work.unchanged import marks_of
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import TaskFailure
@@ -314,6 +315,8 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         for name in names:
             self._find(name)
         if tasks is None or names:
+            if (marks := marks_of(self.flow)) != self.marks and marks not in self._marks_at_retries:
+                self._marks_at_retries.append(marks)
             self._home.retry(self, names, not failed_only)
         return self
 

@@ -154,6 +154,8 @@ class RunProgress:
         self.id = run_id
         self.flow = flow
         self.marks: CodeMarks | None = None
+        # On threads, a task that is retried reads its globals as they are then.
+        self._marks_at_retries: list[CodeMarks] = []
         self.ends = ends
         self.key = key
         self._home = home

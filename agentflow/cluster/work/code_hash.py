@@ -68,7 +68,7 @@ _CLASS_BOOKKEEPING: Final = frozenset(
     {
         *("__dict__", "__weakref__", "__module__", "__doc__", "__firstlineno__", "__slotnames__"),
         *("__annotations__", "__annotations_cache__", "__annotate__", "__annotate_func__"),
-        *("_abc_impl", "_value2member_map_"),
+        *("__classcell__", "__classdictcell__", "_abc_impl", "_value2member_map_"),
         # pydantic derives these from the fields and methods, and puts addresses in them.
         *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__", "__signature__"),
         *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__", "__pydantic_decorators__"),
@@ -167,6 +167,8 @@ class CodeHash(ValueHash):
                 own = {name: each for name, each in vars(value).items() if name != "_inverted_"}
                 self.add(("member", kind, own))
         else:
+            if kind is types.MethodType and getattr(value, "__name__", "") == "rvs":
+                self._add_scipy_draw()
             self._add_object(value)
 
     def _add_library_function(self, value: Any) -> bool:
@@ -233,6 +235,13 @@ class CodeHash(ValueHash):
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
                 raise
         self._is_unconditional = was_unconditional
+        if "rvs" in reading.names and "random_state" not in reading.strings:
+            self._add_scipy_draw()
+
+    def _add_scipy_draw(self) -> None:
+        """Add the generator from which `rvs` of a SciPy distribution draws by default."""
+        if "scipy.stats" in sys.modules:
+            self._add_generator(sys.modules["numpy.random"].random)
 
     def _add_use(self, use: Use, value: Any, fn: types.FunctionType, done: set[object]) -> None:
         """Add what a function can read through one use of a variable; `done` has the variables added so far."""

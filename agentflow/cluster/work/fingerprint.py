@@ -35,7 +35,7 @@ __all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
 CODE_BYTES: Final = 256 << 10
 """How much of what one function reads is hashed by a submission without `reuse=`."""
 
-ARGUMENT_BYTES: Final = 64 << 10
+ARGUMENT_BYTES: Final = 16 << 10
 """How much of all its arguments together is hashed at once by such a submission."""
 
 _SEARCHED_ITEMS: Final = 32

@@ -30,8 +30,8 @@ __all__ = ["ArrayData", "has_identity", "is_a", "least_bytes", "library_of", "pa
 
 Parts: TypeAlias = tuple[Any, ...]
 
-_COLUMN_BYTES: Final = 1 << 12
-"""Taking a column out of a DataFrame takes about as long as hashing this many bytes."""
+_COLUMN_BYTES: Final = 1 << 11
+"""The least that a column of a DataFrame counts for: taking it out is slow, however short it is."""
 
 _PICKLING_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__")
 _STATELESS_BASES: Final = frozenset({"abc", "collections.abc", "typing"})
@@ -68,7 +68,10 @@ def has_identity(value: Any) -> bool:
         )
     if library == "numpy":
         return not is_a(value, "numpy", "generic", "dtype")
-    return library not in ("pyarrow", "zoneinfo") and kind not in (types.MethodType, types.BuiltinMethodType)
+    return library not in ("logging", "pyarrow", "zoneinfo") and kind not in (
+        types.MethodType,
+        types.BuiltinMethodType,
+    )
 
 
 def least_bytes(value: Any) -> int:
@@ -142,7 +145,13 @@ def _pickled(value: Any) -> Parts:
     make, args, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
     # Whether the state is the object's own `__dict__` or a copy of it, empty or missing, does not matter.
     state = (dict(state) or None) if type(state) is dict else state
+    if library_of(type(value)) == "scipy" and type(state) is dict and _is_global(state.get("_random_state")):
+        del state["_random_state"]  # a distribution uses it only in `rvs`, which `CodeHash` looks for
     return make, args, state, tuple(items or ()), tuple(pairs or ()), setter
+
+
+def _is_global(generator: Any) -> bool:
+    return "numpy.random" in sys.modules and generator is sys.modules["numpy.random"].random.__self__
 
 
 def _global_name(value: Any, name: str) -> str:
