@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from agentflow.cluster.run import Run
+from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.files import is_as_it_was
+from agentflow.cluster.work.fingerprint import mark_of
 from agentflow.cluster.work.incomparable import warn_of_doubts
 from agentflow.cluster.work.unchanged import CodeMarks, unchanged
 from agentflow.core.control.runs import StateCode
@@ -66,8 +68,20 @@ def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> di
 
     there = _up_to_date(run, flow, same, has_its_files)
     found = {task: made[task] for task in there if task in made}
+    if found and (kind := _other_settings(table.settings, CallerSettings.capture())):
+        warn_of_doubts(dict.fromkeys(found, f"the earlier run had other settings ({kind})"))
+        return {}
     warn_of_doubts({task: reason for task, reason in doubts.items() if task in made})
     return found
+
+
+def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
+    """Name a kind of library settings that is not known to be the same, if there is one."""
+    for kind in sorted({*was.values, *now.values}):
+        before, after = (mark_of(each.values.get(kind)) for each in (was, now))
+        if not before or before != after:
+            return kind
+    return ""
 
 
 def _sizes_of(home: Submitting, run_id: RunId) -> dict[AttemptId, int]:

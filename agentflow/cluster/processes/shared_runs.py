@@ -5,6 +5,7 @@ Law: a run is said not to be there only once the leader has been heard.
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final
 
 from agentflow.cluster.base import CLIENT
@@ -58,9 +59,13 @@ class SharedRuns(Cluster):
         if self._closed or self._driver.here:
             return
 
-        def count_changes() -> list[tuple[Run, int]]:
-            states = self.plane().runs
-            return [(run, len(states[run.id].changes)) for run in runs if not run.done and run.id in states]
+        def count_changes() -> list[tuple[Run, float]]:
+            states = ((run, self.plane().runs.get(run.id)) for run in runs if not run.done)
+            return [
+                (run, math.inf if state.done else len(state.changes))
+                for run, state in states
+                if state is not None
+            ]
 
         due = self.read(count_changes)
         wait_until(None, lambda: all(run.done or run._heard >= count for run, count in due), FIRST_NEWS_SECS)

@@ -88,7 +88,7 @@ _MODULE_BOOKKEEPING: Final = frozenset(
 )
 _WRAPPER_BOOKKEEPING: Final = frozenset({"__module__", "__annotate__", "__annotations__"})
 
-_DISPATCHER: Final = functools.singledispatch(repr).__code__
+_DISPATCHER: Final = functools.singledispatch(repr).__code__  # type: ignore[attr-defined]
 
 
 class Scope(NamedTuple):
@@ -222,7 +222,7 @@ class CodeHash(ValueHash):
             raise _may_read_anything(min(lookups))
         self._plain.append(reading.strings)
         self.add(unloaded_edit(fn.__globals__))
-        if not reading.names.isdisjoint(("query", "eval")):
+        if any(name in reading.names or name in reading.strings for name in ("query", "eval")):
             self.scopes.append(Scope(fn.__globals__, _QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
         for use in reading.uses:
@@ -265,7 +265,7 @@ class CodeHash(ValueHash):
             self.add(unloaded_edit(vars(value)))
         elif value is _ABSENT:
             self._write(b"absent")
-        elif type(value) in _RECORDS and (use.is_store or (path and path[0] in _WRITERS)):
+        elif type(value) in _RECORDS and (use.is_store or (path and len(path) == 1 and path[0] in _WRITERS)):
             # A log or a counter: its content does not reach the result through this use.
             self._write(b"written", type(value).__name__.encode())
         elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
@@ -339,9 +339,10 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     """Return the current value of a variable that a function uses, or the module that it imports."""
     if use.scope == "closure":
         return cells[use.name]
+    built_in: dict[str, Any] = fn.__builtins__  # type: ignore[attr-defined]
     if use.scope == "global":
         value = fn.__globals__.get(use.name, _ABSENT)
-        return fn.__builtins__.get(use.name, _ABSENT) if value is _ABSENT else value
+        return built_in.get(use.name, _ABSENT) if value is _ABSENT else value
     name = importlib.util.resolve_name(use.name, fn.__globals__.get("__package__"))
     module = sys.modules.get(name)
     if module is None:
@@ -350,7 +351,7 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
         _refuse_lookup(name, use.path[0] if use.path else "")
         return _NotImported(name)
     # The modules of a Git commit have their own `__import__`, which finds others than `sys.modules` has by that name.
-    is_redirected = fn.__builtins__.get("__import__") is not builtins.__import__ and name == use.name
+    is_redirected = built_in.get("__import__") is not builtins.__import__ and name == use.name
     if is_redirected and is_local(name):
         raise _not_imported(name)
     return module

@@ -127,12 +127,10 @@ class Fingerprinter:
         """Whether a mark holds for the same code with any other plain arguments."""
         return isinstance(mark, list) and not mark[0][1]
 
-    def complete(self, mark: Mark, call: Call | None) -> Fingerprint:
+    def complete(self, mark: Mark, call: Call) -> Fingerprint:
         """Return a call's fingerprint, from its mark and the copy of the call that was made at submission."""
         if not isinstance(mark, list):
             return Fingerprint(*mark)
-        if call is None:
-            return Fingerprint(b"", b"", "the arguments of the earlier run are gone")
         try:
             data, hashes = self._hash_data(call)
             for each in set(hashes) - self._private:
@@ -255,7 +253,7 @@ def _first(container: Any) -> Iterable[Any]:
     """Return the items of a container that are searched for code: the first few, or all of a list of files."""
     items = container.values() if type(container) is dict else container
     if len(items) <= _SEARCHED_ITEMS or type(next(iter(items))) is File:
-        return items  # type: ignore[no-any-return]
+        return items
     return itertools.islice(items, _SEARCHED_ITEMS)
 
 

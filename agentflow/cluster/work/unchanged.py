@@ -1,4 +1,4 @@
-"""Which tasks of a workflow are those of an earlier one: same fingerprint, same inputs, same settings.
+"""Which tasks of a workflow are those of an earlier one: same fingerprint, same inputs, same trigger rule.
 
 Law: in doubt a task has changed. Computing it again costs time; reusing it wrongly gives a wrong result.
 """
@@ -38,7 +38,8 @@ def marks_of(flow: Workflow, *, is_thorough: bool = False) -> CodeMarks:
     """Record a workflow's calls as they are now; see `Fingerprinter`."""
     fingerprinter = Fingerprinter(is_thorough=is_thorough)
     marks: dict[TaskId, Mark] = {}
-    fn, mark, is_plain = None, _NO_MARK, _WITHOUT_CODE.issuperset
+    mark: Mark = _NO_MARK
+    fn, is_plain = None, _WITHOUT_CODE.issuperset
     for task, call in flow.calls.items():
         # In a large map nearly every call is like the one before it.
         has_plain_arguments = is_plain(map(type, call.args)) and is_plain(map(type, call.kwargs.values()))
@@ -98,9 +99,9 @@ def unchanged(
         earlier, node = old.tasks[task], new.tasks[task]
         if node.when != earlier.when or set(node.dependencies) != set(earlier.dependencies):
             continue
-        if not same.issuperset(node.dependencies):
+        if not same.issuperset(node.dependencies) or (call := call_of(task)) is None:
             continue
-        before = fingerprinter.complete(_mark_at(was, task), call_of(task))
+        before = fingerprinter.complete(_mark_at(was, task), call)
         after = fingerprinter.complete(_mark_at(now, task), new.calls[task])
         if before.data and after.data and before.data != after.data:
             continue

@@ -21,7 +21,14 @@ from typing import Any, Final
 from agentflow.cluster.work.code_origin import installed_name, is_local
 from agentflow.cluster.work.files import File
 from agentflow.cluster.work.incomparable import Incomparable, TooLarge
-from agentflow.cluster.work.value_parts import ArrayData, has_identity, least_bytes, library_of, parts_of
+from agentflow.cluster.work.value_parts import (
+    METHODS,
+    ArrayData,
+    has_identity,
+    least_bytes,
+    library_of,
+    parts_of,
+)
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.objects.copy_objects import a_kind
 from agentflow.objects.copying import Copying
@@ -181,7 +188,8 @@ class ValueHash:
         axes = sorted(range(array.ndim), key=lambda at: (array.shape[at] > 1) * -abs(array.strides[at]))
         dtype = array.dtype
         self._write(b"array")
-        self.add((dtype.str if dtype.isbuiltin == 1 else dtype, array.shape, tuple(axes)))
+        is_simple = dtype.kind in "biufcmMSUO" and dtype.fields is None and not dtype.metadata
+        self.add((dtype.str if is_simple else dtype, array.shape, tuple(axes)))
         elements = array.transpose(axes).ravel()
         if dtype.hasobject:
             self.add(tuple(elements.tolist()))
@@ -209,7 +217,7 @@ def is_code(value: Any) -> bool:
     kind = type(value)
     if kind is functools.partial or kind is TaskHandle:
         return False
-    if kind in (types.MethodType, types.BuiltinMethodType):
+    if issubclass(kind, METHODS):
         owner = value.__self__
         if isinstance(owner, type):
             return not installed_name(owner)

@@ -26,9 +26,11 @@ from agentflow.objects.copy_objects import a_kind
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["ArrayData", "has_identity", "is_a", "least_bytes", "library_of", "parts_of"]
+__all__ = ["METHODS", "ArrayData", "has_identity", "is_a", "least_bytes", "library_of", "parts_of"]
 
 Parts: TypeAlias = tuple[Any, ...]
+
+METHODS: Final = (types.MethodType, types.BuiltinMethodType)
 
 _COLUMN_BYTES: Final = 1 << 11
 """The least that a column of a DataFrame counts for: taking it out is slow, however short it is."""
@@ -68,10 +70,7 @@ def has_identity(value: Any) -> bool:
         )
     if library == "numpy":
         return not is_a(value, "numpy", "generic", "dtype")
-    return library not in ("logging", "pyarrow", "zoneinfo") and kind not in (
-        types.MethodType,
-        types.BuiltinMethodType,
-    )
+    return library not in ("logging", "pyarrow", "zoneinfo") and not issubclass(kind, METHODS)
 
 
 def least_bytes(value: Any) -> int:
@@ -98,6 +97,8 @@ def parts_of(value: Any) -> Parts:
     special = _BY_TYPE.get(kind) or _BY_NAME.get(f"{library_of(kind)}.{kind.__name__}")
     if special is not None:
         return special(value)
+    if issubclass(kind, types.BuiltinFunctionType):
+        return _builtin(value)
     if is_a(value, "numpy", "ndarray"):
         return _array(value)
     if is_a(value, "pandas", "DataFrame", "Series"):
@@ -248,7 +249,6 @@ def _type_variable(variable: Any) -> Parts:
 _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
     File: lambda file: (str(file), stamp_of(file)),
     types.MethodType: lambda method: (method.__func__, method.__self__),
-    types.BuiltinFunctionType: _builtin,
     types.MappingProxyType: lambda proxy: tuple(proxy.items()),
     **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), tuple),
     **dict.fromkeys(map(type, (threading.Lock(), threading.RLock(), ..., NotImplemented)), lambda _: ()),

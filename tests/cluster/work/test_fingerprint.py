@@ -1,6 +1,7 @@
 """Fingerprints against computing again: near-equal calls differ, and calls that are made again do not."""
 
 import contextlib
+import importlib
 import os
 import random
 import subprocess
@@ -73,7 +74,7 @@ having(table(), attrs={"unit": "m"}) | table().set_flags(allows_duplicate_labels
 table().set_index(["n", "s"]) | table().set_index(["s", "n"]) | table().groupby("s") | table().groupby("n") | table().n.rolling(2)
 days() | days(tz="UTC") | days(tz="Europe/London") | days().set_axis(list(days().index)) | days().to_period() | days(unit="s")
 pd.cut([1], [0, 2]) | pd.cut([1], [0, 2], right=False) | pd.Timestamp(0) | pd.Timestamp(0, tz="UTC") | pd.Index([1]) | pd.Index([1], name="n")
-pd.Series([1]).sum | pd.Series([2]).sum | pd.Series([1]).max | np.ones(1).sum | np.ones(2).sum | "a".join | "b".join
+pd.Series([1]).sum | pd.Series([2]).sum | pd.Series([1]).max | np.ones(1).sum | np.ones(2).sum | re.compile("a").match | re.compile("b").match | "a".join | "b".join
 named(pow, 2) | named(pow, 3) | pow | np.add | np.subtract | operator.itemgetter(0) | operator.itemgetter(1) | math.log | np.log
 np.random.default_rng(1) | np.random.default_rng(2) | random.Random(1) | random.Random(2) | np.random.RandomState(1)
 (lambda: 1) | (lambda: 1.0) | (lambda a=1: a) | (lambda a=True: a) | (lambda *, a=1: a) | (lambda *, a=2: a) | (lambda: (0.0,)) | (lambda: (-0.0,))
@@ -272,6 +273,31 @@ def test_the_state_of_a_global_random_generator_counts(source):
     random.setstate(states[0])
     np.random.set_state(states[1])
     assert seen[0] == seen[1] != seen[2]
+
+
+def test_a_distribution_depends_on_the_global_generator_only_if_it_is_drawn_from():
+    stats = pytest.importorskip("scipy.stats")
+    norm = stats.norm
+    tasks = [lambda: norm.cdf(0), lambda: norm.rvs(random_state=1), lambda: stats.norm.rvs(), norm.rvs]
+    before = list(map(fingerprint, tasks))
+    norm.rvs()
+    assert [fingerprint(task) == was for task, was in zip(tasks, before, strict=True)] == [
+        True,
+        True,
+        False,
+        False,
+    ]
+
+
+def test_a_module_that_was_edited_but_not_reloaded_has_changed(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    path = tmp_path / "edited_on_disk.py"
+    path.write_text("def tax(): return 2")
+    tax = importlib.import_module("edited_on_disk").tax
+    del sys.modules["edited_on_disk"]
+    before = fingerprint(tax)
+    path.write_text("def tax(): return 30")
+    assert fingerprint(tax) != before, "a worker process would import the new file"
 
 
 # --- generated programs ---------------------------------------------------------------------------------------------------

@@ -1,0 +1,116 @@
+"""`reuse=` on clusters: it returns what computing again would, and says why it computes again."""
+
+import decimal
+import types
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import agentflow as af
+from agentflow.cluster.work.incomparable import ComputedAgain
+
+SOON = 60.0
+
+
+def computed(run):
+    return list(run.wait(SOON).frames.attempts()["task"])
+
+
+@pytest.mark.parametrize("rows", [3, 1_200_000])
+def test_a_method_of_a_table_is_reused_for_an_equal_table_only(anywhere, rows):
+    def table(value):
+        return pd.Series(np.full(rows, value))
+
+    first = anywhere.submit(table(1).sum).wait(SOON)
+    assert computed(anywhere.submit(table(1).sum, reuse=first)) == []
+    assert anywhere.submit(table(2).sum, reuse=first).result(timeout=SOON) == 2 * rows
+
+
+def test_a_large_array_in_a_file_is_hashed_from_the_first_reuse_on(sim, tmp_path):
+    values = np.memmap(tmp_path / "values", mode="w+", shape=100_000)
+    first = sim.submit(np.sum, values).wait()
+    values[0] = 1
+    with pytest.warns(ComputedAgain, match="an array in a file is shared .* reuse this run next time"):
+        second = sim.submit(np.sum, values, reuse=first)
+    assert second.result() == 1
+    assert computed(sim.submit(np.sum, values, reuse=second)) == []
+    values[0] = 2
+    assert sim.submit(np.sum, values, reuse=second).result() == 2
+
+
+def test_a_large_global_is_hashed_from_the_first_reuse_on(sim):
+    values = np.ones(100_000)
+
+    def total():
+        return values.sum()
+
+    first = sim.submit(total).wait()
+    with pytest.warns(ComputedAgain, match=r"'values' \(a ndarray\), which total\(\) reads, .* too large"):
+        second = sim.submit(total, reuse=first).wait()
+    assert computed(sim.submit(total, reuse=second)) == []
+
+
+def test_other_settings_of_a_library_are_a_reason_to_compute_again(anywhere):
+    def third():
+        return str(decimal.Decimal(1) / 3)
+
+    with decimal.localcontext(prec=2):
+        first = anywhere.submit(third).wait(SOON)
+        assert computed(anywhere.submit(third, reuse=first)) == []
+    with decimal.localcontext(prec=3), pytest.warns(ComputedAgain, match=r"settings \(decimal context\)"):
+        again = anywhere.submit(third, reuse=first)
+    assert again.result(timeout=SOON) == "0.333"
+
+
+def test_a_value_from_a_retry_with_other_globals_is_not_reused(sim):
+    config = types.SimpleNamespace(rate=1)
+
+    def rate():
+        return config.rate
+
+    run = sim.submit(rate).wait()
+    assert computed(sim.submit(rate, reuse=run.retry(failed_only=False).wait())) == []
+    config.rate = 2
+    assert run.retry(failed_only=False).result() == 2
+    config.rate = 1
+    assert sim.submit(rate, reuse=run).result() == 1
+
+
+def test_a_task_after_one_with_another_trigger_rule_is_computed_again(sim):
+    def flow(when):
+        made = af.Workflow("rules")
+        size = made.add(abs, made.add(int, "-1"), when=when)
+        made.add(isinstance, size, int, when="all_done")
+        return made
+
+    first = sim.submit(flow("one_failed"))
+    assert first.result() is False
+    assert sim.submit(flow("all_success"), reuse=first).result() is True
+
+
+def test_a_task_that_was_added_to_a_submitted_workflow_is_computed_though_it_equals_another(sim):
+    flow = af.Workflow("grows")
+    flow.add(sum, [1], id="first")
+    run = sim.submit(flow).wait()
+    flow.add(sum, [1], id="second")
+    assert computed(sim.submit(flow, reuse=run)) == ["second"]
+
+
+@pytest.mark.parametrize("marks", [bytes(16), {"pow": bytes(16), "format": bytes(16)}])
+def test_a_run_with_marks_in_the_first_format_is_computed_again(sim, marks):
+    first = sim.submit(pow, 2, 3).wait()
+    first.marks = marks
+    with pytest.warns(ComputedAgain, match="no fingerprints that this version"):
+        assert computed(sim.submit(pow, 2, 3, reuse=first)) == ["pow"]
+
+
+def test_a_run_of_another_client_is_reused_as_soon_as_it_is_attached(at_home):
+    def submit(cluster, reuse=None):
+        return cluster.map(np.sum, [[1], np.ones(1_200_000), pd.Series(["a"] * 9000)], reuse=reuse)
+
+    first = submit(at_home).wait(SOON)
+    with af.Cluster(home=at_home.home) as other:
+        attached = other.attach(first.id)
+        assert attached.done
+        assert submit(other, attached).wait(SOON).values_made() == first.values_made()
