@@ -5,7 +5,8 @@ Law: the janitor process runs only while something is registered with it.
 The janitor reads registrations from a pipe. The pipe closes when the program ends, however it ends, and the janitor then
 kills and deletes what is still registered. A worker cannot do that for itself while its task holds the GIL.
 
-This file is also the janitor's program, so at its top it imports only the standard library.
+This file is also the janitor's program, so at its top it imports only the standard library. That is why the
+functions that start and kill programs on every platform are here.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import threading
-from typing import Final, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
 
-__all__ = ["kill_tree", "register", "unregister"]
+__all__ = ["kill_detached", "kill_tree", "register", "start_detached", "unregister"]
 
 Item: TypeAlias = int | str
 """A process by its id, or a folder by its path."""
@@ -56,18 +59,18 @@ class _Janitor:
                 process.communicate(line)
             return
         if self._process is None:
-            # In a session of its own: Jupyter and shells signal the whole process group.
-            self._process = subprocess.Popen(
+            # Jupyter and shells signal the whole process group.
+            self._process = start_detached(
                 [sys.executable, "-P", __file__],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 cwd=os.path.abspath(os.sep),
                 bufsize=0,
-                start_new_session=True,
             )
         assert self._process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # it was killed just now; the next call starts another
+        # It was killed just now, and the next call starts another. On Windows the error is EINVAL, not a broken pipe.
+        with contextlib.suppress(OSError):
             self._process.stdin.write(line)
 
     def forget(self) -> None:
@@ -92,6 +95,31 @@ def register(item: Item) -> None:
 def unregister(item: Item) -> None:
     """Take back a registration."""
     _janitor.unregister(item)
+
+
+def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Start a program that neither Ctrl-C nor the end of this terminal reaches; `options` are those of `Popen`."""
+    if sys.platform == "win32":
+        # A hidden console: without any, each program that it starts would open a window.
+        flags = subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
+        # An SSH session or a service kills the processes of its job when it ends; not every job lets one leave.
+        with contextlib.suppress(PermissionError):
+            return subprocess.Popen(
+                command, creationflags=flags | subprocess.CREATE_BREAKAWAY_FROM_JOB, **options
+            )
+        return subprocess.Popen(command, creationflags=flags, **options)
+    return subprocess.Popen(command, start_new_session=True, **options)
+
+
+def kill_detached(process: subprocess.Popen[bytes]) -> None:
+    """Kill a program that `start_detached` started and its descendants, unless it has ended."""
+    if process.poll() is not None:
+        return
+    if sys.platform == "win32":
+        kill_tree(process.pid)
+    else:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)  # unlike the tree, the group includes orphans
 
 
 def kill_tree(pid: int) -> None:

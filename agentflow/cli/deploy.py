@@ -101,4 +101,6 @@ def deploy(
 
 def _owner() -> str:
     """Who owns what is written, as numbers: a container that runs as somebody else could not read the keys."""
-    return f"{os.getuid()}:{os.getgid()}" if hasattr(os, "getuid") else "1000:1000"
+    if sys.platform == "win32":
+        return "1000:1000"
+    return f"{os.getuid()}:{os.getgid()}"

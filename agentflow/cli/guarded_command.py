@@ -22,6 +22,8 @@ import msgspec
 
 __all__ = ["GuardedCommand"]
 
+assert sys.platform != "win32"
+
 NOT_FOUND: Final = 127
 NOT_EXECUTABLE: Final = 126
 FATAL: Final = 128

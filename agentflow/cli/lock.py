@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import sys
 import threading
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -62,10 +63,16 @@ def run(
 
     AGENTFLOW_LOCK_TOKEN tells the command its fencing token. If the lock is lost, the command is ended.
     """
-    from agentflow.cli.guarded_command import GuardedCommand
-    from agentflow.errors import LockHeld
+    from agentflow.errors import LockHeld, Refused
 
-    guarded = GuardedCommand(command)
+    if sys.platform == "win32":
+        raise Refused(
+            "`agentflow lock run` needs fork and signals to end the command when the lock is lost, and Windows has "
+            "neither; nothing was run. Use WSL, or hold a lock in Python with af.BlockingLock"
+        )
+    from agentflow.cli import guarded_command
+
+    guarded = guarded_command.GuardedCommand(command)
     has_begun = False
 
     def relay(number: int, _: Any) -> None:

@@ -5,7 +5,6 @@ Law: what ends a home imports little. On a busy machine, where somebody wants to
 
 from __future__ import annotations
 
-import signal
 import time
 import warnings
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Final
 
 from agentflow.cli.ending import Screen
 from agentflow.cluster.processes.home import Home
+from agentflow.cluster.processes.node_lock import Signal
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -75,12 +75,12 @@ def _end_home(home: Home) -> list[NodeId]:
     """End every process of a home, whether or not a master leads; name them."""
     alive = alive_at(home)
     for node in alive:
-        home.signal(node, signal.SIGTERM)
-        home.signal(node, signal.SIGCONT)
+        home.signal(node, Signal.END)
+        home.signal(node, Signal.RESUME)
     limit = time.monotonic() + END_SECS
     for node in alive:
         if not home.await_end(node, max(0.0, limit - time.monotonic())):
-            home.signal(node, signal.SIGKILL)
+            home.signal(node, Signal.KILL)
             home.await_end(node, END_SECS)
         home.mark_stopped(node, False)
     return alive

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import sys
 from collections.abc import Iterator
 
 __all__ = ["listen_again", "starting_deaf"]
-
-_HAS_MASKS = hasattr(signal, "pthread_sigmask")
 
 
 @contextlib.contextmanager
@@ -21,7 +20,7 @@ def starting_deaf() -> Iterator[None]:
     A terminal and Jupyter interrupt the whole process group. Python takes part of a second to start, and until it has
     run a line of ours only the mask that it inherits can protect it.
     """
-    if not _HAS_MASKS:
+    if sys.platform == "win32":
         yield
         return
     from multiprocessing import resource_tracker
@@ -37,5 +36,5 @@ def starting_deaf() -> Iterator[None]:
 
 def listen_again() -> None:
     """In a process that has started: let interrupts through to the handler that it has set."""
-    if _HAS_MASKS:
+    if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})

@@ -11,20 +11,18 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final
 
-from agentflow import janitor
 from agentflow.errors import MissingExtra, Refused, TimedOut
 from agentflow.git.addresses import PROTOCOLS, Repository
+from agentflow.janitor import kill_detached, start_detached
 
-__all__ = ["Git", "GitFailed", "kill_session"]
+__all__ = ["Git", "GitFailed"]
 
 LOOK_SECS: Final = 0.02
 """How often a call is looked at while it runs."""
@@ -137,13 +135,12 @@ class Git:
         """
         with TemporaryFile() as out, TemporaryFile() as errors, _file_of(given) as input_:
             try:
-                process = subprocess.Popen(
+                process = start_detached(  # no terminal to ask at, and one group to end
                     ["git", *words],
                     stdin=input_,
                     stdout=out,
                     stderr=errors,
                     env=self._surroundings(),
-                    start_new_session=True,  # no terminal to ask at, and one group to end
                 )
             except FileNotFoundError:
                 raise MissingExtra(
@@ -153,7 +150,7 @@ class Git:
             try:
                 self._watch(process)
             finally:
-                kill_session(process)
+                kill_detached(process)
                 process.wait()
             errors.seek(0)
             out.seek(0)
@@ -208,17 +205,6 @@ def _file_of(data: bytes) -> Iterator[int]:
         file.write(data)
         file.seek(0)
         yield file.fileno()
-
-
-def kill_session(process: subprocess.Popen[bytes]) -> None:
-    """Kill a process that was started with `start_new_session=True`, and all that it started, unless it has ended."""
-    if process.poll() is not None:
-        return
-    if sys.platform == "win32":
-        janitor.kill_tree(process.pid)
-    else:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)  # unlike the tree, the group includes orphans
 
 
 def _size_of(folder: Path) -> int:

@@ -20,7 +20,7 @@ import msgspec
 
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, Unknown
-from agentflow.git.program import kill_session
+from agentflow.janitor import kill_detached, start_detached
 from agentflow.objects.base import StoreUnavailable
 
 __all__ = ["Order", "Outcome", "Place", "Submitter", "open_cluster"]
@@ -79,12 +79,11 @@ class Submitter:
         with self._lock:
             if self.is_closed:
                 return Outcome(error="the service ends")
-            process = subprocess.Popen(
+            process = start_detached(
                 [sys.executable, "-P", "-m", __name__],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 env={name: value for name, value in os.environ.items() if name not in self._secrets},
-                start_new_session=True,
             )
             self._running.add(process)
         try:
@@ -94,7 +93,7 @@ class Submitter:
         finally:
             with self._lock:
                 self._running.discard(process)
-                kill_session(process)
+                kill_detached(process)
             until_killed, _ = process.communicate()
         if written is None and until_killed.startswith(LOADED):
             return Outcome(error=f"the cluster did not take the workflow within {LIMIT_SECS:g} s")
@@ -113,7 +112,7 @@ class Submitter:
         with self._lock:
             self.is_closed = True
             for process in self._running:
-                kill_session(process)
+                kill_detached(process)
 
 
 def open_cluster(place: Place) -> Any:

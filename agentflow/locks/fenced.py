@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
@@ -19,6 +20,7 @@ from agentflow.errors import InvalidConfig, StaleToken
 from agentflow.locks.checks import checked_name
 from agentflow.locks.fence_table import MYSQL, checked_connection, create_fence
 from agentflow.paths import path_of
+from agentflow.portable_files import locked, read_at, retry_in_use, write_at
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -112,29 +114,29 @@ class FencedFile:
     def token(self) -> int:
         """The newest token seen."""
         try:
-            return int(_token_path(self._target()).read_text(encoding="ascii") or "0")
+            return int(retry_in_use(_token_path(self._target()).read_text, encoding="ascii") or "0")
         except FileNotFoundError:
             return 0
 
     def read(self) -> str:
         """The content as text."""
-        return self.path.read_text(encoding="utf-8")
+        return retry_in_use(self.path.read_text, encoding="utf-8")
 
     def read_bytes(self) -> bytes:
         """The content as bytes."""
-        return self.path.read_bytes()
+        return retry_in_use(self.path.read_bytes)
 
     def write(self, content: str | bytes, token: int) -> None:
         """Replace the content, unless a later token has been seen; text is stored as UTF-8."""
         token = _checked_token(token)
         data = _bytes_of(content)
         target = self._target()
-        with _locked(_token_path(target)) as seen:
-            current = int(os.pread(seen, DIGITS, 0) or b"0")
+        with locked(_token_path(target), 0o666) as seen:
+            current = int(read_at(seen, DIGITS, 0) or b"0")
             if token < current:
                 raise _stale(str(self.path), token, current)
             # Overwritten in place and of one width: there is no instant at which the file is empty.
-            os.pwrite(seen, b"%0*d" % (DIGITS, token), 0)
+            write_at(seen, b"%0*d" % (DIGITS, token), 0)
             os.fsync(seen)
             _replace(target, data)
 
@@ -145,18 +147,6 @@ class FencedFile:
 
 def _token_path(target: Path) -> Path:
     return target.with_name(target.name + ".token")
-
-
-@contextmanager
-def _locked(token_path: Path) -> Iterator[int]:
-    import fcntl
-
-    seen = os.open(token_path, os.O_RDWR | os.O_CREAT, 0o666)
-    try:
-        fcntl.flock(seen, fcntl.LOCK_EX)
-        yield seen
-    finally:
-        os.close(seen)
 
 
 def _replace(target: Path, data: bytes) -> None:
@@ -170,13 +160,15 @@ def _replace(target: Path, data: bytes) -> None:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        os.replace(new, target)
+        retry_in_use(os.replace, new, target)
     except BaseException:
         new.unlink(missing_ok=True)
         raise
 
 
 def _take_over_rights(new: int, target: Path) -> None:
+    if sys.platform == "win32":  # there a file gets the rights of its folder
+        return
     try:
         old = target.stat()
     except FileNotFoundError:

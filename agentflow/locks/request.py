@@ -5,6 +5,7 @@ Law: each is safe to ask again after a reply was lost, because the holder's name
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 __all__ = ["Busy", "Grant", "LockRequest", "lease_clock", "margin", "releasing", "renewing"]
 
 PLACE_S: Final = 3.0
-_BOOT: Final = getattr(time, "CLOCK_BOOTTIME", None)
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -147,4 +147,8 @@ def margin(ttl_s: float) -> float:
 
 def lease_clock() -> float:
     """Seconds on a clock that never goes back and, where the system has one, counts the time a laptop slept."""
-    return time.monotonic() if _BOOT is None else time.clock_gettime(_BOOT)
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":  # `time.monotonic` stands still during sleep there; this one does not
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -211,6 +210,8 @@ class Walks:
 
 def _memory() -> int:
     """Return the bytes that this process has in memory; 0 where the system does not tell."""
-    with contextlib.suppress(OSError, ValueError), open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    return 0
+    if sys.platform == "emscripten":
+        return 0
+    import psutil
+
+    return psutil.Process().memory_info().rss

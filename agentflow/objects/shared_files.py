@@ -36,6 +36,7 @@ from agentflow.objects.value_files import (
     read_value,
     unpickle,
 )
+from agentflow.portable_files import open_descriptor, retry_in_use
 
 __all__ = ["REMEMBERED_BYTES", "SharedFiles"]
 
@@ -202,7 +203,7 @@ class SharedFiles:
         attempt = _attempt_of(key)
         if attempt is None or not self._small.delete(attempt):
             try:
-                os.unlink(self._path(key))
+                retry_in_use(os.unlink, self._path(key))
             except FileNotFoundError:
                 return False
         with self._lock:
@@ -249,11 +250,11 @@ class SharedFiles:
         """Write a file beside, and give it its name when it is complete."""
         new = f"{self._root}{_NEW}{os.getpid()}-{next(self._numbers)}"
         try:
-            with open(new, "xb", opener=_private) as file:
+            with open(new, "xb", opener=open_descriptor) as file:
                 for part in parts:
                     file.write(part)
-                _stamp(file.fileno())
-            os.replace(new, path)
+            _stamp(new)
+            retry_in_use(os.replace, new, path)
         except BaseException:
             with suppress(FileNotFoundError):
                 os.unlink(new)
@@ -267,10 +268,10 @@ class SharedFiles:
     def _remove_remains(self) -> None:
         """Remove what processes of this machine had begun to write when they died."""
         for path in self.folder.glob(f"{_NEW}*"):
+            from psutil import pid_exists
+
             writer = int(path.name.removeprefix(_NEW).partition("-")[0])
-            try:
-                os.kill(writer, 0)
-            except ProcessLookupError:
+            if not pid_exists(writer):
                 path.unlink(missing_ok=True)
 
 
@@ -322,25 +323,23 @@ def _create(path: str, data: bytes) -> bool:
     What fits into one page is written whole or not at all. That takes a third of the time of giving it its name later.
     """
     try:
-        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        file = open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     except FileExistsError:
         return False
     try:
-        os.write(file, data)
-        _stamp(file)
+        try:
+            os.write(file, data)
+            if os.utime in os.supports_fd:
+                _stamp(file)
+        finally:
+            os.close(file)
     except BaseException:
         os.unlink(path)
         raise
-    finally:
-        os.close(file)
     return True
 
 
-def _stamp(file: int) -> None:
+def _stamp(file: int | str) -> None:
     """Give a file a time of its own: the system's is the same for all that are written within some milliseconds."""
     now = time.time_ns()
     os.utime(file, ns=(now, now))
-
-
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

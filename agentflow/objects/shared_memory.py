@@ -20,6 +20,7 @@ import weakref
 from typing import Any, Final
 
 from agentflow.objects.scratch import temporary_root
+from agentflow.portable_files import write_at
 
 MIN_CAPACITY: Final = 1 << 24
 """The size of a value's first file. It is sparse, so unused room costs nothing."""
@@ -49,7 +50,7 @@ def map_file(descriptor: int, size: int, *, shared: bool = False) -> Any:
     OSError
         If the file cannot be mapped: the caller then reads or copies.
     """
-    if not can_map():
+    if sys.platform == "win32" or not can_map():  # type checkers understand only the first
         raise OSError(f"files are not mapped on {sys.platform}")
     libc = _libc()
     flags = mmap.MAP_SHARED if shared else mmap.MAP_PRIVATE
@@ -146,7 +147,7 @@ class Pages:
         """
         begin, written = self._end, 0
         while written < len(data):
-            written += os.pwrite(self._descriptor, data[written:], begin + written)
+            written += write_at(self._descriptor, data[written:], begin + written)
         self._end = begin + -(-len(data) // ALIGNED) * ALIGNED
         return begin
 

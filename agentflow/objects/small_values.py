@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import sys
 import threading
 import zlib
 from contextlib import suppress
@@ -20,11 +21,12 @@ from tempfile import mkstemp
 from typing import Final
 
 from agentflow.forks import free_in_children
+from agentflow.portable_files import lock, open_descriptor, read_at, try_lock, write_at
 
 __all__ = ["SMALL_BYTES", "SmallValues"]
 
-SMALL_BYTES: Final = 4096
-"""A longer pickle gets a file of its own."""
+SMALL_BYTES: Final = 0 if sys.platform == "win32" else 4096
+"""A longer pickle gets a file of its own. On Windows each does: a file that is open cannot be renamed or removed."""
 
 OPEN_AT_MOST: Final = 32
 """So many files that nobody adds to stay open, those that were read last; there may be thousands."""
@@ -58,7 +60,7 @@ class _File:
     def open(self) -> int:
         """Return its descriptor."""
         if self.descriptor < 0:
-            self.descriptor = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)
+            self.descriptor = open_descriptor(self.path, os.O_RDWR)
         return self.descriptor
 
     def close(self) -> None:
@@ -122,7 +124,7 @@ class SmallValues:
                 return None
             file, at, length = place
             try:
-                record = os.pread(self._opened(file), _HEAD.size + length, at)
+                record = read_at(self._opened(file), _HEAD.size + length, at)
             except FileNotFoundError:  # somebody has deleted all that was in it
                 return None
         pickled = record[_HEAD.size :]
@@ -141,8 +143,8 @@ class SmallValues:
                 descriptor = self._opened(file)
             except FileNotFoundError:
                 return False
-            was_there = os.pread(descriptor, len(_STRUCK_OUT), at) != _STRUCK_OUT
-            os.pwrite(descriptor, _STRUCK_OUT, at)
+            was_there = read_at(descriptor, len(_STRUCK_OUT), at) != _STRUCK_OUT
+            write_at(descriptor, _STRUCK_OUT, at)
             if file.is_complete and not file.left:
                 self._drop_empty()
         return was_there
@@ -157,12 +159,10 @@ class SmallValues:
 
     def _begin(self) -> _File:
         """Begin a file, which gets its name once its lock is held."""
-        import fcntl
-
         os.makedirs(self._folder, mode=0o700, exist_ok=True)
         descriptor, path = mkstemp(prefix=_NEW, dir=self._folder)
         mine = _File(os.path.join(self._folder, os.path.basename(path).removeprefix(_NEW)), descriptor)
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        lock(descriptor)
         os.rename(path, mine.path)
         self._mine = mine  # not before: without its name nobody finds what is in it
         return mine
@@ -206,8 +206,9 @@ class SmallValues:
         """Note where the values lie that were added to a file."""
         places, size, descriptor = self._places, _HEAD.size, file.open()
         while True:
-            file.is_complete = _is_left(descriptor)  # asked first: what is added later is then seen later
-            data = os.pread(descriptor, _AT_ONCE, file.end)
+            # Nobody adds to a file whose lock is free. Asked first: what is added later is then seen later.
+            file.is_complete = try_lock(descriptor, shared=True)
+            data = read_at(descriptor, _AT_ONCE, file.end)
             at, end = 0, len(data) - size
             while at <= end:
                 checksum, length, attempt = _HEAD.unpack_from(data, at)
@@ -232,14 +233,3 @@ class SmallValues:
 
 def _checksum(attempt: int, pickled: bytes) -> bytes:
     return (zlib.crc32(pickled, attempt & 0xFFFFFFFF) or 1).to_bytes(4, "little")
-
-
-def _is_left(descriptor: int) -> bool:
-    """Whether no process holds the lock of a file, so that nobody adds to it."""
-    import fcntl
-
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

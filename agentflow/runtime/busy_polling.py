@@ -8,6 +8,7 @@ To wake a processor that sleeps can take as long as the turn that it is woken fo
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import Callable
 from typing import Final
@@ -61,5 +62,6 @@ class BusyPolling:
             self._call_soon(self._give_way)
 
     def _give_way(self) -> None:
-        os.sched_yield()
+        if sys.platform != "win32":
+            os.sched_yield()
         self._poll()

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import os
+import sys
 import threading
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
@@ -37,7 +38,7 @@ class Bell:
         self._lock = threading.Lock()
         self._is_down = False
         self._counter = -1
-        if hasattr(os, "eventfd"):
+        if sys.platform == "linux" and hasattr(os, "eventfd"):
             self._counter = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             contextvars.Context().run(loop.call_soon_threadsafe, self._hang)
 
@@ -47,7 +48,7 @@ class Bell:
         with self._lock:
             if self._is_down:
                 return
-            if self._counter >= 0:
+            if sys.platform == "linux" and self._counter >= 0:
                 os.eventfd_write(self._counter, 1)
                 return
         with contextlib.suppress(RuntimeError):  # the loop was closed in the meantime
@@ -67,6 +68,7 @@ class Bell:
             self._loop.add_reader(self._counter, self._heard)
 
     def _heard(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._counter)
+        if sys.platform == "linux":
+            with contextlib.suppress(BlockingIOError):
+                os.eventfd_read(self._counter)
         self._fn()

@@ -3,9 +3,9 @@
 A master or a worker is the same machine as in a notebook, on the same host; only its messages leave the process. How one
 comes to be and ends:
 
-1. At a home, a client starts `python -m agentflow.server HOME NODE...`, which imports all code once and forks a process for
-   each node; `run_node` reads from the folder what it is to be. A guard starts workers again that have died. On several
-   machines, `agentflow master` and `agentflow worker` do the same by `standalone`.
+1. At a home, a client starts `python -m agentflow.server HOME NODE...`, which makes a process for each node: `forked` on Linux,
+   `spawned` elsewhere. `be_node` reads from the folder what it is to be. A guard starts workers again that have died. On
+   several machines, `agentflow master` and `agentflow worker` do the same by `standalone`.
 2. `NodeProcess` opens its `Links` to the others, and adds the node to the host: `MasterProcess` with its disk,
    `WorkerProcess` with its launcher. `worker_launcher` in `work` makes that launcher.
 3. Clients ask it for `operations`: `look` answers with all that is new, the events from its `PackedTrace`; `meet` tells it

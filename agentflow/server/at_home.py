@@ -5,8 +5,12 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import threading
+import traceback
+from typing import NoReturn
 
 from agentflow.cluster.deploy.worker_spec import WorkerSpec
+from agentflow.cluster.processes import node_lock
 from agentflow.cluster.processes.home import Home, HomeSettings, NodeFile
 from agentflow.cluster.processes.values import home_locks, home_values
 from agentflow.core.raft import RaftConfig
@@ -20,26 +24,36 @@ from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials
 
-__all__ = ["run_node"]
+__all__ = ["be_node"]
 
 LOOPBACK: Address = ("127.0.0.1", 0)
 
 DISK_SECS = 10.0
 """How long a master waits for others to let go of its disk."""
 
+REQUEST_SECS = 0.1
+"""How often a node on Windows looks whether it is asked to end."""
+
 _log = logging.getLogger("agentflow")
 
 
-def run_node(home: Home, node_id: NodeId, why: str = "") -> int:
-    """Be a node of a home until it ends; return the status of the process. `why` says why it is started again."""
-    log_to_stderr(node_id)
-    if why:
-        _log.warning("%s is started again: %s", node_id, why, extra={"node": node_id})
-    lock = home.lock_node(node_id)
+def be_node(home: Home, node_id: NodeId, lock: int, why: str = "") -> NoReturn:
+    """Be a node of a home, then end the process, whatever threads its tasks left.
+
+    `lock` is what `home.lock_node` returned, and `why` says why the node is started again.
+    """
+    status = 1
     try:
-        return _run(home, node_id, lock)
+        log_to_stderr(node_id)
+        if why:
+            _log.warning("%s is started again: %s", node_id, why, extra={"node": node_id})
+        status = _run(home, node_id, lock)
+    except BaseException:
+        traceback.print_exc()
     finally:
-        os.close(lock)
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(status)
 
 
 def _run(home: Home, node_id: NodeId, lock: int) -> int:
@@ -57,10 +71,19 @@ def _run(home: Home, node_id: NodeId, lock: int) -> int:
         _log.info("%s listens at %s:%s", node_id, *address)
 
     def look() -> None:
-        # Without its lock file nobody can find this process any more, or end it.
-        if not os.fstat(lock).st_nlink:
+        # Without its files nobody can find this process any more, or end it. Windows deletes none that is open.
+        if home.node(node_id) is None if sys.platform == "win32" else not os.fstat(lock).st_nlink:
             process.end("its home was deleted")
 
+    if sys.platform == "win32":
+        request = node_lock.end_request(home.lock_file(node_id))
+
+        def await_request() -> None:
+            while not process.ended.wait(REQUEST_SECS):
+                if os.path.exists(request):
+                    process.end("it was told to")
+
+        threading.Thread(target=await_request, name="agentflow-end-request", daemon=True).start()
     return run_until_ended(process, begin, settings.linger_secs, look)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
-from agentflow.server.__main__ import _is_wanted
+from agentflow.server.restarts import is_wanted
 
 SOON = 60.0
 
@@ -37,15 +37,15 @@ def test_a_worker_that_a_task_took_down_is_started_again(cluster, tmp_path):
 
 def test_a_worker_that_somebody_killed_or_removed_stays_down(cluster):
     home = cluster.home
-    assert not _is_wanted(home, "worker-1"), "it lives"
+    assert not is_wanted(home, "worker-1"), "it lives"
     cluster.kill("worker-1")
-    assert not _is_wanted(home, "worker-1")
+    assert not is_wanted(home, "worker-1")
     home.mark_stopped("worker-1", False)
-    assert _is_wanted(home, "worker-1")
+    assert is_wanted(home, "worker-1")
     cluster.restart("worker-1")
     assert cluster.submit(int).result(timeout=SOON) == 0
     cluster.kill("worker-1")
     home.mark_stopped("worker-1", False)
     cluster.kill("master-1")
-    assert not _is_wanted(home, "worker-1"), "there is nobody to work for"
+    assert not is_wanted(home, "worker-1"), "there is nobody to work for"
     cluster.restart("master-1")

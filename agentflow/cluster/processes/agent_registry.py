@@ -6,7 +6,6 @@ so what a killed one left counts for nothing.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 import weakref
@@ -19,6 +18,15 @@ from agentflow.cluster.processes.home import Home
 from agentflow.errors import InvalidConfig
 from agentflow.forks import in_children
 from agentflow.ids import NodeId
+from agentflow.portable_files import (
+    AFTER_LOCK,
+    lock,
+    open_descriptor,
+    read_at,
+    retry_in_use,
+    try_lock,
+    write_at,
+)
 from agentflow.transport.tcp import Address
 
 __all__ = ["AgentRegistry", "NoRegistry"]
@@ -108,8 +116,8 @@ class AgentRegistry:
         """Tell that this process has no agents any more."""
         if self._descriptor >= 0:
             with self._home.alone():
-                (self._folder / self._process).unlink()
                 self.let_go()
+                retry_in_use((self._folder / self._process).unlink)
 
     def let_go(self) -> None:
         """Close the file: in a forked child it would keep the parent alive in the eyes of others."""
@@ -121,12 +129,12 @@ class AgentRegistry:
         if self._descriptor < 0:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             path = self._folder / self._process
-            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            self._descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+            lock(self._descriptor)
             _entered.add(self)
         data = msgspec.json.encode(entry)
         os.truncate(self._descriptor, 0)
-        os.pwrite(self._descriptor, data, 0)
+        write_at(self._descriptor, data, AFTER_LOCK)
         self._entry = entry
 
     def _others(self) -> Iterator[tuple[NodeId, _Entry]]:
@@ -134,14 +142,16 @@ class AgentRegistry:
         for path in self._folder.glob("*"):
             if path.name == self._process:
                 continue
-            descriptor = os.open(path, os.O_RDWR)
+            descriptor = open_descriptor(path, os.O_RDWR)
             try:
-                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                path.unlink()
-            except BlockingIOError:
-                yield path.name, msgspec.json.decode(path.read_bytes(), type=_Entry)
+                is_left = try_lock(descriptor)
+                data = read_at(descriptor, os.fstat(descriptor).st_size, AFTER_LOCK)
             finally:
                 os.close(descriptor)
+            if is_left:
+                retry_in_use(path.unlink)
+            else:
+                yield path.name, msgspec.json.decode(data, type=_Entry)
 
 
 class NoRegistry(AgentRegistry):

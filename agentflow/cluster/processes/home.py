@@ -1,13 +1,11 @@
 """The folder of a cluster whose nodes are processes: what it is, who its nodes are, and which of them live.
 
-Law: a node lives exactly as long as it holds the lock on its own file, so a number that the system gave to another
-process is never taken for it. Files are replaced whole, and only their owner can read them.
+Law: whether a node lives is told by its lock file alone; see `node_lock`. Files are replaced whole, and only their owner can read them.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import secrets
 import shlex
@@ -18,8 +16,10 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.cluster.processes import node_lock
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
+from agentflow.portable_files import locked, retry_in_use
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
@@ -123,7 +123,7 @@ class Home:
         """Read what the cluster is."""
         path = self.folder / "cluster.json"
         try:
-            data = path.read_bytes()
+            data = _read(path)
         except OSError as error:
             raise InvalidConfig(
                 f"there is no cluster at {self.folder} ({error.strerror}); af.Cluster(home=...) makes one",
@@ -193,13 +193,13 @@ class Home:
     @contextlib.contextmanager
     def alone(self) -> Iterator[None]:
         """Let no other process change the home meanwhile."""
-        with _locked(self.folder / "cluster.lock", wait=True):
+        with locked(self.folder / "cluster.lock"):
             yield
 
     def module_folders(self) -> list[str]:
         """Return the folders from which programs that opened it import modules, the newest first."""
         try:
-            return msgspec.json.decode((self.folder / "modules.json").read_bytes(), type=list[str])
+            return msgspec.json.decode(_read(self.folder / "modules.json"), type=list[str])
         except (OSError, msgspec.MsgspecError):
             return []
 
@@ -228,9 +228,7 @@ class Home:
     def node(self, node_id: NodeId) -> NodeFile | None:
         """Read what a node told of its process last; None if it never ran."""
         try:
-            return msgspec.json.decode(
-                (self.folder / "nodes" / f"{node_id}.json").read_bytes(), type=NodeFile
-            )
+            return msgspec.json.decode(_read(self.folder / "nodes" / f"{node_id}.json"), type=NodeFile)
         except (OSError, msgspec.MsgspecError):
             return None
 
@@ -271,41 +269,18 @@ class Home:
         Refused
             If the node lives already.
         """
-        descriptor = _open(self._lock_file(node_id))
-        while not _taken(descriptor, fcntl.LOCK_EX):
-            if not _taken(descriptor, fcntl.LOCK_SH):
-                os.close(descriptor)
-                raise Refused(f"{node_id} of {self.folder} runs already; one process is one node")
-            # Only somebody who looks whether the node lives had it, for an instant.
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
-            time.sleep(0.001)
-        os.truncate(descriptor, 0)
-        os.pwrite(descriptor, str(os.getpid()).encode(), 0)
+        descriptor = node_lock.take(self.lock_file(node_id))
+        if descriptor is None:
+            raise Refused(f"{node_id} of {self.folder} runs already; one process is one node")
         return descriptor
 
     def is_alive(self, node_id: NodeId) -> bool:
         """Whether a node's process lives; one that is stopped does."""
-        return self._holder(node_id) is not None
+        return node_lock.holder(self.lock_file(node_id)) is not None
 
     def signal(self, node_id: NodeId, number: int) -> bool:
-        """Send a signal to a node's process; False if it does not live."""
-        while (pid := self._holder(node_id)) is not None:
-            if pid > 0:
-                os.kill(pid, number)
-                return True
-            time.sleep(0.001)  # it has just begun, and has not said yet who it is
-        return False
-
-    def _holder(self, node_id: NodeId) -> int | None:
-        """Return the number of the process that holds a node's lock, 0 if it has not told; None if none holds it."""
-        try:
-            descriptor = os.open(self._lock_file(node_id), os.O_RDWR)
-        except OSError:
-            return None
-        try:
-            return None if _taken(descriptor, fcntl.LOCK_SH) else int(os.pread(descriptor, 20, 0) or 0)
-        finally:
-            os.close(descriptor)
+        """Send a `node_lock.Signal` to a node's process; False if it does not live."""
+        return node_lock.send(self.lock_file(node_id), number)
 
     def await_end(self, node_id: NodeId, timeout_s: float) -> bool:
         """Wait until a node's process has ended; False if it has not in time."""
@@ -328,7 +303,8 @@ class Home:
         """Whether somebody has stopped a node, and nobody has let it go on or started it again."""
         return os.path.exists(f"{self.folder}/nodes/{node_id}.stopped")
 
-    def _lock_file(self, node_id: NodeId) -> str:
+    def lock_file(self, node_id: NodeId) -> str:
+        """Name the file by which a node's process is found."""
         return f"{self.folder}/nodes/{node_id}.lock"  # joined so often that a `Path` would show
 
 
@@ -337,27 +313,8 @@ def new_cluster_id() -> str:
     return secrets.token_hex(8)
 
 
-def _taken(descriptor: int, kind: int) -> bool:
-    """Try to take a lock on a file; return whether that was possible at once."""
-    try:
-        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
-def _open(path: str | Path) -> int:
-    return os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-
-
-@contextlib.contextmanager
-def _locked(path: Path, *, wait: bool) -> Iterator[None]:
-    descriptor = _open(path)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    finally:
-        os.close(descriptor)
+def _read(path: Path) -> bytes:
+    return retry_in_use(path.read_bytes)
 
 
 def _replace(path: Path, data: bytes) -> None:
@@ -368,4 +325,4 @@ def _replace(path: Path, data: bytes) -> None:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(beside, path)
+    retry_in_use(os.replace, beside, path)

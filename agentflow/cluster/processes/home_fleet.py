@@ -6,7 +6,6 @@ Law: a process is `down` once nobody holds its lock, whoever ended it, and `up` 
 from __future__ import annotations
 
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -21,10 +20,12 @@ import msgspec
 from agentflow.cluster.processes.fleet import ProcessFleet
 from agentflow.cluster.processes.home import Home, HomeSettings
 from agentflow.cluster.processes.mirrors import Mirrors
+from agentflow.cluster.processes.node_lock import Signal
 from agentflow.core.machine import Machine
 from agentflow.core.raft.messages import Stored, Write
 from agentflow.core.raft.quorum import majority
 from agentflow.ids import NodeId
+from agentflow.janitor import start_detached
 from agentflow.runtime.ports import Disk
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, Role, issue, make_authority
@@ -63,6 +64,7 @@ class HomeFleet(ProcessFleet):
         self.settings = settings
         self._launchers: list[subprocess.Popen[bytes]] = []
         self._begun: tuple[NodeId, ...] = ()
+        self._told_to_end: set[NodeId] = set()
         self.is_gone = False
         """Whether the folder was deleted or moved. What is at its place since is another cluster's, and is left alone."""
 
@@ -135,11 +137,7 @@ class HomeFleet(ProcessFleet):
             self._mirrors.forget(node_id)
         command = [sys.executable, "-m", "agentflow.server", str(self.home.folder), *nodes]
         self._launchers = [each for each in self._launchers if each.poll() is None]
-        self._launchers.append(
-            subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, start_new_session=True
-            )
-        )
+        self._launchers.append(start_detached(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL))
 
     def bring_up(self) -> bool:
         """Start the cluster, or what it lacks if fewer masters are up than can elect a leader; return whether it did."""
@@ -160,18 +158,18 @@ class HomeFleet(ProcessFleet):
     def kill(self, node_id: NodeId) -> None:
         """End a process at once; it stays down until somebody starts it again."""
         self.home.mark_stopped(node_id, True)
-        self.home.signal(node_id, signal.SIGKILL)
+        self.home.signal(node_id, Signal.KILL)
         self.home.await_end(node_id, END_SECS)
         self._mirrors.forget(node_id)
 
     def stop(self, node_id: NodeId) -> None:
         """Have a process stand still."""
         self.home.mark_stopped(node_id, True)
-        self.home.signal(node_id, signal.SIGSTOP)
+        self.home.signal(node_id, Signal.PAUSE)
 
     def go_on(self, node_id: NodeId) -> None:
         """Let a process go on."""
-        self.home.signal(node_id, signal.SIGCONT)
+        self.home.signal(node_id, Signal.RESUME)
         self.home.mark_stopped(node_id, False)
 
     def remove(self, node_id: NodeId) -> None:
@@ -188,6 +186,11 @@ class HomeFleet(ProcessFleet):
         self.kill(node_id)
 
     # --- the end --------------------------------------------------------------------------------------------
+
+    async def end_all(self) -> None:
+        """Tell every process to end that can be told; `await_end` sees to those that are still starting."""
+        self._told_to_end = {each for each in self.nodes if self._mirrors.sight(each) is not None}
+        await super().end_all()
 
     def reap(self) -> None:
         """Wait for the programs that started processes."""
@@ -209,8 +212,8 @@ class HomeFleet(ProcessFleet):
         self._await_begun()
         limit, killed = time.monotonic() + END_SECS, []
         for node_id in self.nodes:
-            if self._mirrors.sight(node_id) is None:
-                self.home.signal(node_id, signal.SIGTERM)  # it began just now, and has heard nothing yet
+            if node_id not in self._told_to_end:
+                self.home.signal(node_id, Signal.END)  # it began just now, and has heard nothing yet
         for node_id in self.nodes:
             left = 0.0 if self.home.is_stopped(node_id) else max(0.0, limit - time.monotonic())
             if not self.home.await_end(node_id, left):

@@ -54,7 +54,7 @@ class Limits(msgspec.Struct, frozen=True):
     ----------
     callback_seconds : float
         How long one callback may compute. One that waits is ended after five times as long, and a cell of a notebook may
-        compute for so long.
+        compute for so long. Windows cannot tell computing from waiting: there both are ended after five times as long.
     seconds : float
         How long one test may take, and the cells of a notebook.
     megabytes : int

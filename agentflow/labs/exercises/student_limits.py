@@ -89,7 +89,7 @@ class Output(io.TextIOBase):
 def set_limits() -> None:
     """Begin to watch this process; it does nothing else than to run a student's code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    if hasattr(signal, "SIGPROF"):
+    if sys.platform != "win32":
         signal.signal(signal.SIGPROF, _too_long)
     sys.addaudithook(_watch)
     time.sleep = _sleep  # type: ignore[assignment]
@@ -108,7 +108,7 @@ def limited(seconds: float, *, may_sleep: bool = False) -> Iterator[None]:
 
 
 def _alarm(seconds: float) -> None:
-    if hasattr(signal, "setitimer"):
+    if sys.platform != "win32":
         # Processor time: on a busy machine a callback may take long and do little. Again and again, for what is raised
         # may be caught.
         signal.setitimer(signal.ITIMER_PROF, seconds, seconds)
@@ -141,7 +141,9 @@ def _sleep(seconds: float) -> None:
 
 def keep_memory_to(megabytes: int) -> None:
     """Let this process have so much more memory than it has, where the system can see to that."""
-    with contextlib.suppress(ImportError, OSError, ValueError):
+    if sys.platform != "linux":
+        return
+    with contextlib.suppress(OSError, ValueError):
         import resource
 
         with open("/proc/self/statm") as file:

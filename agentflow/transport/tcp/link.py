@@ -7,6 +7,7 @@ does or leaves undone.
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import ssl
 from collections import deque
@@ -334,9 +335,14 @@ def keep_alive(sock: socket.socket) -> None:
     # Not every system has all of these; without them it takes as long as its settings say.
     for option, value in (
         ("TCP_KEEPIDLE", LOST_S // 2),
+        ("TCP_KEEPALIVE", LOST_S // 2),  # the same on macOS
         ("TCP_KEEPINTVL", LOST_S // 8),
         ("TCP_KEEPCNT", 4),
         ("TCP_USER_TIMEOUT", LOST_S * 1000),
     ):
         if hasattr(socket, option):
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+            try:
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+            except OSError as error:  # Python may know an option that the system does not
+                if error.errno != errno.ENOPROTOOPT:
+                    raise

@@ -1,0 +1,82 @@
+"""Starting the nodes of a home as new interpreters, where forking is impossible or unsafe.
+
+This module is also the program of those interpreters: `node HOME NODE WHY` is a node, `guard HOME WORKER...` the
+workers' parent. Only a node imports the cluster's code.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+from agentflow.cluster.processes.home import Home
+from agentflow.ids import NodeId
+from agentflow.janitor import start_detached
+from agentflow.portable_files import open_descriptor
+from agentflow.server.restarts import Backoff, cause_of, is_wanted
+
+__all__ = ["start_nodes"]
+
+START_SECS: Final = 60.0
+"""How long the launcher waits for its nodes."""
+
+_PROGRAM: Final = (sys.executable, "-m", "agentflow.server.spawned")
+
+
+def start_nodes(home: Home, nodes: Sequence[NodeId]) -> None:
+    """Start the nodes; return when each has begun or failed to, because until then clients show them as starting."""
+    before = {each: home.node(each) for each in nodes}
+    workers = [each for each in nodes if each in home.settings().workers]
+    parents = {each: _start_node(home, each) for each in nodes if each not in workers}
+    if workers:
+        nowhere = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+        parents |= dict.fromkeys(
+            workers, start_detached([*_PROGRAM, "guard", str(home.folder), *workers], **nowhere)
+        )
+    limit = time.monotonic() + START_SECS
+    for node_id, parent in parents.items():
+        while parent.poll() is None and time.monotonic() < limit:
+            if home.is_alive(node_id) or home.node(node_id) != before[node_id]:
+                break
+            time.sleep(0.01)
+    os._exit(0)  # `Popen` would warn of the processes that go on
+
+
+def _start_node(home: Home, node_id: NodeId, why: str = "") -> subprocess.Popen[bytes]:
+    with open(home.log_of(node_id), "ab", opener=open_descriptor) as log:
+        command = [*_PROGRAM, "node", str(home.folder), node_id, why]
+        return start_detached(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def _keep_alive(home: Home, worker: NodeId) -> None:
+    """Run a worker until it ends in order or is not wanted any more."""
+    backoff, why = Backoff(), ""
+    while code := _start_node(home, worker, why).wait():
+        time.sleep(backoff.next_pause_secs())
+        if not is_wanted(home, worker):
+            return
+        why = cause_of(code)
+
+
+def _be_node(home: Home, node_id: NodeId, why: str) -> NoReturn:
+    lock = home.lock_node(node_id)  # before the slow import: from here on others can find and end it
+    from agentflow.server.at_home import be_node
+
+    for stream in (sys.stdout, sys.stderr):
+        assert isinstance(stream, io.TextIOWrapper)
+        stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # Windows would use its code page
+    be_node(home, node_id, lock, why)
+
+
+if __name__ == "__main__":
+    role, folder, *rest = sys.argv[1:]
+    if role == "node":
+        _be_node(Home(folder), *rest)
+    for name in rest:
+        threading.Thread(target=_keep_alive, args=(Home(folder), name)).start()
