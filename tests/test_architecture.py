@@ -78,6 +78,7 @@ def test_every_imported_package_is_a_dependency_or_in_an_extra():
     nodes = (node for path in PACKAGE.rglob("*.py") for node in ast.walk(ast.parse(path.read_bytes())))
     imported = {name for node in nodes for name in imported_by(node)} - {
         "agentflow",
+        "annotationlib",  # in the standard library from Python 3.14 on
         *sys.stdlib_module_names,
     }
     providers = packages_distributions()
