@@ -42,6 +42,11 @@ def grid_of(source: Any) -> Grid | None:
     """Return the cells of a table of pandas, polars or pyarrow, or of a `csv.DictReader`; otherwise None."""
     if type(source) is csv.DictReader:
         return _rectangle([source.fieldnames or [], *filter(None, source.reader)])
+    if hasattr(source, "to_pylist") and hasattr(source, "column_names"):  # pyarrow
+        cells = zip(*(column.to_pylist() for column in source.columns), strict=True)
+        return msgspec.structs.replace(_rectangle([source.column_names, *cells]), is_typed=True)
+    if hasattr(source, "to_dicts") and hasattr(source, "iter_rows"):  # polars
+        return msgspec.structs.replace(_rectangle([source.columns, *source.iter_rows()]), is_typed=True)
     for method in ("to_dicts", "to_pylist"):
         if callable(getattr(source, method, None)):
             records = getattr(source, method)()

@@ -86,6 +86,11 @@ def test_the_header_is_found_wherever_pandas_put_it(table):
     assert nodes(table) == PLAN
 
 
+def test_an_arrow_table_keeps_the_columns_below_a_title():
+    arrow = pytest.importorskip("pyarrow.csv")
+    assert nodes(arrow.read_csv(io.BytesIO(f"Plan,,,\n{CLEAN}".encode()))) == PLAN
+
+
 @pytest.mark.parametrize(
     ("table", "wanted"),
     [
