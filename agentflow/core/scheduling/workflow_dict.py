@@ -26,6 +26,8 @@ from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
 Functions = Mapping[str, Callable[..., Any]]
 
 _TOP_FIELDS: Final = ("name", "tasks", "maps")
+_REMARKS: Final = frozenset({"$schema", "author", "comment", "description", "notes", "tags", "version"})
+"""Top-level fields that describe a workflow to its readers; nobody expects an effect of them."""
 _DEFAULTS: Final = TaskNode("default")
 _FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name != "id")
 _SEQUENCES: Final[dict[str, type]] = {"$tuple": tuple, "$set": set, "$frozenset": frozenset}
@@ -128,9 +130,9 @@ def from_dict(data: Mapping[str, Any], *, functions: Functions | None = None) ->
 
 
 def _check_fields(data: Mapping[str, Any]) -> None:
-    """Refuse a top-level field that would have no effect, unless it is marked as the user's own."""
+    """Refuse a top-level field that would have no effect, unless it is a remark or marked as the user's own."""
     for word in data:
-        if word in _TOP_FIELDS or word == "$schema" or str(word).startswith("x-"):
+        if word in _TOP_FIELDS or word in _REMARKS or str(word).startswith("x-"):
             continue
         if field_of(word) in (None, "id", "name"):
             advice = (

@@ -58,7 +58,7 @@ class WorkflowFormats:
             Has `name` and `tasks`: a list of dicts, a dict of them by id, or a table. A task has an `id`, the
             options of `Workflow.add` (`after`, `duration`, `retries`, ...; `needs` and `depends_on` mean `after`),
             and if it calls something `fn`, `args` and `kwargs`. Settings that are empty or null count as not given.
-            Any other top-level field is refused, except `$schema` and those that begin with `x-`.
+            Any other top-level field is refused, except remarks such as `description` and those that begin with `x-`.
         functions : dict, optional
             Functions by name or reference, to be used instead of importing them. Without it the functions'
             modules are imported: load only what you trust.

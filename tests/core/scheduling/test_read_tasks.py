@@ -313,6 +313,8 @@ def test_an_unknown_field_beside_the_tasks_is_refused_by_name(more, said):
         Workflow.from_dict({"tasks": ["load"], **more})
 
 
-def test_fields_marked_as_the_user_s_own_are_ignored():
-    flow = Workflow.from_dict({"$schema": "flow.json", "x-defaults": {"retries": 3}, "tasks": ["load"]})
+def test_remarks_and_fields_marked_as_the_user_s_own_are_ignored():
+    flow = Workflow.from_dict(
+        {"$schema": "flow.json", "description": "Nightly", "x-defaults": {"retries": 3}, "tasks": ["load"]}
+    )
     assert flow.to_dict() == {"name": "workflow", "tasks": [{"id": "load"}]}
