@@ -78,10 +78,8 @@ def open_url(url: str, prepare: Callable[[UrlFiles], None], *, waits: bool = Fal
 
     Raises
     ------
-    InvalidConfig
-        If fsspec does not know this kind of URL, or cannot write there.
-    MissingExtra
-        If fsspec is not installed.
+    InvalidConfig, MissingExtra
+        If the URL cannot be used, or fsspec is not installed.
     StoreUnavailable
         If it `waits`, and the service does not come back.
     """

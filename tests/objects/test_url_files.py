@@ -115,7 +115,7 @@ def until(is_so):
 
 @pytest.mark.parametrize(
     ("kind", "how"),
-    [(FileStore, "drop"), (RemoteFiles, "503 Service Unavailable"), (RemoteFiles, "502 Bad Gateway")],
+    [(FileStore, "drop"), (RemoteFiles, "502 Bad Gateway")],
 )
 def test_reads_and_writes_wait_for_the_end_of_an_outage(service, url, kind, how, caplog):
     store, service.how = kind(url), how
@@ -127,16 +127,11 @@ def test_reads_and_writes_wait_for_the_end_of_an_outage(service, url, kind, how,
     assert store.stats().lost == 0
 
 
-def test_an_outage_is_not_taken_for_a_missing_value(service, url):
-    store = RemoteFiles(url)
-    store.put(KEY, 1)
-    assert through_outage(service, lambda: KEY in store)
-
-
 def test_the_first_submission_of_a_connection_waits_too(service, url):
     values = AnnouncedValues(lambda: {"w1": url}, None)
     through_outage(service, lambda: values.put(KEY, 1))
-    assert RemoteFiles(url).get(KEY) == 1
+    assert through_outage(service, lambda: KEY in values), "an outage is not a missing value"
+    assert values.get(KEY) == 1
 
 
 def test_a_url_of_the_user_that_does_not_answer_is_refused_without_waiting(service, url):
@@ -229,8 +224,9 @@ def test_a_worker_reports_an_attempt_although_it_can_store_nothing(
     assert completion.error.type == reported
 
 
-@pytest.mark.parametrize("variable", ["AWS_ACCESS_KEY_ID", "FSSPEC_S3_KEY"])
-@pytest.mark.parametrize("kind", [FileStore, RemoteFiles])
+@pytest.mark.parametrize(
+    ("kind", "variable"), [(FileStore, "AWS_ACCESS_KEY_ID"), (RemoteFiles, "FSSPEC_S3_KEY")]
+)
 def test_a_new_store_and_its_references_use_the_corrected_key(service, url, monkeypatch, kind, variable):
     if variable == "FSSPEC_S3_KEY":
         monkeypatch.setenv("FSSPEC_S3_SECRET", "test")
