@@ -159,7 +159,8 @@ class _Anatomy(NamedTuple):
 
 def _packed(error: BaseException) -> bytes:
     """Pack one exception so that it can be rebuilt; return empty bytes if that is impossible."""
-    if not isinstance(error, BaseExceptionGroup) and not _has_answer(error):
+    has_answer = _has_answer(error)
+    if not isinstance(error, BaseExceptionGroup) and not has_answer:
         with suppress(Exception):
             data = dumps(error)
             if _is_same(error, unpack(data)):
@@ -167,7 +168,10 @@ def _packed(error: BaseException) -> bytes:
     with suppress(Exception):
         anatomy = _dissected(error)
         data = dumps(anatomy)
-        if _is_same(error, unpack(data).make(list(_parts(error)))):
+        trial = unpack(data).make(list(_parts(error)))
+        if has_answer:
+            trial.close()  # from Python 3.14 on it would warn that nobody did
+        if _is_same(error, trial):
             return data
         return dumps(anatomy._replace(text=message_of(error)))
     return b""
@@ -237,6 +241,7 @@ def _has_answer(error: BaseException) -> bool:
             body = (
                 said.encode() if isinstance(said, str) else said
             )  # some releases put text in the place of no answer
+            error.close()
         args = error.url, error.code, error.msg, error.hdrs, io.BytesIO(body)
         http.HTTPError.__init__(error, *args)
         error.args = args

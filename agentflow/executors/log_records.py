@@ -79,7 +79,7 @@ def settings() -> Settings:
         logging.root.manager.disable,
         {_name(each): tuple(map(_kind, each.handlers)) for each in loggers if each.handlers},
         tuple(map(_as_text, warnings.filters)),
-        warnings.showwarning.__module__ != "warnings" or _are_recorded(),
+        warnings.showwarning.__module__ not in ("warnings", "_py_warnings") or _are_recorded(),
         logging.WARNING if logging.lastResort is None else logging.lastResort.level,
         getattr(logging.lastResort, "writes_rest", False),
     )

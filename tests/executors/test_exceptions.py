@@ -92,6 +92,9 @@ def test_type_text_and_attributes_arrive(error):
     assert vars(back).keys() == vars(error).keys()
     for name in ("code", "errno", "filename", "name", "returncode", "lineno", "value"):
         assert getattr(back, name, None) == getattr(error, name, None)
+    if isinstance(error, urllib.error.HTTPError):
+        error.close()
+        back.close()
 
 
 @pytest.mark.parametrize(("error", "name"), [(SystemExit(3), "code"), (StopIteration(5), "value")])

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import itertools
 import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
@@ -17,6 +16,7 @@ from agentflow.cluster.agents.bus import Bus, outward
 from agentflow.cluster.agents.call import Call
 from agentflow.cluster.agents.consumer import current
 from agentflow.cluster.agents.receiving import AgentReceiver
+from agentflow.cluster.agents.serials import Serials
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.ids import NodeId
 
@@ -50,7 +50,7 @@ class AgentActor(AgentReceiver):
     def __init__(self, agent_id: NodeId, bus: Bus) -> None:
         super().__init__(agent_id, bus)
         self._activities: dict[int, _Activity] = {}
-        self._started = itertools.count(1)
+        self._started = Serials(1)
 
     @outward
     def start(self, fn: Callable[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> Call[T]:

@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
-import itertools
 import logging
 import math
 import time
@@ -27,6 +26,7 @@ import msgspec
 from agentflow.cluster.agents.content import SCALAR, as_content
 from agentflow.cluster.agents.handlers import Handler, Handlers
 from agentflow.cluster.agents.room import Room
+from agentflow.cluster.agents.serials import Serials
 from agentflow.cluster.agents.thread import HandlerThread
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.failures import report_of
@@ -140,7 +140,7 @@ class Consumer:
         self._batch: _MailInHand | None = None
         self._parallel = parallel
         self._aside: dict[int, _MailInHand] = {}
-        self._numbers = itertools.count(1)
+        self._numbers = Serials(1)
         self._threads: list[HandlerThread] = []
         self._idle: list[HandlerThread] = []
         self._stopped = False

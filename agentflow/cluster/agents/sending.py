@@ -6,7 +6,6 @@ whether it was awaited or not.
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections import deque
 from collections.abc import Callable
@@ -19,6 +18,7 @@ from agentflow.cluster.agents.call import Call
 from agentflow.cluster.agents.consumer import current
 from agentflow.cluster.agents.content import as_content
 from agentflow.cluster.agents.hosted import HostedAgent
+from agentflow.cluster.agents.serials import Serials
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.agents.error_replies import refusal
@@ -59,7 +59,7 @@ class AgentSender:
         self._machine: HostedAgent | None = None
         self._outgoing: deque[Say | Question] = deque()
         self._signalled = False
-        self._numbers = itertools.count(1)
+        self._numbers = Serials(1)
         self._prefix = f"{agent_id}/"
         self._posted = 0
 
