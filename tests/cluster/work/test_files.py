@@ -2,11 +2,13 @@
 
 import os
 import pickle
+import socket
 from pathlib import Path
 
 import pytest
 
 import agentflow as af
+from agentflow.cluster.work.files import is_as_it_was
 
 SOON = 60.0
 
@@ -133,3 +135,45 @@ def test_a_value_that_only_workers_can_read_is_taken_over(at_home):
     again = at_home.submit(OnlyThere, reuse=run).wait(SOON)
     assert again.ok
     assert again.frames.attempts().empty
+
+
+def test_a_relative_file_becomes_absolute_only_in_another_folder(tmp_path, monkeypatch):
+    (tmp_path / "other").mkdir()
+    for folder in (tmp_path, tmp_path / "other"):
+        (folder / "x.csv").write_text(folder.name)
+    monkeypatch.chdir(tmp_path)
+    file = af.File("x.csv")
+    assert file == pickle.loads(pickle.dumps(file)) == "x.csv"
+    monkeypatch.chdir("other")
+    elsewhere = pickle.loads(pickle.dumps(file))
+    assert elsewhere == af.File(file) == str(tmp_path / "x.csv")
+    assert is_as_it_was(file)
+    monkeypatch.chdir(tmp_path)
+    assert pickle.loads(pickle.dumps(elsewhere)) == "x.csv"
+
+
+def test_only_another_machine_takes_its_own_copy_of_a_file_that_it_cannot_find(tmp_path, monkeypatch):
+    (tmp_path / "mine").mkdir()
+    (tmp_path / "mine" / "x.csv").touch()
+    monkeypatch.chdir(tmp_path / "mine")
+    sent = pickle.dumps(af.File("x.csv"))
+    os.remove("x.csv")
+    monkeypatch.chdir(tmp_path)
+    assert pickle.loads(sent) == str(tmp_path / "mine" / "x.csv")
+    monkeypatch.setattr(socket, "gethostname", lambda: "another-machine")
+    assert pickle.loads(sent) == "x.csv"
+
+
+def test_files_of_one_name_size_and_time_in_two_folders_are_different_files(sim, tmp_path, monkeypatch):
+    run = None
+    for month in ("may", "jun"):
+        (tmp_path / month).mkdir()
+        monkeypatch.chdir(tmp_path / month)
+        Path("sales.txt").write_text(month)
+        os.utime("sales.txt", (1, 1))
+        run = sim.submit(read, af.File("sales.txt"), reuse=run)
+        assert run.result() == month
+
+
+def read(path):
+    return Path(path).read_text()
