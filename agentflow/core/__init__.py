@@ -23,6 +23,7 @@ The modules beside them:
 
 - `callbacks` makes a machine of a user's class with `on_message` and `on_timer`; `context` is the `ctx` that it gets.
 - `stable` finds what changed in a node's `self.stable`, and `value_copies` copies values for that.
+- `snapshots` records a value that may change, and `references` tells whether anybody else could change it.
 - `policy` holds the numbers by which tasks wait and workers are chosen.
 - `callback_errors` reports an exception in a user's callback.
 - `record` is one line of the trace.

@@ -11,6 +11,9 @@ import dataclasses
 import datetime
 import decimal
 import fractions
+import functools
+import pathlib
+import sys
 import types
 from collections.abc import Hashable, Iterable
 from enum import Enum
@@ -20,9 +23,9 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["Images", "alike", "brief"]
+__all__ = ["ATOMS", "Images", "alike", "brief", "is_constant"]
 
-_ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes, type(...), range})
+ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes, type(...), range})
 _VALUES: Final = (
     *(datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo),
     *(decimal.Decimal, fractions.Fraction, Enum, type),
@@ -33,6 +36,23 @@ _NO_DATA: Final = (
     *(types.FunctionType, types.BuiltinFunctionType, types.MethodType),
     *(types.ModuleType, types.GeneratorType, types.CoroutineType),
 )
+
+
+@functools.lru_cache(256)
+def is_constant(kind: type) -> bool:
+    """Whether the objects of a class are immutable, or are code: nobody needs a copy of them.
+
+    Examples
+    --------
+    >>> is_constant(datetime.date), is_constant(types.FunctionType), is_constant(list)
+    (True, True, False)
+    """
+    library = kind.__module__.partition(".")[0]
+    if library == "numpy":
+        np = sys.modules["numpy"]
+        return issubclass(kind, np.generic | np.dtype | np.ufunc) and not issubclass(kind, np.void)
+    others = (types.FunctionType, types.ModuleType, pathlib.PurePath)
+    return kind in ATOMS or kind is object or library == "pyarrow" or issubclass(kind, (*_VALUES, *others))
 
 
 class Images(dict[int, Any]):
@@ -95,7 +115,7 @@ class Images(dict[int, Any]):
 
     def _copy(self, value: Any) -> Any:
         kind = type(value)
-        if kind in _ATOMS:
+        if kind in ATOMS:
             return value
         number = id(value)
         made = self.get(number, self)
@@ -184,7 +204,7 @@ def alike(one: Any, other: Any) -> bool:
     kind = type(one)
     if kind is not type(other):
         return False
-    if kind in _ATOMS or kind in (set, frozenset) or isinstance(one, _VALUES):
+    if kind in ATOMS or kind in (set, frozenset) or isinstance(one, _VALUES):
         return bool(one == other) or (one != one and other != other)
     if kind in (list, tuple):
         return len(one) == len(other) and all(map(alike, one, other))

@@ -13,9 +13,9 @@ import sys
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from agentflow.core.references import other_references
 from agentflow.objects.copy_objects import as_it_is, copy_by_parts, pinned, reduces_as
 from agentflow.objects.immutable import IMMUTABLE
-from agentflow.objects.references import other_references
 from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
 
 if TYPE_CHECKING:

@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, Final
 
+from agentflow.core.references import other_references
 from agentflow.objects.arrays import LargeArray, PlacedArray, Storage, are_unshared, for_many, whole_array
 from agentflow.objects.copy_objects import as_it_is
 from agentflow.objects.copying import LARGE, Copying, Notes
 from agentflow.objects.immutable import IMMUTABLE, is_flat
-from agentflow.objects.references import other_references
 from agentflow.objects.sizes import size_bytes
 
 SMALL_PART: Final = 1 << 16

@@ -10,7 +10,7 @@ import contextlib
 import functools
 import math
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -24,7 +24,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.clock import sleeper
-from agentflow.core.scheduling.map_items import items_of
+from agentflow.core.scheduling.map_items import is_stored, items_of
 from agentflow.errors import (
     AgentflowError,
     NotYet,
@@ -295,7 +295,9 @@ class CallRunner:
         at, name = table.position[call.args[0].id], call.args[0].id
         attempt = dict(order.inputs).get(at)
         source = Kept(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
-        items = together([source], lambda values: items_of(values[0]))
+        # Iterating uses up an iterator and may change another object, and other tasks may take the value too.
+        is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
+        items = together([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
         items.is_large = False  # each item has one reader
         return items
 

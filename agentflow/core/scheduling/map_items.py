@@ -1,24 +1,51 @@
 """The items of a map, as a list.
 
-Law: an iterable that never ends is refused before it fills the memory.
+Law: each item is what it was when the iterable yielded it. An iterable that never ends is refused before it fills the
+memory.
 """
 
 from __future__ import annotations
 
+import gc
+import itertools
 import sys
-from collections.abc import Iterable, Sized
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Sized
 from itertools import islice
 from typing import Any, Final
 
+from agentflow.core.references import SHORT, is_private
+from agentflow.core.snapshots import SmallSnapshot, Snapshots, has_same_items, is_flat
+from agentflow.core.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
 
-__all__ = ["MAX_BYTES", "MAX_ITEMS", "items_of"]
+__all__ = ["MAX_BYTES", "MAX_ITEMS", "is_stored", "items_of", "read_all", "with_group_read"]
 
 MAX_ITEMS: Final = 10_000_000
 """The most tasks of one map, and the most items that are read from an iterable without a length."""
 
 MAX_BYTES: Final = 4 << 30
 """About how many bytes of items are read from an iterable without a length."""
+
+_EMPTY: Final[tuple[Any, ...]] = (
+    [],
+    (),
+    {},
+    {}.keys(),
+    {}.values(),
+    {}.items(),
+    set(),
+    frozenset(),
+    deque(),
+    OrderedDict(),
+)
+_STORED: Final = frozenset(
+    {range, *map(type, _EMPTY), *(type(iter(each)) for each in (range(0), *_EMPTY))}
+    | {itertools.repeat, itertools.count, itertools.product, itertools.combinations, itertools.permutations}
+)
+"""Iterables that run no code of the user's between two items, so that no item can change meanwhile."""
+
+_GROUP: Final = type(next(itertools.groupby([0]))[1])
 
 
 def items_of(value: Any, per_task: int = 1) -> list[Any]:
@@ -33,6 +60,9 @@ def items_of(value: Any, per_task: int = 1) -> list[Any]:
     --------
     >>> items_of(range(3))
     [0, 1, 2]
+    >>> row = []
+    >>> items_of(row.append(number) or row for number in range(3))
+    [[0], [0, 1], [0, 1, 2]]
     >>> items_of(range(10**12))
     Traceback (most recent call last):
     ...
@@ -45,15 +75,98 @@ def items_of(value: Any, per_task: int = 1) -> list[Any]:
             f"a map needs a list, another iterable, or a handle, not {value!r}{why}", field="items"
         )
     count = _length(value)
-    if count is None:
-        return _read(value)
-    if count > MAX_ITEMS * per_task:
+    if count is not None and count > MAX_ITEMS * per_task:
         raise InvalidConfig(
             f"a map has at most {MAX_ITEMS:,} tasks, and this one has {count:,} items; give each task a range of them, or "
             "submit them in parts",
             field="items",
         )
-    return list(value)
+    if is_stored(value):
+        return _read(iter(value)) if count is None else list(value)
+    if count is not None:
+        return read_all(iter(value))
+    reader = _Reader()
+    return reader.restore(_read(reader.read(iter(value)), lambda: reader.copied_bytes))
+
+
+def read_all(iterator: Iterator[Any]) -> list[Any]:
+    """List the items of an iterator, however many there are, each as it was when it was yielded."""
+    reader = _Reader()
+    return reader.restore(list(reader.read(iterator)))
+
+
+def is_stored(value: Any) -> bool:
+    """Whether all items of an iterable exist already, as those of a list or of a `zip` of lists."""
+    kind = type(value)
+    if kind in (zip, enumerate, islice):
+        parts = [
+            each for part in gc.get_referents(value) for each in (part if type(part) is tuple else [part])
+        ]
+        return all(is_stored(part) for part in parts if isinstance(part, Iterator))
+    if (kind.__module__, kind.__name__) == ("builtins", "iterator"):  # that of an array
+        return all(map(is_stored, gc.get_referents(value)))
+    return kind in _STORED or kind is getattr(sys.modules.get("numpy"), "ndarray", None)
+
+
+class _Reader:
+    """Reads an iterator that may change the items that it has yielded."""
+
+    def __init__(self) -> None:
+        self._snapshots = Snapshots()
+        self._rows: dict[int, Any] = {}
+        """By position, copies of the items that are short and flat; that is much cheaper than a snapshot."""
+        self._taken: dict[int, Any] = {}
+
+    @property
+    def copied_bytes(self) -> int:
+        """The size of the snapshots that may stay."""
+        return self._snapshots.copied_bytes
+
+    def read(self, iterator: Iterator[Any]) -> Iterator[Any]:
+        """Yield the items themselves, and record what each is now unless nobody else can change it."""
+        rows, taken = self._rows, self._taken
+        last: list[Any] = []
+        at = -1
+        for item in iterator:
+            if last:
+                # Most generators have dropped the previous item by now, and its snapshot need not take memory.
+                if type(taken[at]) is not SmallSnapshot and is_private(last):
+                    last = self._snapshots.restore(last, [taken.pop(at)])
+                yield last.pop()
+            at += 1
+            kind = type(item)
+            if kind in ATOMS or (kind is tuple and ATOMS.issuperset(map(type, item))):
+                yield item
+            elif kind in (list, dict) and len(item) <= SHORT and is_flat(item):
+                rows[at] = item.copy()
+                yield item
+            else:
+                last = [with_group_read(item)]
+                del item
+                if is_private(last):
+                    yield last.pop()
+                else:
+                    taken[at] = self._snapshots.take(last[0])
+        yield from last
+
+    def restore(self, items: list[Any]) -> list[Any]:
+        """Replace the items that have changed since they were read by what they were."""
+        for at, row in self._rows.items():
+            if not has_same_items(items[at], row):
+                items[at] = row
+        values = self._snapshots.restore(map(items.__getitem__, self._taken), self._taken.values())
+        for at, value in zip(self._taken, values, strict=True):
+            items[at] = value
+        return items
+
+
+def with_group_read(item: Any) -> Any:
+    """Read a group of `itertools.groupby`, which is empty as soon as the next one is yielded."""
+    if type(item) is _GROUP:
+        return iter(list(item))
+    if type(item) is tuple and _GROUP in map(type, item):
+        return tuple(map(with_group_read, item))
+    return item
 
 
 def _length(value: Iterable[Any]) -> int | None:
@@ -63,12 +176,12 @@ def _length(value: Iterable[Any]) -> int | None:
         return None
 
 
-def _read(iterable: Iterable[Any]) -> list[Any]:
-    """Read an iterable in growing steps, and estimate its size from the last item of each."""
-    iterator, items, size = iter(iterable), list[Any](), 0
+def _read(iterator: Iterator[Any], copied_bytes: Callable[[], int] = int) -> list[Any]:
+    """Read an iterator in growing steps, and estimate its size from the last item of each."""
+    items, size = list[Any](), 0
     while step := list(islice(iterator, min(len(items) // 8 + 1, MAX_ITEMS + 1 - len(items)))):
         items += step
-        size += len(step) * _size(step[-1], 2)
+        size = max(size + len(step) * _size(step[-1], 2), copied_bytes())
         if len(items) > MAX_ITEMS or size > MAX_BYTES:
             count = len(items)
             del items[:], step[:]  # the traceback would keep them
