@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from agentflow.cluster.call_window import CallWindow, Place
 from agentflow.cluster.submit import Spread
 from agentflow.cluster.tracing.here import spans_here
-from agentflow.cluster.work.batches import InBatches
+from agentflow.cluster.work.batches import InBatches, as_yielded
 from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.slot_lending import level_here
 from agentflow.core.scheduling import Workflow
@@ -199,7 +199,8 @@ class ClusterExecutor(Executor):
         if buffersize is not None and buffersize < 1:
             raise ValueError(f"buffersize must be None or > 0, not {buffersize!r}")
         deadline = None if timeout is None else time.monotonic() + timeout
-        items, caller = zip(*iterables, strict=False), self._caller()
+        items = as_yielded(zip(*iterables, strict=False), is_lazy=buffersize is not None)
+        caller = self._caller()
         unsubmitted: Iterator[Future[Any]]
         if chunksize == 1:
             unsubmitted = (self._submit(caller, fn, each, {}) for each in items)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, cast
@@ -24,6 +23,7 @@ from agentflow.cluster.work.copied_generators import warn_of_copied_generators
 from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.cluster.work.slot_lending import level_here
 from agentflow.cluster.work.unchanged import is_other, marks_of
+from agentflow.cluster.work.wrappers import Wrapper
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.control.placement import DEEPEST
 from agentflow.core.nodes.client import Watch
@@ -31,7 +31,6 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.errors import InvalidConfig, NoSuchTask, Refused, Unknown
 from agentflow.ids import RunId
-from agentflow.late_annotations import signature_of
 
 if TYPE_CHECKING:
     from agentflow.cluster.as_executor import ClusterExecutor
@@ -361,17 +360,14 @@ def deeper(command: SubmitRun, level: int) -> SubmitRun:
     return msgspec.structs.replace(command, level=level)
 
 
-class Spread:
+class Spread(Wrapper):
     """Calls a function with the items of one tuple."""
 
     def __init__(self, fn: Callable[..., Any]) -> None:
         if not callable(fn):
             raise InvalidConfig(f"{fn!r} is not a function, and a map needs one", field="fn")
-        self.fn = fn
-        self.__name__ = name_of(fn)
-        with contextlib.suppress(TypeError, ValueError):
-            self.__signature__ = signature_of(fn)  # so that its parameters are not taken for options
+        super().__init__(fn)
 
-    def __call__(self, items: tuple[Any, ...], *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, items: tuple[Any, ...], /, *args: Any, **kwargs: Any) -> Any:
         """Call the function."""
         return self.fn(*items, *args, **kwargs)

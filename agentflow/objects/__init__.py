@@ -23,6 +23,8 @@ array, DataFrame                a copy; a large one is copied when written   `ar
 any other object                a copy, or the object if it has none         `copy_objects`
 ==============================  ===========================================  ==============================
 
+A task that makes many calls, with `chunksize=`, lends its arguments once more to each: `repeated_loans`.
+
 Near the `memory_limit`, results become `temporary_values`: files in the cluster's `scratch` folder, as are the large results
 of worker processes. Meanwhile `throttle` lets fewer tasks run at once.
 

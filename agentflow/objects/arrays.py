@@ -7,6 +7,7 @@ copies on write (pandas 3) is lent as a shallow copy; an Arrow table cannot chan
 
 from __future__ import annotations
 
+import ctypes
 import enum
 import mmap
 import sys
@@ -233,6 +234,7 @@ class PlacedArray(LargeArray):
         if mapped is None:
             try:
                 mapped = copying.maps[id(pages)] = pages.private()
+                mapped.copy_of = weakref.ref(pages)
             except OSError:
                 return super().__call__(copying, value)
         made = self.array(value, mapped)
@@ -259,6 +261,32 @@ def _read_only(copying: Copying, value: Any) -> Any:
     from numpy.lib.stride_tricks import as_strided
 
     return as_strided(value, writeable=False)
+
+
+def view_to_lend(copying: Copying, value: Any) -> Any:
+    """Store an array that was just lent, and that nobody will change, without a copy; None if that is not the best way."""
+    if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None) or value.dtype.hasobject:
+        return None
+    memory = _memory_of(value)
+    pages = memory.copy_of() if hasattr(memory, "copy_of") else None
+    if isinstance(memory, mmap.mmap):
+        return None
+    if not value.flags.writeable:
+        made = _read_only(copying, value)
+        copying.note(made, _view)
+    elif pages is not None:
+        made, at = value.view(), value.__array_interface__["data"][0] - ctypes.addressof(memory)
+        copying.note(made, PlacedArray(pages, at, value.strides))
+    elif value.nbytes < copying.large_from:
+        made = value.view()
+    else:
+        return None
+    copying.memo[id(value)] = made
+    return made
+
+
+def _view(copying: Copying, value: Any) -> Any:
+    return value.view()
 
 
 # --- tables -----------------------------------------------------------------------------------------------------

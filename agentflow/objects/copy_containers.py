@@ -70,9 +70,7 @@ def _tuple(copying: Copying, value: tuple[Any, ...]) -> Any:
         parts = [copy(each) for each in value]
         is_immutable = all(map(is_, parts, value))
     if is_immutable:
-        if len(value) >= MANY:
-            copying.note(value, as_it_is)
-        return value
+        return _unchanging(copying, value)
     # It may have been made meanwhile, by a part that contains it.
     return copying.memo.setdefault(id(value), tuple(parts))
 
@@ -94,10 +92,16 @@ def _frozenset(copying: Copying, value: frozenset[Any]) -> Any:
     items = list(value)
     parts = items if IMMUTABLE.issuperset(map(type, items)) else [copying.copy(each) for each in items]
     if all(map(is_, parts, items)):
-        if len(value) >= MANY:
-            copying.note(value, as_it_is)
-        return value
+        return _unchanging(copying, value)
     return copying.memo.setdefault(id(value), frozenset(parts))
+
+
+def _unchanging(copying: Copying, value: tuple[Any, ...] | frozenset[Any]) -> Any:
+    """Hand on a container that cannot change; a long one is looked through only once."""
+    if len(value) >= MANY:
+        copying.memo[id(value)] = value
+        copying.note(value, as_it_is)
+    return value
 
 
 def _deque(copying: Copying, value: deque[Any]) -> Any:

@@ -207,6 +207,11 @@ def hand_on(*kinds: type) -> None:
     _WAYS.update(dict.fromkeys(kinds, pinned))
 
 
+def copy_by(way: Way, kind: type) -> None:
+    """Have objects of a type copied in this way."""
+    _WAYS[kind] = way
+
+
 def _way_of(kind: type) -> Way:
     """Find how objects of a type are copied; remembered for types of libraries, which do not go away."""
     if issubclass(kind, type | enum.Enum | BaseException):

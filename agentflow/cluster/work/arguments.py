@@ -6,12 +6,12 @@ kept once.
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from agentflow.cluster.work.wrappers import shared_part
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
@@ -19,8 +19,6 @@ from agentflow.objects.copy_objects import a_kind, read_once
 from agentflow.objects.copying import Copying, Notes, hand_on
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import ValueKeeper
-
-_DATA: Final = ("numpy", "pandas")
 
 hand_on(TaskHandle, MapHandle, Workflow)
 
@@ -108,7 +106,8 @@ def _is_still(call: Call) -> bool:
 
 def _keep(keeper: ValueKeeper, call: Call) -> Call:
     """Keep the parts of a call; one in which nothing can change is returned itself."""
-    _share_function(keeper, call.fn)
+    if (callee := shared_part(call.fn)) is not None:
+        keeper.share(callee)
     old = [call.fn, *call.args, *call.kwargs.values()]
     new = [each if type(each) in _HANDED_ON else keeper.keep(each) for each in old]
     if all(one is other for one, other in zip(old, new, strict=True)):
@@ -116,19 +115,6 @@ def _keep(keeper: ValueKeeper, call: Call) -> Call:
     args = tuple(new[1 : 1 + len(call.args)])
     kwargs = dict(zip(call.kwargs, new[1 + len(args) :], strict=True))
     return msgspec.structs.replace(call, fn=new[0], args=args, kwargs=kwargs)
-
-
-def _share_function(keeper: ValueKeeper, fn: Any) -> None:
-    """Leave what is called as it is: a function has its globals, an object of the user's its own state.
-
-    The arguments in a partial are arguments like others, and so is a table whose method is called: `df.describe`.
-    """
-    while type(fn) is functools.partial:
-        fn = fn.func
-    module = type(getattr(fn, "__self__", None)).__module__
-    is_data = module.partition(".")[0] in _DATA and not module.startswith("numpy.random")
-    if not is_data and type(fn) not in IMMUTABLE:
-        keeper.share(fn)
 
 
 class _Once:

@@ -17,7 +17,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
+from agentflow.cluster.work.batches import InBatches
 from agentflow.cluster.work.compile import CallTable
+from agentflow.cluster.work.wrappers import Wrapper
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.executors.global_names import global_names
@@ -47,7 +49,9 @@ def warn_of_copied_generators(run: SubmitRun, table: CallTable, *, sends_functio
         if call is None:
             continue
         reached = _generators_among(call.fn, call.args, call.kwargs, sends_functions)
-        if reached and (at in late or not seen.isdisjoint(reached)):
+        is_chunk = isinstance(call.fn, InBatches) and len(call.args[0]) > 1
+        is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
+        if reached and (is_repeated or not seen.isdisjoint(reached)):
             warnings.warn(
                 f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
                 "give each its own, as in cluster.map(f, rng.spawn(n)), or pass seeds",
@@ -70,6 +74,8 @@ def _two_of_each(functions: Sequence[int]) -> Iterator[int]:
 def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:
     """Return the ids of the generators that a call has."""
     values = [*args, *kwargs.values()]
+    while isinstance(fn, Wrapper):
+        fn = fn.fn
     while type(fn) is functools.partial:
         fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
     level, visited = [fn] if with_function else [], {id(fn)}
