@@ -191,7 +191,9 @@ class ValueHash:
         is_simple = dtype.kind in "biufcmMSUO" and dtype.fields is None and not dtype.metadata
         self.add((dtype.str if is_simple else dtype, array.shape, tuple(axes)))
         elements = array.transpose(axes).ravel()
-        if dtype.hasobject:
+        if dtype.names:  # the padding between the fields is not initialised
+            self.add(tuple(ArrayData(elements[name]) for name in dtype.names))
+        elif dtype.hasobject:
             self.add(tuple(elements.tolist()))
         elif elements.nbytes:
             self._write(b"elements", elements.view("u1").data)

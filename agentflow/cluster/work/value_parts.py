@@ -70,7 +70,7 @@ def has_identity(value: Any) -> bool:
         )
     if library == "numpy":
         return not is_a(value, "numpy", "generic", "dtype")
-    return library not in ("logging", "pyarrow", "zoneinfo") and not issubclass(kind, METHODS)
+    return library not in ("logging", "pyarrow", "pytz", "zoneinfo") and not issubclass(kind, METHODS)
 
 
 def least_bytes(value: Any) -> int:
@@ -232,7 +232,7 @@ def _column(array: Any) -> Parts:
     return _pickled(array)
 
 
-# --- objects that pickle by name, or not at all -----------------------------------------------------------------
+# --- objects whose pickle is no use -----------------------------------------------------------------------------
 
 
 def _builtin(function: Any) -> Parts:
@@ -249,6 +249,7 @@ def _type_variable(variable: Any) -> Parts:
 _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
     File: lambda file: (str(file), stamp_of(file)),
     types.MethodType: lambda method: (method.__func__, method.__self__),
+    functools.partial: lambda each: (each.func, each.args, dict(each.keywords), tuple(vars(each).items())),
     types.MappingProxyType: lambda proxy: tuple(proxy.items()),
     **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), tuple),
     **dict.fromkeys(map(type, (threading.Lock(), threading.RLock(), ..., NotImplemented)), lambda _: ()),

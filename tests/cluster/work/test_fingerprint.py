@@ -64,7 +64,7 @@ np.zeros(4, "M8[s]") | np.zeros(4, "M8[ms]") | np.zeros(4, [("a", "f8")]) | np.z
 np.arange(4)[::2] | np.arange(4)[1::2] | np.arange(4)[::-1] | np.array([1], object) | np.array([1.0], object) | np.zeros(0)
 np.zeros(4).view(Tagged) | having(np.zeros(4).view(Tagged), unit="m") | np.array(["a"]) | np.array(["a"], "U2")
 np.ma.array([1, 2]) | np.ma.array([1, 2], mask=[0, 1]) | np.ma.array([1, 2], fill_value=7) | np.ma.array([1, 2], hard_mask=True)
-levels("ab") | levels("ba") | levels("ab", False) | levels("abc") | pd.Series(["a", "b"]) | pd.Series(["a", "b"], dtype=object)
+levels("ab") | levels("ba") | levels("ab", False) | levels("abc") | pd.Series(["a", "b"], dtype="string") | pd.Series(["a", "b"], dtype=object)
 pd.Series([1, "a"]) | pd.Series(["1", "a"], dtype=object) | pd.Series([1.0, "a"]) | pd.Series([True, "a"]) | pd.Series([[1], "a"])
 pd.Series([None, "a"], dtype=object) | pd.Series([np.nan, "a"], dtype=object) | pd.Series([None, "a"], dtype="string")
 pd.Series([1, 0]) | pd.Series([1, 0], dtype="Int64") | pd.Series([1, None], dtype="Int64") | pd.Series([1, 0], name="n")
@@ -75,7 +75,7 @@ table().set_index(["n", "s"]) | table().set_index(["s", "n"]) | table().groupby(
 days() | days(tz="UTC") | days(tz="Europe/London") | days().set_axis(list(days().index)) | days().to_period() | days(unit="s")
 pd.cut([1], [0, 2]) | pd.cut([1], [0, 2], right=False) | pd.Timestamp(0) | pd.Timestamp(0, tz="UTC") | pd.Index([1]) | pd.Index([1], name="n")
 pd.Series([1]).sum | pd.Series([2]).sum | pd.Series([1]).max | np.ones(1).sum | np.ones(2).sum | re.compile("a").match | re.compile("b").match | "a".join | "b".join
-named(pow, 2) | named(pow, 3) | pow | np.add | np.subtract | operator.itemgetter(0) | operator.itemgetter(1) | math.log | np.log
+functools.partial(pow, 2) | functools.partial(pow, exp=2) | named(pow, 2) | named(pow, 3) | pow | np.add | np.subtract | operator.itemgetter(0) | operator.itemgetter(1) | math.log | np.log
 np.random.default_rng(1) | np.random.default_rng(2) | random.Random(1) | random.Random(2) | np.random.RandomState(1)
 (lambda: 1) | (lambda: 1.0) | (lambda a=1: a) | (lambda a=True: a) | (lambda *, a=1: a) | (lambda *, a=2: a) | (lambda: (0.0,)) | (lambda: (-0.0,))
 """.strip().replace("\n", " | ").split(" | ")  # fmt: skip
@@ -273,6 +273,23 @@ def test_the_state_of_a_global_random_generator_counts(source):
     random.setstate(states[0])
     np.random.set_state(states[1])
     assert seen[0] == seen[1] != seen[2]
+
+
+def test_a_model_that_was_fitted_again_or_copied_is_the_same():
+    tree = pytest.importorskip("sklearn.tree")
+
+    def fitted(labels):
+        return tree.DecisionTreeClassifier(random_state=0).fit([[0], [1], [2]], labels)
+
+    compare = submitted(LARGE, fitted([0, 1, 1]))
+    assert (compare(LARGE, fitted([0, 1, 1])), compare(LARGE, fitted([0, 0, 1]))) == (True, False)
+
+
+def test_the_padding_of_records_does_not_count():
+    padded = np.dtype("i1, i8", align=True)
+    clean, dirty = np.zeros(1, padded), np.full(16, 255, "u1").view(padded)
+    dirty["f0"] = dirty["f1"] = 0
+    assert fingerprint(len, clean) == fingerprint(len, dirty)
 
 
 def test_a_distribution_depends_on_the_global_generator_only_if_it_is_drawn_from():
