@@ -202,7 +202,8 @@ class ValueHash:
         if not has_identity(value) or self._is_new(value):
             self._budget.require(least_bytes(value))
             self._write(b"object")
-            self.add(type(value))
+            if library_of(type(value)) != "pytz":  # it makes a class for each zone, which the parts name
+                self.add(type(value))
             self.add(parts_of(value))
 
 
