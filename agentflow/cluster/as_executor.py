@@ -28,6 +28,7 @@ from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import InBatches, as_yielded
 from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.cluster.work.slot_lending import level_here
+from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknown, Unpicklable
@@ -46,7 +47,7 @@ T = TypeVar("T")
 IDLE_SECS: Final = 1.0
 """How long the thread waits for another call before it ends."""
 
-POLL_SECS: Final = 0.05
+POLL_SECS: Final = 0.25
 """While calls wait, the cluster's slots are counted this often."""
 
 
@@ -78,7 +79,9 @@ class _Batch:
     def __init__(self, run: Run, running: dict[TaskId, _Running]) -> None:
         self.run = run
         self.running = running
+        self.places = [each.place for each in running.values()]
         self.seen = 0
+        self.measured = 0
 
 
 class ClusterExecutor(Executor):
@@ -108,8 +111,9 @@ class ClusterExecutor(Executor):
         self._waiting: deque[_Call] = deque()
         self._admitted: list[tuple[_Call, Place]] = []
         self._changed: list[_Batch] = []
-        self._window = CallWindow(self._count_slots())
-        self._counted_at = time.monotonic()
+        self._window = CallWindow(slots=1)
+        self._looked_at = 0.0
+        self._look([])
         self._thread: threading.Thread | None = None
         self._is_closed = False
         self._last_caller: _Caller | None = None
@@ -119,12 +123,11 @@ class ClusterExecutor(Executor):
     @property
     def _max_workers(self) -> int:
         """How many calls the cluster runs at once; Dask and others ask an executor for it."""
-        workers = self._cluster.read(lambda: list(self._cluster.plane().workers.values()))
-        return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
+        return self._cluster.read(self._count_slots)
 
     def _count_slots(self) -> int:
-        # `cluster.adapt` adds a worker only while a task waits at the masters.
-        return self._max_workers + bool(getattr(self._cluster, "_adapting", ()))
+        workers = self._cluster.plane().workers.values()
+        return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Run a call on the cluster; its future raises what it raises, and can be cancelled while it waits for a slot.
@@ -244,12 +247,11 @@ class ClusterExecutor(Executor):
         """Mark the waiting calls as running for which there is room; return whether any call is to be submitted."""
         waiting, window = self._waiting, self._window
         if waiting and window.is_low:
-            now = time.monotonic()
             while waiting and window.has_room:
                 call = waiting.popleft()
                 if call.future.set_running_or_notify_cancel():
                     function = name_of(call.fn), id(getattr(call.fn, "__code__", None))
-                    self._admitted.append((call, window.enter(function, now)))
+                    self._admitted.append((call, window.enter(function)))
             if not window.count:  # all were cancelled
                 window.reset()
         return bool(self._admitted)
@@ -262,8 +264,6 @@ class ClusterExecutor(Executor):
 
     def _step(self) -> bool:
         """Wait for something to do, and do it; return whether the thread is still needed."""
-        if self._waiting and time.monotonic() > self._counted_at + POLL_SECS:
-            self._window.slots, self._counted_at = self._count_slots(), time.monotonic()
         with self._news:
             if not (self._admit() or self._changed):
                 idle_secs = 0.0 if self._is_closed or _exiting.is_set() else IDLE_SECS
@@ -280,7 +280,29 @@ class ClusterExecutor(Executor):
             self._hand_over(calls)
         for batch in changed:
             self._deliver(batch)
+        if self._waiting and (changed or time.monotonic() > self._looked_at + POLL_SECS):
+            self._look(changed)
         return True
+
+    def _look(self, batches: list[_Batch]) -> None:
+        """Tell the window how many slots the cluster has, and how long the latest calls of some batches took."""
+
+        def read() -> tuple[int, list[list[AttemptRow]]]:
+            runs = self._cluster.plane().runs
+            return self._count_slots(), [
+                runs[each.run.id].history[each.measured :] if each.run.id in runs else [] for each in batches
+            ]
+
+        slots, attempts = self._cluster.read(read)
+        with self._news:
+            # `cluster.adapt` adds a worker only while a task waits at the masters.
+            self._window.slots = slots + bool(getattr(self._cluster, "_adapting", ()))
+            for batch, rows in zip(batches, attempts, strict=True):
+                batch.measured += len(rows)
+                for row in rows:
+                    if row.task < len(batch.places):  # else it belongs to a workflow that a call returned
+                        self._window.note_duration(batch.places[row.task], row.finished - row.started)
+        self._looked_at = time.monotonic()
 
     def _hand_over(self, calls: list[tuple[_Call, Place]]) -> None:
         """Submit calls of one caller as one run."""
@@ -363,10 +385,9 @@ class ClusterExecutor(Executor):
 
     def _leave(self, ended: list[_Running]) -> None:
         """Take calls out of the window; their futures end afterwards, so that the caller's next call finds room."""
-        now = time.monotonic()
         with self._news:
             for each in ended:
-                self._window.leave(each.place, now)
+                self._window.leave(each.place)
             if not (self._window.count or self._waiting):
                 self._window.reset()
 

@@ -21,21 +21,22 @@ ROUND_TRIPS: Final = 12
 AVERAGED: Final = 32
 """The estimated duration of a call is a moving average over about this many."""
 
+LEAST_SECS: Final = 5e-5
+"""What a call costs beside its function."""
+
 
 @dataclass(slots=True)
 class _Function:
     share: float = 1.0
     secs: float = 0.0
-    finished: int = 0
+    measured: int = 0
 
 
 class Place(NamedTuple):
-    """A call in the window: its part of a slot, when it entered, and how many calls of its function had finished then."""
+    """A call in the window, and the part of a slot that it occupies."""
 
     function: _Function
     share: float
-    entered: float
-    finished_before: int
 
 
 class CallWindow:
@@ -51,9 +52,11 @@ class CallWindow:
     Examples
     --------
     >>> window = CallWindow(slots=1)
-    >>> for second in range(4):
-    ...     window.leave(window.enter("f", now=second), now=second + 0.125)
-    >>> window.enter("f", now=4).share, window.has_room
+    >>> for _ in range(4):
+    ...     place = window.enter("f")
+    ...     window.leave(place)
+    ...     window.note_duration(place, 0.125)
+    >>> window.enter("f").share, window.has_room
     (0.5, True)
     """
 
@@ -79,28 +82,28 @@ class CallWindow:
         """Whether the masters have accepted a submission since the last `reset`."""
         return self._round_trip_secs is not None
 
-    def enter(self, function: Hashable, now: float) -> Place:
+    def enter(self, function: Hashable) -> Place:
         """Add a call of a function."""
         known = self._functions.get(function)
         if known is None:
             known = self._functions[function] = _Function()
         self.count += 1
         self._load += known.share
-        return Place(known, known.share, now, known.finished)
+        return Place(known, known.share)
 
-    def leave(self, place: Place, now: float) -> None:
-        """Remove a call that has finished, and estimate from it how long calls of its function take."""
-        function = place.function
+    def leave(self, place: Place) -> None:
+        """Remove a call that has ended."""
         self.count -= 1
         self._load -= place.share
-        function.finished += 1
-        # Its time in the window includes waiting for a slot, so the calls that finished meanwhile share that time.
-        together = function.finished - place.finished_before
-        secs = (now - place.entered) * min(1.0, self.slots / together)
-        function.secs += (secs - function.secs) / min(function.finished, AVERAGED)
+
+    def note_duration(self, place: Place, secs: float) -> None:
+        """Record how long a call ran on its worker."""
+        function = place.function
+        function.measured += 1
+        function.secs += (max(secs, LEAST_SECS) - function.secs) / min(function.measured, AVERAGED)
         ahead_secs = max(AHEAD_SECS, ROUND_TRIPS * (self._round_trip_secs or 0.0))
-        # A few brief calls say little about the next ones.
-        function.share = min(1.0, max(function.secs / ahead_secs, 1 / function.finished**2))
+        # One or two brief calls say little about the next ones.
+        function.share = min(1.0, max(function.secs / ahead_secs, 1 / function.measured**3))
 
     def note_round_trip(self, secs: float) -> None:
         """Record how long the masters took to accept a submission; the shortest time counts."""

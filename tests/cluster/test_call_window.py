@@ -19,10 +19,11 @@ def play(calls, slots, round_trip=0.005):
             start = max(heapq.heappop(free), now + round_trip)
             longest = max(longest, start - now - round_trip)
             heapq.heappush(free, start + secs)
-            heapq.heappush(ends, (start + secs + round_trip, number, window.enter(function, now)))
+            heapq.heappush(ends, (start + secs + round_trip, number, window.enter(function)))
         assert not left or window.count >= slots, "every slot has a call"
-        now, _, place = heapq.heappop(ends)
-        window.leave(place, now)
+        now, number, place = heapq.heappop(ends)
+        window.leave(place)
+        window.note_duration(place, calls[number][1])
     return now, longest
 
 
