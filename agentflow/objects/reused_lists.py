@@ -7,9 +7,10 @@ earlier copy says whether its reader still has it.
 from __future__ import annotations
 
 import ctypes
-import sys
 from collections import deque
 from typing import Any, Final
+
+from agentflow.core.references import other_references
 
 TEXTS: Final[frozenset[type]] = frozenset({str, bytes, type(None)})
 """The exact types of what such a list holds."""
@@ -48,11 +49,13 @@ class ReusedList:
             self._addresses = bytearray(_addresses(value))
         for _ in range(len(spares)):
             try:
-                spare = spares.popleft()
+                box = [spares.popleft()]
             except IndexError:  # another thread was faster
                 break
             # Out of the queue, only a reader can still refer to it.
-            if sys.getrefcount(spare) > _ALONE:
+            is_in_use = other_references(box)
+            spare = box.pop()
+            if is_in_use:
                 spares.append(spare)
             elif len(spare) == len(value) and self._addresses == _addresses(spare):
                 spares.append(spare)
@@ -71,13 +74,3 @@ def _addresses(items: list[Any]) -> Any:
     size = ctypes.sizeof(ctypes.c_void_p)
     array = ctypes.c_size_t.from_address(id(items) + list.__basicsize__ - 2 * size).value
     return (ctypes.c_char * (len(items) * size)).from_address(array)
-
-
-def _count_alone() -> int:
-    """Count the references to what a local variable alone refers to: that differs between versions of Python."""
-    spares: deque[list[Any]] = deque([[]])
-    spare = spares.popleft()
-    return sys.getrefcount(spare)
-
-
-_ALONE: Final = _count_alone()
