@@ -276,6 +276,10 @@ class _Pickler(pickle.Pickler):
             return kind, (dict(obj),)
         if kind in _VIEWS:
             return _VIEWS[kind], (dict(obj.mapping),)
+        if kind.__dictoffset__ and hasattr(kind, "__array_finalize__") and not _is_shared(obj):
+            array = sys.modules["numpy"].ndarray
+            if kind.__reduce__ is array.__reduce__:
+                return _as_subclass, (obj.view(array), kind, vars(obj))
         # A `__reduce__` may make a new date or dtype each time, so these are compared by value.
         is_value = is_constant(kind) and kind not in (object, types.ModuleType) and not callable(obj)
         if obj is _part or is_value or not _is_shared(obj):
@@ -324,6 +328,13 @@ def _part(number: int) -> Any:
 
 def _view(data: bytearray, code: Any, shape: Any) -> memoryview:
     return memoryview(data).cast(code, shape) if data else memoryview(data)
+
+
+def _as_subclass(array: Any, kind: type, attributes: dict[str, Any]) -> Any:
+    """Rebuild an array of a subclass with its attributes, which NumPy does not pickle."""
+    made = array.view(kind)
+    vars(made).update(attributes)
+    return made
 
 
 class _Unpickler(pickle.Unpickler):

@@ -54,6 +54,10 @@ class Job:
     number: int = 0
 
 
+class Measured(np.ndarray):
+    pass
+
+
 def set_first(buffer, number):
     buffer[0] = number
 
@@ -85,6 +89,11 @@ BUFFERS = {
     "array": (lambda: array.array("i", [0]), set_first, first),
     "ndarray": (lambda: np.zeros(3), set_first, first),
     "large ndarray": (lambda: np.zeros(1000), set_first, first),
+    "attribute of an array": (
+        lambda: np.zeros(1).view(Measured),
+        lambda each, number: setattr(each, "day", number),
+        lambda each: each.day,
+    ),
     "BytesIO": (io.BytesIO, rewrite, lambda file: file.getvalue()[0]),
     "DataFrame": (lambda: pd.DataFrame({"x": [0], "y": ["a"]}), set_cell, cell),
     "object": (lambda: Job([0]), lambda job, number: set_first(job.data, number), lambda job: job.data[0]),
