@@ -20,6 +20,9 @@ The modules:
 - `current_task`: what a running function can learn about itself. `failures`: what is stored of an exception.
 - `once_per_process`: what the tasks of a process share, such as a model.
 - `shell`: a command as a task. `batches`: a map whose tasks take several items, by `chunksize=`.
+  `lookup_tables`: which arguments its calls can share.
+- `caller_settings`, `pandas_options`: the settings of libraries that a run takes from its caller. `copied_generators`: the
+  warning that tasks draw the same random numbers.
 - `wrappers`: what a map puts around the user's function, and which part of a function is copied.
 - `unchanged`: which tasks of an earlier run are still the same, for `reuse=`. `files`: whether the files that they read and
   wrote are. `fingerprint` makes the digest of a call, from `value_hash` and `value_parts` for data, and from `code_hash`,

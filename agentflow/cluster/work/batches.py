@@ -12,6 +12,7 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from agentflow.cluster.work.lookup_tables import lookup_tables
 from agentflow.cluster.work.wrappers import Wrapper, shared_part
 from agentflow.core.references import is_private
 from agentflow.core.scheduling import Workflow
@@ -80,6 +81,8 @@ def _separate(
     loan = RepeatedLoan()
     if (callee := shared_part(fn)) is not None:
         loan.share(callee)
+    for table in () if shared else lookup_tables(fn, kwargs):
+        loan.share(table)
     common = (fn, *kwargs.values())
     kept = loan.keep_common(common)
     if kept is common and not shared:
