@@ -158,8 +158,16 @@ class Schedule:
         if self.last is not None and not self.last.done and self.last.key != key:
             _log.warning("schedule %r leaves out %s: %s is still under way", self.name, moment, self.last.id)
             return None
-        self.last = self._settings.call(lambda: self._cluster.submit(self._work, idempotency_key=key))
+        self._cluster._check_open()
+        self.last = self._cluster._submit(self._flow(), key, None, settings=self._settings)
         return self.last
+
+    def _flow(self) -> Workflow:
+        if isinstance(self._work, Workflow):
+            return self._work
+        flow = Workflow(name_of(self._work))
+        flow.add(self._work)
+        return flow
 
     def _left_by_another(self) -> Run | None:
         """Find a run under way that an earlier program submitted for this schedule."""
