@@ -31,6 +31,9 @@ ALIGNED: Final = 64
 MAX_OPEN_FILES: Final = 64
 """So many files stay open to be mapped again; up to as many more if they are large."""
 
+_AT_ONCE: Final = 1 << 30
+"""macOS refuses a write of 2 GiB or more."""
+
 _open: weakref.WeakSet[Pages] = weakref.WeakSet()
 
 
@@ -147,7 +150,7 @@ class Pages:
         """
         begin, written = self._end, 0
         while written < len(data):
-            written += write_at(self._descriptor, data[written:], begin + written)
+            written += write_at(self._descriptor, data[written : written + _AT_ONCE], begin + written)
         self._end = begin + -(-len(data) // ALIGNED) * ALIGNED
         return begin
 

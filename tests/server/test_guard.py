@@ -2,12 +2,14 @@
 
 import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 import agentflow as af
-from agentflow.server.restarts import is_wanted
+from agentflow.server.restarts import Backoff, is_wanted
 
 SOON = 60.0
 
@@ -33,6 +35,28 @@ def test_a_worker_that_a_task_took_down_is_started_again(cluster, tmp_path):
     assert list(run.frames.attempts().state) == ["LOST", "COMPLETED"]
     log = cluster.home.log_of("worker-1").read_text()
     assert "worker-1 is started again: it had ended by signal 9, perhaps by one of its tasks" in log
+
+
+def test_nodes_that_are_new_interpreters_are_guarded_and_ended_alike(cluster, tmp_path):
+    """That is how Windows and macOS start them."""
+    home = cluster.home
+    cluster.kill("worker-1")
+    code = "import sys; from agentflow.server.spawned import Home, start_nodes; start_nodes(Home(sys.argv[1]), ['worker-1'])"
+    subprocess.run([sys.executable, "-W", "error", "-c", code, home.folder], check=True, timeout=SOON)
+    assert home.is_alive("worker-1")
+    assert cluster.submit(die_once, str(tmp_path / "died")).result(timeout=SOON) > 0
+    home.signal("worker-1", signal.SIGTERM)
+    assert home.await_end("worker-1", SOON)
+    log = home.log_of("worker-1").read_text()
+    assert "worker-1 is started again: it had ended by signal 9" in log
+    assert "worker-1 has ended: it was told to by a signal" in log
+
+
+def test_the_pause_doubles_up_to_a_limit_and_is_short_again_after_a_steady_life(monkeypatch):
+    backoff = Backoff()
+    assert [backoff.next_pause_secs() for _ in range(9)] == [0.25, 0.5, 1, 2, 4, 8, 16, 30, 30]
+    monkeypatch.setattr("agentflow.server.restarts.STEADY_SECS", -1.0)
+    assert backoff.next_pause_secs() == 0.25
 
 
 def test_a_worker_that_somebody_killed_or_removed_stays_down(cluster):
