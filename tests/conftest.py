@@ -194,8 +194,8 @@ class Traces:
                 name = " ".join(psutil.Process(pid).cmdline()[:4])
             except psutil.NoSuchProcess:
                 continue
-            # multiprocessing's helper serves every later process pool and ends with the interpreter.
-            if "resource_tracker" not in name:
+            # multiprocessing's helpers serve every later process pool and end with the interpreter.
+            if "resource_tracker" not in name and "multiprocessing.forkserver" not in name:
                 found.append(f"child {pid}: {name}")
         found += [f"port {address}" for address in self.ports - before.ports]
         found += [f"file {name}" for name in self.files - before.files if name not in PASSING]

@@ -54,7 +54,7 @@ def test_a_cluster_shows_its_parameters_with_defaults_and_all_are_explained():
     assert (parameters["masters"].default, parameters["executor"].default) == (3, "threads")
     assert all(each.annotation is not inspect.Parameter.empty for each in parameters.values())
     for name in parameters:
-        assert re.search(rf"^\s+(\w+, )*{name}(, \w+)* : ", af.Cluster.__doc__, re.MULTILINE), name
+        assert re.search(rf"^(\w+, )*{name}(, \w+)* : ", inspect.getdoc(af.Cluster), re.MULTILINE), name
 
 
 @pytest.mark.parametrize("jedi", [False, True])

@@ -41,7 +41,11 @@ class Journal:
             path.parent.mkdir(parents=True, exist_ok=True)
             os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
             self._file = sqlite3.connect(path, timeout=1.0, isolation_level=None, check_same_thread=False)
-            self._open()
+            try:
+                self._open()
+            except BaseException:
+                self._file.close()
+                raise
         except OSError as error:
             raise InvalidConfig(
                 f"state={str(path)!r} cannot be used: {error.strerror}", field="state"
@@ -67,7 +71,6 @@ class Journal:
                 "CREATE TABLE records (kind TEXT, first TEXT, second TEXT, body BLOB, PRIMARY KEY (kind, first, second))"
             )
         elif application != APPLICATION or version > VERSION:
-            self._file.close()
             raise InvalidConfig(
                 f"{self.path} is another program's or a newer agentflow's; name another file with state=",
                 field="state",

@@ -92,6 +92,7 @@ def test_settings_of_the_calls_are_not_taken_for_arguments_of_the_functions(live
         live.as_executor(retries=-1)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_in_a_forked_child_an_executor_says_whose_it_is_instead_of_waiting_forever(live):
     with live.as_executor() as pool:
         pool.submit(int).result(SOON)
