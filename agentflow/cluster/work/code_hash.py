@@ -339,7 +339,8 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     """Return the current value of a variable that a function uses, or the module that it imports."""
     if use.scope == "closure":
         return cells[use.name]
-    built_in: dict[str, Any] = fn.__builtins__
+    # mypy knows the attribute only until it reads the standard library from its cache.
+    built_in: dict[str, Any] = fn.__builtins__  # type: ignore[attr-defined, unused-ignore]
     if use.scope == "global":
         value = fn.__globals__.get(use.name, _ABSENT)
         return built_in.get(use.name, _ABSENT) if value is _ABSENT else value
