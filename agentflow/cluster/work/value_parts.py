@@ -145,7 +145,10 @@ def _pickled(value: Any) -> Parts:
         return (_global_name(value, reduced),)
     make, args, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
     # Whether the state is the object's own `__dict__` or a copy of it, empty or missing, does not matter.
-    state = (dict(state) or None) if type(state) is dict else state
+    if type(state) is dict:
+        # A dtype of pandas remembers the properties that were read.
+        caches = ("_cache",) if library_of(type(value)) == "pandas" else ()
+        state = {name: each for name, each in state.items() if name not in caches} or None
     if library_of(type(value)) == "scipy" and type(state) is dict and _is_global(state.get("_random_state")):
         del state["_random_state"]  # a distribution uses it only in `rvs`, which `CodeHash` looks for
     return make, args, state, tuple(items or ()), tuple(pairs or ()), setter

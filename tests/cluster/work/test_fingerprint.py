@@ -9,6 +9,7 @@ import sys
 import types
 
 import numpy as np
+import pandas as pd
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -200,6 +201,12 @@ def test_near_equal_values_all_have_different_fingerprints():
         for each in pair:
             assert not each.doubt, source
             assert owners.setdefault(each, source) == source
+
+
+def test_reading_the_properties_of_a_dtype_does_not_change_a_fingerprint():
+    fresh, used = pd.Int64Dtype(), pd.Int64Dtype()
+    assert used.itemsize == 8
+    assert fingerprint(repr, fresh) == fingerprint(repr, used)
 
 
 def test_fingerprints_are_the_same_in_another_process():
