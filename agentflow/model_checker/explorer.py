@@ -210,8 +210,8 @@ class Walks:
 
 def _memory() -> int:
     """Return the bytes that this process has in memory; 0 where the system does not tell."""
-    if sys.platform == "emscripten":
+    try:
+        import psutil
+    except ImportError:  # in a browser
         return 0
-    import psutil
-
     return psutil.Process().memory_info().rss
