@@ -157,8 +157,9 @@ def test_the_bodys_own_error_is_not_masked_by_the_loss(make, run, key, eager):
 
         async def body():
             async with await AutoRenewLock.acquire(lock, key) as held:
-                assert await operator.force_release(key)
                 try:
+                    # A renewal may notice the loss before this call has returned.
+                    assert await operator.force_release(key)
                     await held.lost.wait()
                     await asyncio.sleep(60)
                 except asyncio.CancelledError:
