@@ -55,13 +55,14 @@ def run_tests(tests: list[str], mutant: str, output: str) -> None:
         os.dup2(file.fileno(), 1)
         os.dup2(file.fileno(), 2)
     os.chdir(ROOT)
-    if mutant:
-        resource.setrlimit(resource.RLIMIT_CPU, (LIMIT_S, LIMIT_S + 10))
+    limit_s = LIMIT_S if mutant else 10 * LIMIT_S
+    resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 10))
     # pytest loads no plugin that it does not need.
     os.environ.update(AGENTFLOW_MUTANT=mutant, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     sys.dont_write_bytecode = True
     sys.path[:0] = [str(HERE), str(ROOT)]
-    options = ["-q", "--no-header", "-rfE", "-p", "pytest_timeout", "-p", "mutant_hook"]
+    # The limit is on processor time: on a busy machine a timeout would kill a mutant that no test has noticed.
+    options = ["-q", "--no-header", "-rfE", "-p", "pytest_timeout", "--timeout=0", "-p", "mutant_hook"]
     print(f"pytest ended with {int(pytest.main([*options, *tests]))}", flush=True)
 
 
@@ -94,9 +95,9 @@ def try_to_kill(mutant: Mutant) -> Outcome:
 
 
 def check_original(mutants: list[Mutant]) -> list[str]:
-    """Return the killers that fail on the core as it is: they would prove nothing."""
+    """Return what the killers print if some fail on the core as it is: they would prove nothing."""
     status, output = run(sorted({killer for mutant in mutants for killer in mutant.killers}))
-    return (_FAILED.findall(output) or [output]) if status else []
+    return (output.splitlines()[-100:] or [f"status {status}"]) if status != 0 else []
 
 
 def main() -> int:
