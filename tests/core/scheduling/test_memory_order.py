@@ -128,9 +128,8 @@ def peak(graph, order):
 
 def dask_order(graph):
     order = pytest.importorskip("dask.order").order
-    places = order(
-        {("t", task): (max, *[("t", each) for each in inputs]) for task, inputs in enumerate(graph)}
-    )
+    # Dask breaks ties by the order of sets, so keys with a string in them would make it depend on the hash seed.
+    places = order({(0, task): (max, *[(0, each) for each in inputs]) for task, inputs in enumerate(graph)})
     return [task for _, task in sorted(places, key=places.get)]
 
 
