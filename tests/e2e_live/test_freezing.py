@@ -44,6 +44,7 @@ def pictured(book, count, seconds=SOON_MS / 1000):
         time.sleep(0.2)
 
 
+@pytest.mark.long
 def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     book = sheet(RUN, "run.wait()", "cluster.close()")
     assert book.run()

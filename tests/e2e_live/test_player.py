@@ -1,8 +1,10 @@
 """The player in a real JupyterLab: a story, an election that fills the picture, and keys that disturb nobody."""
 
+import pytest
 from playwright.sync_api import expect
 
 
+@pytest.mark.long
 def test_a_story_is_told_and_an_election_fills_the_picture(sheet, pictures):
     book = sheet(
         "import agentflow as af\nstory = af.scenario('figure 8')\nstory",

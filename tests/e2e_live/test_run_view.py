@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 MANY = """
@@ -17,6 +18,7 @@ _ = forty.wait(), many.wait()
 """
 
 
+@pytest.mark.long
 def test_the_one_that_failed_stands_out_and_can_be_clicked_long_after_the_end(sheet, pictures):
     book = sheet(MANY, "forty.watch()", "many.watch()", height=2400)
     assert book.run()
