@@ -44,7 +44,7 @@ def test_a_client_sees_the_cut_of_another_and_adds_to_it(one, other):
     until(other, lambda: "it is cut off from the leader" in other.diagnose())
     other.slow("master-1", 5)
     until(one, lambda: set(one.read(one.network.describe)) == {"partition", "slow"})
-    assert set(faults_of(one, "master-2")) == {"partition", "slow"}
+    until(one, lambda: set(faults_of(one, "master-2") or ()) == {"partition", "slow"})
     one.slow("master-1", 0)
     other.heal()
     until(one, lambda: not one.read(one.network.describe))

@@ -4,6 +4,7 @@ import gc
 import json
 import threading
 import time
+import weakref
 
 import pytest
 
@@ -133,8 +134,10 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     until(lambda: said)
     assert said[0]["what"] == "answer", "nobody did anything"
     assert said[0]["said"].startswith("'abs' completed on worker-1")
+    gone = weakref.ref(run)
     del run, cluster
-    gc.collect()
+    # The thread that has answered holds the run for another moment.
+    until(lambda: gc.collect() is not None and gone() is None)
     view._heard(view, {"what": "ask", "do": "explain", "task": 0}, [])
     until(lambda: len(said) == 2)
     assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable holds it"
