@@ -152,18 +152,17 @@ def test_a_function_that_will_not_end_is_reported_by_name_and_only_waited_for_a_
 
 
 def test_a_task_may_close_nothing_but_may_outlive_its_cluster():
-    gate, ended = threading.Event(), threading.Event()
+    started, gate, ended = threading.Event(), threading.Event(), threading.Event()
 
     def late():
+        started.set()
         gate.wait(SOON)
         ended.set()
         return "too late"
 
     cluster = af.Cluster(masters=1, workers=1)
     run = cluster.submit(late)
-    entered = time.monotonic()
-    while not cluster.frames.attempts().started_s.isna().any() and time.monotonic() < entered + SOON:
-        pass
+    assert started.wait(SOON)
     with pytest.warns(af.LeftRunning):
         cluster.close()
     gate.set()
