@@ -75,6 +75,7 @@ class Storm:
             while (wait := began + at - time.monotonic()) > 0:
                 look()
                 time.sleep(min(wait, 0.02))
+            look()  # a storm that is behind its schedule never waits
             if mend is not None:
                 if mend() is NOT_YET:
                     heapq.heappush(todo, (at + 0.2, next(order), kind, fault, mend))

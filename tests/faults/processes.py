@@ -44,6 +44,9 @@ STORM_S, CALM_S = 6.0, 2.0
 EXTRA_S = 120.0
 """A short run goes on this long at most, until faults of every sort have had an effect."""
 
+DEPOSING = ("kill", "cut", "pause")
+"""Faults that can replace the leader. A run with one of them must see that happen."""
+
 SAMPLED_EVERY_S = 0.2
 READ_AGAIN = 50
 """So many of the newest runs give their results a second time, to a last client."""
@@ -87,14 +90,21 @@ class Trial:
             return []
         if left_s > 2 * CALM_S:
             return self.options.faults
-        return [kind for kind in self.options.faults if not self.landed[kind]] if left_s > -EXTRA_S else []
+        if left_s <= -EXTRA_S:
+            return []
+        again = DEPOSING if self.lacks_leader_change() else ()
+        return [kind for kind in self.options.faults if not self.landed[kind] or kind in again]
 
     def missed(self):
         """What had no effect: a run without it proves little."""
         found = [kind for kind in self.options.faults if not self.landed[kind]]
-        if {"kill", "cut", "pause"} & set(self.options.faults) and len(self.leaders) < 2:
+        if self.lacks_leader_change():
             found.append("a change of leader")
         return found
+
+    def lacks_leader_change(self):
+        """Whether the faults should have replaced the leader, and only one leader was seen."""
+        return not set(DEPOSING).isdisjoint(self.options.faults) and len(self.leaders) < 2
 
     def look(self):
         """Note now and then who leads, and what the processes hold."""

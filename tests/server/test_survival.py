@@ -35,10 +35,21 @@ def broken(said):
     return {part["promise"]: part["explanation"] for part in said["judged"] if part["outcome"] == "violated"}
 
 
+def described(said):
+    """Why a run failed, as text: pytest would abbreviate a dict."""
+    lines = [
+        f"{part['outcome']}: {part['promise']}: {part['explanation']}"
+        for part in said["judged"]
+        if part["outcome"] != "ok"
+    ]
+    lines += [f"without effect: {what}" for what in said["missed"]]
+    return "\n".join([*lines, f"counts: {said['counts']}", f"evidence: {said['evidence']}"])
+
+
 @pytest.mark.parametrize("kind", [pytest.param("kernel", marks=pytest.mark.long), "processes"])
 def test_a_cluster_keeps_its_promises(kind):
     said = tried("--kind", kind, "--seconds", 10, "--seed", 7)
-    assert said["ok"], said
+    assert said["ok"], described(said)
 
 
 @pytest.mark.long
@@ -50,7 +61,7 @@ def test_commands_that_take_effect_twice_are_found():
         )
         if not said["ok"]:
             break
-    assert "linearizable" in broken(said), said
+    assert "linearizable" in broken(said), described(said)
     evidence = Path(said["evidence"])
     assert list((evidence / "notes").glob("*.notes"))
     assert (evidence / "tables" / "events.csv").stat().st_size
@@ -60,7 +71,7 @@ def test_commands_that_take_effect_twice_are_found():
 @pytest.mark.long
 def test_masters_that_forget_are_found():
     said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", "amnesia", "--patience", 5)
-    assert {"no acknowledged write lost", "no acknowledged run lost"} <= set(broken(said)), said
+    assert {"no acknowledged write lost", "no acknowledged run lost"} <= set(broken(said)), described(said)
     shutil.rmtree(said["evidence"])
 
 
@@ -68,4 +79,4 @@ def test_masters_that_forget_are_found():
 @pytest.mark.timeout(5400)
 def test_a_cluster_keeps_its_promises_for_an_hour():
     said = tried("--kind", "processes", "--seconds", 3600, timeout=5000)
-    assert said["ok"], said
+    assert said["ok"], described(said)
