@@ -1,4 +1,4 @@
-"""What must hold of an algorithm, said as a function of a state.
+"""Safety and liveness properties of an algorithm, written as functions of a state.
 
 ::
 
@@ -6,21 +6,21 @@
     def one_leader(state):
         return sum(node.leads for node in state.values()) <= 1
 
-Law: the same property is asked in `Simulation.check`, in `sweep` and in `explore`, and means the same there.
+Law: `Simulation.check`, `sweep`, `explore` and exercises all evaluate a property through `Property.complaint`, so it
+means the same in each.
 """
 
 from __future__ import annotations
 
-import dis
-import functools
 import math
-import types
 from collections.abc import Callable, Iterable
 from typing import Any, Final, overload
 
 import msgspec
 
 from agentflow import numeric
+from agentflow.check.assertions import asserts_a_tuple, is_asserting
+from agentflow.check.property_results import Ambiguous, interpret
 from agentflow.check.state import State
 from agentflow.errors import InvalidConfig
 from agentflow.tracebacks import without_ours
@@ -40,7 +40,7 @@ _OUTCOMES: Final = frozenset({"commit", "committed", "abort", "aborted"})
 
 
 class Property(msgspec.Struct, frozen=True):
-    """A claim about every state of a run, or about one that must come.
+    """A condition on every state of a run, or on a state that the run must reach.
 
     Attributes
     ----------
@@ -49,10 +49,10 @@ class Property(msgspec.Struct, frozen=True):
     claim : callable
         The function that was decorated.
     within : float
-        Of an `eventually`: after so many seconds without faults at the latest.
+        The deadline of an `eventually`, in seconds without faults.
     is_ordered : bool
-        Whether it looks at the order in which users asked and were answered, over all nodes, and at nothing else. Only an
-        answer can break it, and nothing mends it: what holds in the last state of a run has held in all.
+        Whether it depends only on the global order of requests and answers. Only an answer can violate such a
+        property, and a violation is permanent: if it holds in the last state of a run, it held in all.
     """
 
     kind: str
@@ -62,27 +62,27 @@ class Property(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """What it is called in a verdict: the function's name with spaces."""
+        """The name in a verdict: the function's name, with spaces for underscores."""
         name = str(getattr(self.claim, "__name__", "property"))
         if name == "<lambda>":
             return f"lambda in line {self.claim.__code__.co_firstlineno}"
         return name.replace("_", " ").strip()
 
     def __call__(self, state: State) -> Any:
-        """Ask the function itself."""
+        """Call the function and return its result as it is."""
         return self.claim(state)
 
     def holds(self, state: State) -> bool:
-        """Whether a state is as it should be; for an `eventually`, whether this is the state that had to come."""
+        """Whether a state satisfies the property; for an `eventually`, whether it is the awaited state."""
         return not self.complaint(state)
 
     def complaint(self, state: State) -> str:
-        """Say what is wrong with a state; nothing if it is as it should be.
+        """Return why a state violates the property, or an empty string if it does not.
 
         Raises
         ------
         InvalidConfig
-            If the function raises, or neither answers nor asserts anything.
+            If the function raises anything but an `AssertionError`, or its result is neither true nor false.
 
         Examples
         --------
@@ -93,23 +93,28 @@ class Property(msgspec.Struct, frozen=True):
         ('2 nodes', '')
         """
         try:
-            said = self.claim(state)
-            is_so = bool(said)  # an array has no one answer
+            result = self.claim(state)
+            is_true, reason = self._interpret(result, state)
         except AssertionError as error:
-            return str(error) or self._failed()
+            return str(error).strip() or self._failed()
+        except Ambiguous as error:
+            raise InvalidConfig(f"the property {self.name!r} returned {error}", field="properties") from None
         except Exception as error:
             error.__traceback__ = without_ours(error.__traceback__)
             raise InvalidConfig(
                 f"the property {self.name!r} raised {type(error).__name__}: {error}", field="properties"
             ) from error
-        if said is None:
-            if not _asserts(self.claim):
-                raise InvalidConfig(
-                    f"the property {self.name!r} returned None; let it return whether the state is so, or assert it",
-                    field="properties",
-                )
-            return ""
-        return "" if is_so is not (self.kind == "never") else self._failed()
+        return "" if is_true is not (self.kind == "never") else reason.strip() or self._failed()
+
+    def _interpret(self, result: Any, state: State) -> tuple[bool, str]:
+        if result is not None:
+            return interpret(result, self.kind, state)
+        if not is_asserting(self.claim):
+            raise Ambiguous(
+                "None; let it return True or False on every path. If it only asserts, end it with "
+                f"`return {self.kind != 'never'}`"
+            )
+        return self.kind != "never", ""
 
     def _failed(self) -> str:
         return {"always": "it does not hold", "never": "it came about"}.get(
@@ -118,12 +123,14 @@ class Property(msgspec.Struct, frozen=True):
 
 
 def always(claim: Callable[[State], Any]) -> Property:
-    """Say that something is true of every state.
+    """Declare a condition that must be true in every state.
 
     Parameters
     ----------
     claim : callable
-        Takes a `State` and returns whether it is so; or asserts it, with words that a verdict repeats.
+        Takes a `State`. It returns True or False, returns a pair `ok, "reason"`, or asserts the condition; the verdict
+        repeats the reason or the assertion's message. A number or a collection counts by its truth value. A result that
+        is true by accident, such as a generator or `[True, False]`, raises `InvalidConfig`.
 
     Examples
     --------
@@ -137,7 +144,7 @@ def always(claim: Callable[[State], Any]) -> Property:
 
 
 def never(claim: Callable[[State], Any]) -> Property:
-    """Say that something is true of no state; see `always`.
+    """Declare a condition that must be false in every state; see `always`.
 
     Examples
     --------
@@ -155,12 +162,12 @@ def eventually(*, within: float = ...) -> Callable[[Callable[[State], Any]], Pro
 def eventually(
     claim: Callable[[State], Any] | None = None, /, *, within: float = 30.0
 ) -> Property | Callable[[Callable[[State], Any]], Property]:
-    """Say that something comes true once nothing is broken any more.
+    """Declare a condition that must become true after the last fault; see `always`.
 
     Parameters
     ----------
     within : float
-        After how many seconds without faults at the latest.
+        The deadline, in seconds without faults.
 
     Examples
     --------
@@ -179,7 +186,7 @@ def eventually(
 
 
 def property_of(given: Any, kind: str = "always") -> Property:
-    """Return a property as it is, and a plain function as one of a kind.
+    """Return a property unchanged, or make a plain function a property of the given kind.
 
     Examples
     --------
@@ -192,7 +199,7 @@ def property_of(given: Any, kind: str = "always") -> Property:
 
 
 def checked_properties(given: Any) -> tuple[Property, ...]:
-    """Return properties that a person gave; a plain function is one that must always hold.
+    """Validate a user's list of properties; a plain function becomes an `always`.
 
     Examples
     --------
@@ -213,20 +220,14 @@ def _named(given: Any) -> str:
 def _callable(claim: Any) -> Callable[[State], Any]:
     if isinstance(claim, Property) or not callable(claim):
         raise InvalidConfig(f"a property is a function of a state, not {claim!r}", field="properties")
+    if asserts_a_tuple(claim):
+        raise InvalidConfig(
+            f"the property {_named(claim)!r} asserts a tuple, which is always true; write `assert condition, "
+            "message` without parentheses around the two",
+            field="properties",
+        )
     checked: Callable[[State], Any] = claim
     return checked
-
-
-def _asserts(claim: Callable[..., Any]) -> bool:
-    """Whether a function can complain by an assertion; of what has no code, nothing is known."""
-    code = getattr(claim, "__code__", None)
-    return code is None or _raises(code)
-
-
-@functools.lru_cache(maxsize=1000)
-def _raises(code: types.CodeType) -> bool:
-    # Remembered: to look takes a hundred times as long as most properties, which are asked in every state.
-    return any("ASSERT" in each.opname or "RAISE" in each.opname for each in dis.get_instructions(code))
 
 
 # --- what is asked of decisions ---------------------------------------------------------------------------
