@@ -93,9 +93,10 @@ def test_an_interrupt_ends_with_130_at_any_moment_and_leaves_nobody_behind(momen
     own = psutil.Process(fuzz.pid)
     wanted = {"at work": 0, "with its processes": 1, "in the midst of them": 3}[moment]
     until = time.monotonic() + 60
-    while (len(children := own.children(recursive=True)) < wanted or "msgspec" not in maps(own)) and (
-        time.monotonic() < until
-    ):
+    while len(children := own.children(recursive=True)) < wanted or "msgspec" not in maps(own):
+        if time.monotonic() > until:
+            os.killpg(fuzz.pid, signal.SIGKILL)
+            pytest.fail(f"the command was never {moment}: {fuzz.communicate()}")
         time.sleep(0.01)
     os.killpg(fuzz.pid, signal.SIGINT)
     _, said = fuzz.communicate(timeout=120)

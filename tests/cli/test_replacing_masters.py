@@ -53,7 +53,7 @@ def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(m
             admin.remove_master("m1", timeout=SOON)
         assert machines.await_end("m1") == 0
         assert early.submit(pow, 2, 5).result(timeout=SOON) == 32
-        assert early.frames.nodes().id.tolist() == ["m2", "m3"]
+        until(early, lambda: early.frames.nodes().id.tolist() == ["m2", "m3"])
 
     # Its options name a master that has left, and not the one that came.
     machines.end("m2")

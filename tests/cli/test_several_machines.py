@@ -98,7 +98,7 @@ def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
         until(cluster, lambda: cluster.workers["w2"].state == "down")
         machines.worker("w2", "--group", "spare")
         until(cluster, lambda: places() == ["w2", "w2"])
-        assert cluster.workers["w2"].state == "up"
+        until(cluster, lambda: cluster.workers["w2"].state == "up")
         sleeping.cancel()
         cluster.remove_worker("w2", drain=False)
         assert set(cluster.workers) == {"w1"}

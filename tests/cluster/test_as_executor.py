@@ -120,20 +120,15 @@ def test_futures_end_one_by_one_and_a_loop_can_await_them(live):
         assert asyncio.run(ask()) == 3
 
 
-def test_no_future_outlives_its_cluster():
-    gate = threading.Event()
+def test_no_future_outlives_its_cluster(eventually):
     with af.Cluster(masters=1, workers=1) as cluster:
         pool = cluster.as_executor()
-        future = pool.submit(gate.wait, SOON)
-        while not cluster.runs:
-            threading.Event().wait(0.01)
-        gate_opener = threading.Timer(0.2, gate.set)
-        gate_opener.start()
+        future = pool.submit(eventually, lambda: cluster._launcher.is_closing)
+        assert eventually(lambda: cluster.runs)
     with pytest.raises((af.Closed, af.TaskCancelled)):
         future.result(SOON)
     assert isinstance(pool.submit(int).exception(SOON), af.Closed)
     pool.shutdown()
-    gate_opener.join()
 
 
 def test_a_setting_that_calls_cannot_share_and_a_simulation_are_refused(live, sim):

@@ -562,9 +562,10 @@ def test_cancelling_settles_what_has_not_settled(sim):
 
 
 def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody(eventually):
-    gate, ended = threading.Event(), threading.Event()
+    started, gate, ended = threading.Event(), threading.Event(), threading.Event()
 
     def hold():
+        started.set()
         gate.wait(SOON)
         ended.set()
         return Heavy()
@@ -572,7 +573,7 @@ def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody(eve
     with af.Cluster(masters=1, workers=0) as cluster:
         cluster.add_worker(max_tasks=1)
         run = cluster.submit(hold)
-        assert eventually(lambda: "RUNNING" in set(run.frames.tasks().state))
+        assert started.wait(SOON)
         run.cancel()
         assert cluster.submit(int, 7).result(timeout=SOON) == 7, "another thread took its place"
         assert "'hold' of run-1 (try 1 on worker-1)" in cluster.diagnose()

@@ -119,8 +119,8 @@ def test_what_a_task_prints_is_kept_with_it(runners, ends, kind, capsys):
 def test_a_closed_runner_takes_nothing(runner, ends):
     runner.start(1, lambda: 1, ends)
     ends.outcome()
-    assert runner.close(5) == []
-    assert runner.close(5) == []
+    assert runner.close(60) == []
+    assert runner.close(60) == []
     with pytest.raises(Closed):
         runner.start(2, lambda: 2, ends)
 

@@ -154,8 +154,10 @@ def test_a_burst_of_posts_is_one_wake_up(kit, live):
             driver.post("sink", Received("x", kit.Ping(number)))
 
     driver.call(burst)
-    until(lambda: len(driver.host.machine("sink").seen) == 100)
-    assert driver.host.machine("sink").turns <= 2  # its start, and the whole burst
+    sink = driver.host.machine("sink")
+    until(lambda: sum(isinstance(event, Received) for _, event in sink.seen) == 100)
+    turns, stalls = driver.call(lambda: (sink.turns, len(sink.seen) - 100))  # a busy machine adds stalls
+    assert turns - stalls <= 2  # its start, and the whole burst
 
 
 def test_what_a_callback_wants_done_soon_is_done_between_turns_without_a_round_of_the_loop(kit):

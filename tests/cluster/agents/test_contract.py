@@ -153,7 +153,7 @@ def test_a_publication_reaches_those_subscribed_by_subject_or_type_with_one_copy
     assert publisher.publish("sensors.room1.door", 2).result(60) == ("all", "rest", "type")
     assert publisher.publish("sensors", 3).result(60) == ("all", "type")
     assert publisher.publish("weather", 4, msg_type="status_update").result(60) == ("all",)
-    assert home.until(lambda: contents(seen["all"])[-1:] == [3] and len(seen["type"]) == 3)
+    assert home.until(lambda: sum(map(len, seen.values())) >= 9)
     found = {name: contents(messages) for name, messages in seen.items()}
     assert found == {"one": [1], "rest": [1, 2], "type": [1, 2, 3], "all": [1, 2, 3], "none": []}
     assert [message.subject for message in seen["rest"]] == ["sensors.room1", "sensors.room1.door"]
@@ -623,9 +623,8 @@ def test_a_ttl_may_be_any_number_or_a_duration(home, heard, ttl):
     a, b = home.agents("a", "b")
     seen = heard(b, "notification")
     a.send_to_agent(note("b", ttl=ttl))
-    assert home.until(lambda: seen)
+    assert home.until(lambda: b.stats().handled == 1)
     assert seen[0].ttl == 90_000
-    assert b.stats().handled == 1
 
 
 def test_the_budget_of_a_question_travels_with_it(home):

@@ -73,12 +73,14 @@ def test_two_loops_at_once_do_not_disturb_each_other(pair):
 
 def test_who_stops_waiting_on_a_loop_leaves_nothing_open(kernel, pair):
     a, b = pair
-    gate = threading.Event()
-    b.on("task_request")(lambda message: gate.wait(60))
+    begun, gate = threading.Event(), threading.Event()
+    b.on("task_request")(lambda message: begun.set() or gate.wait(60))
 
     async def give_up():
+        asked = a.request("b", timeout_ms=60_000)
+        assert begun.wait(60), "a request that is cancelled before its handler starts gets no reply"
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(a.request("b", timeout_ms=60_000), 0.05)
+            await asyncio.wait_for(asked, 0.05)
 
     asyncio.run(give_up())
     assert kernel.until(lambda: a.stats().pending_requests == 0)

@@ -388,6 +388,7 @@ def test_a_task_that_runs_says_where_and_for_how_long(sim):
 def test_tasks_in_threads_are_told_that_they_share_one_core_and_in_processes_not(eventually):
     go_on = threading.Event()
     with af.Cluster(masters=1, workers=4) as cluster:
+        assert eventually(lambda: len(cluster.plane().workers) == 4)
         run = cluster.map(lambda _: go_on.wait(SOON), range(6))
         assert eventually(lambda: len(cluster.plane().live) == 6)
         said = run.explain(run.tasks[0])

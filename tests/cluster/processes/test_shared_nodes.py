@@ -92,7 +92,7 @@ def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_st
     until(other, lambda: other.leader == added)
     assert other.submit(pow, 2, 5).result(timeout=SOON) == 32
     other.remove_master("master-1", timeout=SOON)
-    assert set(one.masters) == {"master-2", "master-3", added}
+    until(one, lambda: set(one.masters) == {"master-2", "master-3", added})
     assert "master-1" not in set(one.frames.nodes().id)
 
 

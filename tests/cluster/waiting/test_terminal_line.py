@@ -95,12 +95,13 @@ def test_a_long_name_and_a_long_reason_keep_to_one_line_of_the_terminal():
 
 def test_a_terminal_that_is_gone_does_not_end_the_waiting(monkeypatch, caplog):
     def gone():
+        # The wait goes on for a while, so that a second warning would be seen.
+        threading.Timer(0.5, gate.set).start()
         raise OSError("the terminal is gone")
 
     monkeypatch.setattr("agentflow.cluster.waiting.watcher.terminal", gone)
     gate = threading.Event()
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(gate.wait)
-        threading.Timer(1.2, gate.set).start()
         assert run.wait(60).ok
     assert caplog.text.count("the progress of run-1 cannot be shown") == 1

@@ -48,12 +48,13 @@ def test_a_click_kills_a_process_and_another_starts_it(cluster):
     view, said = cluster.watch(), []
     view.send = lambda content, buffers=None: said.append(content)
     victim = next(master for master in cluster.masters if master != cluster.leader)
-    for act, state in (("kill", "down"), ("restart", "up")):
+    for clicks, (act, state) in enumerate((("kill", "down"), ("restart", "up")), 1):
         view._heard(view, {"what": "do", "do": act, "node": victim}, [])
+        until(lambda clicks=clicks: len(said) == clicks)
         until(lambda state=state: cluster.masters[victim].state == state)
         until(
             lambda state=state: (
-                {each["id"]: each["state"] for each in shown(view)["masters"]}[victim] == state
+                {each["id"]: each["state"] for each in shown(view).get("masters", ())}.get(victim) == state
             )
         )
     assert [each["line"] for each in said] == [f"cluster.kill('{victim}')", f"cluster.restart('{victim}')"]

@@ -90,7 +90,7 @@ def test_with_a_certificate_whose_time_is_over_or_has_not_come(
             m1, m2 = await start("m1"), await start("m2", folder=tmp_path / "m2")
             m2.links.keep("m1")
             async with asyncio.timeout(20):
-                while not m2.links.refused.counts:
+                while not (m1.links.refused.counts and m2.links.refused.counts):
                     await asyncio.sleep(0.001)
             m2.links.leave("m1")
             assert set(m1.links.refused.counts) == {reason}
@@ -109,7 +109,7 @@ def test_a_peer_of_another_authority_is_not_spoken_to_either(net, other):
             m2 = await start("m2", folder=other)
             m1.links.keep("m2")
             async with asyncio.timeout(20):
-                while not m2.links.refused.counts:
+                while not (m1.links.refused.counts and m2.links.refused.counts):
                     await asyncio.sleep(0.001)
             assert set(m1.links.refused.counts) == {Reason.STRANGE_AUTHORITY}
             assert set(m2.links.refused.counts) == {Reason.TURNED_AWAY}
