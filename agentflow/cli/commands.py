@@ -120,9 +120,7 @@ def fuzz(
 def grade(
     folder: Annotated[
         Path,
-        typer.Argument(
-            metavar="DIR", help="Notebooks that students handed in, or a folder for each of them."
-        ),
+        typer.Argument(metavar="DIR", help="A notebook, .py file, .zip archive or folder for each student."),
     ],
     exercise: Annotated[
         str, typer.Option(help="Name of an exercise, such as paxos, or one of your own as MODULE:NAME.")
@@ -136,7 +134,7 @@ def grade(
     ] = None,
     json: Annotated[bool, _JSON] = False,
 ) -> int:
-    """Grade the notebooks in DIR: each is executed in a process of its own, with limits."""
+    """Grade the submissions in DIR: each runs in a process of its own, with limits."""
     from agentflow.cli.grade import run_grade
 
     return run_grade(folder, exercise=exercise, out=out, seeds=seeds, as_json=json)

@@ -1,4 +1,4 @@
-"""`agentflow grade`: a folder of notebooks, and a row for each student and test."""
+"""`agentflow grade`: grades a folder of submissions, with a row for each student and test."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TextIO
@@ -17,21 +18,22 @@ from agentflow.cli.ending import Screen
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import seeds_in
 from agentflow.labs.exercises.grading import Grade, grades, write_grades
-from agentflow.labs.exercises.submissions import Submission, submissions
+from agentflow.labs.exercises.submissions import Submission, ignored_names, submissions
 from agentflow.paths import path_of
 
 
 def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | None, as_json: bool) -> int:
-    """Grade, tell of each student, and write the grades into a file if there is to be one."""
+    """Grade, print each student's points, and write the rows to `out` if it is given."""
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())  # an exercise of the teacher's own lies there
     chosen = get(exercise)
     hidden = seeds_in(seeds)
     found = submissions(folder)
     console = Screen(quiet=as_json)
+    ignored = ignored_names(found)
     with _opened(out) as file:
 
-        def tell(handed_in: Submission, rows: Sequence[Grade]) -> None:
+        def tell(_: Submission, rows: Sequence[Grade]) -> None:
             if file is not None:
                 write_grades(file, rows)
                 file.flush()  # what is graded is kept if somebody interrupts
@@ -39,17 +41,28 @@ def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | No
             reasons = {row.hint for row in rows}
             why = f": {rows[0].hint}" if earned == 0 and len(reasons) == 1 else ""
             console.print(
-                f"{escape(handed_in.name)}  {earned:g} of {possible:g}{escape(why)}",
+                f"{escape(rows[0].file)}  {earned:g} of {possible:g}{escape(why)}",
                 highlight=False,
                 soft_wrap=True,
             )
 
         made = grades(found, chosen, hidden, tell)
+    for note in _notes(made, ignored):
+        console.print(escape(note), highlight=False, soft_wrap=True)
     if as_json:
         print(json.dumps(msgspec.to_builtins(made)))
     elif out is not None:
         console.print(f"{len(made)} rows in {escape(str(out))}", highlight=False)
     return 0
+
+
+def _notes(rows: Sequence[Grade], ignored: Sequence[str]) -> Iterator[str]:
+    """Point out what a teacher could overlook when adding up the rows."""
+    if ignored:
+        yield f"not graded, taken for your own files or imported modules: {', '.join(ignored)}"
+    scored = Counter(student for student, _ in {(row.student, row.file) for row in rows if row.points})
+    if several := sorted(student for student, files in scored.items() if files > 1):
+        yield f"points in more than one notebook, so do not add up their rows: {', '.join(several)}"
 
 
 @contextlib.contextmanager

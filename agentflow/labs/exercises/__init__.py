@@ -13,7 +13,7 @@ The modules:
 - `grader_side`, `student_side`, `values`: the student's class runs in a process of its own, which learns of one event at a
   time. What it says comes back as data and is judged in the grader's process.
 - `student_limits`, `student_notebook`: what that process does not let a class do, and how it finds it.
-- `submissions`, `grading`: a folder of notebooks, and a row for each student and test.
+- `submissions`, `student_files`, `grading`: find students' files, copy or unpack them, and make a row for each student and test.
 - `assignment`: an exercise as a notebook for nbgrader.
 - `course`: the exercises that come with agentflow.
 """

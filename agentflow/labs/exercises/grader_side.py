@@ -132,10 +132,10 @@ class StudentProcess:
                 cloudpickle.unregister_pickle_by_value(module)
         self._ask("take", pickled, patience=self.limits.seconds)
 
-    def look(self, cells: Sequence[str], name: str) -> str:
-        """Execute a notebook's cells there and take a class of it; return what is wrong if there is none."""
+    def look(self, cells: Sequence[str], name: str, file: Path) -> str:
+        """Run the cells of a file there, in its folder, and load a class; return the reason if there is none."""
         each = WAITS * self.limits.callback_seconds
-        wrong: str = self._ask("look", list(cells), name, each, patience=self.limits.seconds)
+        wrong: str = self._ask("look", list(cells), name, str(file), each, patience=self.limits.seconds)
         return wrong
 
     def shared(self) -> str:

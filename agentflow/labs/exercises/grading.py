@@ -1,20 +1,24 @@
-"""Grades a folder of notebooks: a row for each student and test.
+"""Grades a folder of submissions, with a row for each student and test.
 
-Law: no notebook stops the others, and what a student wrote never becomes a formula in the teacher's spreadsheet.
+Law: every student gets rows, no submission stops the others, and the folder is only read. Text from a student never becomes
+a formula in the teacher's spreadsheet.
 """
 
 from __future__ import annotations
 
 import csv
-from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, TextIO
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
 from agentflow.cluster.tables.cell_text import is_formula
-from agentflow.labs.exercises.exercise import Exercise, seeds_in
+from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
 from agentflow.labs.exercises.grader_side import Stopped, StudentProcess
-from agentflow.labs.exercises.submissions import Submission, cells_of, submissions
+from agentflow.labs.exercises.student_files import copy_files, files_in, unpack
+from agentflow.labs.exercises.submissions import Submission, cells_of, needed_files, submissions
 from agentflow.labs.exercises.trying import Grader, Outcome
 
 if TYPE_CHECKING:
@@ -22,9 +26,12 @@ if TYPE_CHECKING:
 
 __all__ = ["Grade", "grade", "grades", "write_grades"]
 
+CANDIDATES_MAX: Final = 10
+"""How many of a student's scripts, renamed notebooks and files in archives are tried."""
+
 
 class Grade(msgspec.Struct, frozen=True):
-    """One test of one student."""
+    """The result of one test for one student."""
 
     student: str
     file: str
@@ -37,12 +44,15 @@ class Grade(msgspec.Struct, frozen=True):
 
 
 def grade(folder: Any, exercise: str | Exercise, *, seeds: Any = None) -> pd.DataFrame:
-    """Grade all notebooks in a folder.
+    """Grade the submissions in a folder.
+
+    Each notebook is graded. If a student has none that earns points, the best of the student's other files is graded:
+    Python files, renamed notebooks and the content of zip archives.
 
     Parameters
     ----------
     folder : path
-        Notebooks, or a folder for each student.
+        A file or a folder for each student. It is not changed.
     exercise : str or Exercise
         The exercise, or its name.
     seeds : path, optional
@@ -51,8 +61,8 @@ def grade(folder: Any, exercise: str | Exercise, *, seeds: Any = None) -> pd.Dat
     Returns
     -------
     DataFrame
-        The columns student, file, test, points, possible, passed, seed and hint. A notebook that cannot be graded
-        has a row for each test too, with the reason as its hint.
+        The columns student, file, test, points, possible, passed, seed and hint. A submission that cannot be graded
+        also has a row for each test, with the reason as its hint.
     """
     import pandas as pd
 
@@ -70,43 +80,128 @@ def grades(
     hidden: Sequence[int] = (),
     tell: Callable[[Submission, Sequence[Grade]], None] = lambda *_: None,
 ) -> list[Grade]:
-    """Grade notebooks, one after the other; `tell` is called after each."""
-    made: list[Grade] = []
+    """Grade one student after the other, and call `tell` with the rows of each file that gets some."""
+    by_student: dict[str, list[Submission]] = {}
     for each in handed_in:
-        rows = [_row(each, outcome) for outcome in _outcomes(each, exercise, hidden)]
-        made += rows
-        tell(each, rows)
+        by_student.setdefault(each.student, []).append(each)
+    made: list[Grade] = []
+    for files in by_student.values():
+        for each, outcomes in _grade_student(files, exercise, hidden):
+            rows = [_row(each, outcome) for outcome in outcomes]
+            made += rows
+            tell(each, rows)
     return made
 
 
-def _outcomes(handed_in: Submission, exercise: Exercise, hidden: Sequence[int]) -> list[Outcome]:
-    cells, wrong = cells_of(handed_in.file)
+class _Candidate(msgspec.Struct):
+    """A file to grade: `shown` names it in the table, and `source` is the file itself or its unpacked copy."""
 
+    shown: Submission
+    source: Submission
+    cells: list[str]
+    reason: str
+
+
+def _grade_student(
+    files: list[Submission], exercise: Exercise, hidden: Sequence[int]
+) -> Iterator[tuple[Submission, list[Outcome]]]:
+    notebooks = [each for each in files if each.is_notebook]
+    others = [each for each in files if not each.is_notebook]
+    earned = 0.0
+    for each in notebooks:
+        outcomes = _outcomes(_Candidate(each, each, *cells_of(each.file)), exercise, hidden)
+        earned += _points(outcomes)
+        yield each, outcomes
+    if others and not earned:
+        each, outcomes = _best(others, exercise, hidden)
+        if _points(outcomes) or not notebooks:
+            yield each, outcomes
+
+
+def _best(
+    files: list[Submission], exercise: Exercise, hidden: Sequence[int]
+) -> tuple[Submission, list[Outcome]]:
+    """Grade the files that mention the class and return the best; without any, the one with the most useful reason."""
+    with _scratch() as scratch:
+        found = [
+            candidate
+            for number, each in enumerate(files)
+            for candidate in _candidates(each, Path(scratch, str(number)))
+        ]
+        found.sort(key=lambda each: (not each.source.is_notebook, not each.cells, not each.source.is_archive))
+        likely = [each for each in found if any(exercise.class_name in cell for cell in each.cells)]
+        tried = []
+        for candidate in likely[:CANDIDATES_MAX] or found[:1]:
+            outcomes = _outcomes(candidate, exercise, hidden)
+            tried.append((candidate.shown, outcomes))
+            if all(each.passed for each in outcomes):
+                break
+        return max(tried, key=lambda each: _points(each[1]))
+
+
+def _candidates(handed_in: Submission, target: Path) -> list[_Candidate]:
+    """Read a file, or unpack an archive into `target` and read the files in it."""
+    if not handed_in.is_archive:
+        return [_Candidate(handed_in, handed_in, *cells_of(handed_in.file))]
+    reason = unpack(handed_in.file, target)
+    found = []
+    for file in () if reason else sorted(files_in(target)):
+        shown = msgspec.structs.replace(
+            handed_in, name=f"{handed_in.name}/{file.relative_to(target).as_posix()}"
+        )
+        source = Submission(handed_in.student, file, file.relative_to(target.parent).as_posix())
+        nested = ([], "it is an archive within an archive; unpack it by hand")
+        found.append(_Candidate(shown, source, *(nested if source.is_archive else cells_of(file))))
+    return found or [_Candidate(handed_in, handed_in, [], reason or "the archive has no file to grade")]
+
+
+def _outcomes(candidate: _Candidate, exercise: Exercise, hidden: Sequence[int]) -> list[Outcome]:
+    parts, reason = exercise.parts(hidden=hidden), candidate.reason
+    if not reason:
+        try:
+            return _run(candidate, exercise, parts)
+        except Stopped as error:
+            reason = str(error)
+        except Exception as error:  # Our fault or the machine's. The other students are still graded.
+            reason = f"it could not be graded: {type(error).__name__}: {error}"
+    return [Outcome(name, test.points, hint=reason) for name, test, _ in parts]
+
+
+def _run(candidate: _Candidate, exercise: Exercise, parts: list[Part]) -> list[Outcome]:
     def load(process: StudentProcess) -> None:
-        if missing := process.look(cells, exercise.class_name):
+        # A process that replaces a crashed one gets a new copy, without the files that the cells wrote before.
+        copy = Path(tempfile.mkdtemp(dir=scratch))
+        copy_files(needed_files(candidate.source), copy)
+        file = copy / candidate.source.name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        if missing := process.look(candidate.cells, exercise.class_name, file):
             raise Stopped(missing)
 
-    if not wrong:
-        with Grader(exercise.limits, load, handed_in.file.parent) as grader:
-            try:
-                grader.open()
-                return exercise.outcomes(grader, exercise.parts(hidden=hidden))
-            except Stopped as error:
-                wrong = str(error)
-            except Exception as error:  # of ours, or of the machine's: the others are graded all the same
-                wrong = f"it could not be graded: {type(error).__name__}: {error}"
-    return [Outcome(name, test.points, hint=wrong) for name, test, _ in exercise.parts(hidden=hidden)]
+    with _scratch() as scratch, Grader(exercise.limits, load, Path(scratch)) as grader:
+        grader.open()
+        return exercise.outcomes(grader, parts)
+
+
+def _scratch() -> tempfile.TemporaryDirectory[str]:
+    return tempfile.TemporaryDirectory(prefix="agentflow-grade-", ignore_cleanup_errors=True)
+
+
+def _points(outcomes: list[Outcome]) -> float:
+    return sum(each.points for each in outcomes)
 
 
 def _row(handed_in: Submission, outcome: Outcome) -> Grade:
+    # File names and error messages may have lone surrogates, which pandas and JSON refuse.
+    student, name, hint = (
+        text.encode(errors="replace").decode() for text in (handed_in.student, handed_in.name, outcome.hint)
+    )
     return Grade(
-        *(handed_in.student, handed_in.name, outcome.test, outcome.points),
-        *(outcome.possible, outcome.passed, outcome.seed, outcome.hint),
+        student, name, outcome.test, outcome.points, outcome.possible, outcome.passed, outcome.seed, hint
     )
 
 
 def write_grades(file: TextIO, rows: Iterable[Grade] | None = None) -> None:
-    """Write grades for a spreadsheet, or the line of names above them.
+    """Write grades as CSV, or the header if `rows` is None.
 
     Text that a spreadsheet would take for a formula gets a `'` in front.
 
@@ -125,6 +220,6 @@ def write_grades(file: TextIO, rows: Iterable[Grade] | None = None) -> None:
 
 
 def _plain(value: Any) -> Any:
-    # A student may be called +1: of text, numbers are guarded too.
+    # Text that looks like a signed number is quoted too: a file may be called +1.
     is_guarded = isinstance(value, str) and (is_formula(value) or value.startswith(("+", "-")))
     return f"'{value}" if is_guarded else value

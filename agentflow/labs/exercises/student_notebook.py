@@ -1,97 +1,245 @@
-"""Executes the cells of a notebook without a kernel, to find the class that a student wrote in it.
+"""Runs a student's cells in an IPython shell, to find the class that they define.
 
-Law: a cell that fails keeps none of the others from being executed. Nothing is shown, nobody is asked, and what a cell checks
-passes: it is graded elsewhere.
+Law: the cells define what they would define in Jupyter, and a cell that fails does not stop later cells. The shell displays
+nothing and skips shell commands, installations and calls of `exercises.check`. A statement that fails only because something
+was skipped or refused does not end its cell, since it would have worked in Jupyter.
 """
 
 from __future__ import annotations
 
-import linecache
+import ast
+import asyncio
+import importlib
+import os
 import re
-from collections.abc import Iterator, Sequence
+import sys
+import sysconfig
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
+from IPython.core.interactiveshell import InteractiveShell
+from IPython.utils.text import SList
+from traitlets.config import Config
+
 import agentflow.labs.exercises
-from agentflow.labs.exercises.student_limits import limited
+from agentflow.labs.exercises.student_limits import Output, Stopped, limited
 
-__all__ = ["check_nothing", "class_in", "without_magics"]
+__all__ = ["class_in"]
+
+_INSTALLERS: Final = ("pip", "uv", "conda", "mamba", "micromamba")
+_SCRIPTS: Final = ("script", "bash", "sh")
+_IGNORED: Final = ("timeit", "matplotlib", "pinfo", "pinfo2", "load", "loadpy", "pastebin")
+"""Magics that define nothing, but are slow, open a window or a pager, or use the network."""
+
+_NEEDS_LOOP: Final = re.compile(r"\b(create_task|ensure_future|get_running_loop)\(")
 
 
-def class_in(cells: Sequence[str], name: str, seconds: float) -> tuple[type | None, str]:
-    """Execute cells and return the class of a name, or what is wrong if there is none.
+def class_in(
+    cells: Sequence[str], name: str, file: Path, seconds: float, output: Output
+) -> tuple[type | None, str]:
+    """Run cells, and return the class called `name` or the reason why there is none.
+
+    This takes over the process: it replaces `__main__`, the working directory and `exercises.check`.
 
     Parameters
     ----------
     cells : sequence of str
-        Their sources.
+        The source of each cell.
     name : str
-        What the class is called.
+        The name of the class.
+    file : Path
+        The file that the cells come from, in a temporary copy of the student's folder.
     seconds : float
-        How long each of them may compute.
-
-    Examples
-    --------
-    >>> class_in(["class Clock: pass"], "Paxos", 1.0)
-    (None, 'the notebook has no class Paxos; it has: Clock')
+        The CPU time limit of a cell.
+    output : Output
+        Where `print` writes. Its limit applies to each cell separately.
     """
-    space: dict[str, Any] = {"__name__": "__main__", "display": _Anything(), "get_ipython": _Anything()}
-    failed = ""
+    shell = _start_shell(file, seconds)
+    failures = []
     for number, source in enumerate(cells, 1):
-        try:
-            with limited(seconds, may_sleep=True):
-                exec(_compiled(source, f"cell {number}"), space)
-        except BaseException as error:  # also one that means to end the program
-            failed = failed or f"; cell {number} raised {type(error).__name__}: {error}"
-    found = space.get(name)
+        if error := shell.run_limited(source):
+            failures.append((f"class {name}" not in source, number, error))
+        output.forget()
+    found = shell.user_ns.get(name)
     if isinstance(found, type):
         return found, ""
     others = [
-        each for each, value in space.items() if isinstance(value, type) and value.__module__ == "__main__"
+        each
+        for each, value in shell.user_ns.items()
+        if isinstance(value, type) and value.__module__ == "__main__" and not each.startswith("_")
     ]
-    return None, f"the notebook has no class {name}; it has: {', '.join(others) or 'none'}{failed}"
+    reason = f"the {'file' if _is_script(file) else 'notebook'} has no class {name}; it has: {', '.join(others) or 'none'}"
+    if failures:
+        _, number, error = min(failures)  # The cell with the class, or else the first.
+        reason += f"; cell {number} raised {error}"
+    if shell.commands:
+        reason += f"; shell commands such as {shell.commands[0]!r} are not run during grading"
+    return None, reason
 
 
-def check_nothing() -> None:
-    """Let what a notebook checks pass, from now on in this process."""
+def _is_script(file: Path) -> bool:
+    return file.suffix.lower() == ".py"
+
+
+def _start_shell(file: Path, seconds: float) -> _GradingShell:
+    os.environ["IPYTHONDIR"] = str(file.parent / ".ipython")  # Not the teacher's profile and history.
+    os.environ["MPLBACKEND"] = "agg"
+    os.environ.pop("VIRTUAL_ENV", None)  # IPython would add its packages to sys.path.
+    # Cells run so quickly that cached bytecode of a module that is written twice would look current.
+    sys.dont_write_bytecode = True
+    shell: _GradingShell = _GradingShell.instance(
+        seconds=seconds, config=Config({"HistoryManager": {"enabled": False}})
+    )
     for each in ("check", "get"):
-        setattr(agentflow.labs.exercises, each, _Anything())
+        setattr(agentflow.labs.exercises, each, _Placeholder(shell.note_skip))
+    if _is_script(file):
+        shell.user_ns["__file__"] = str(file)
+    os.chdir(file.parent)
+    # As in Jupyter, the working directory comes after the standard library and before installed packages.
+    packages = sysconfig.get_path("purelib")
+    sys.path.insert(sys.path.index(packages) if packages in sys.path else len(sys.path), "")
+    return shell
 
 
-def _compiled(source: str, name: str) -> Any:
-    try:
-        code = compile(source, name, "exec")
-    except SyntaxError:
-        source = without_magics(source)
-        code = compile(source, name, "exec")
-    linecache.cache[name] = (len(source), None, source.splitlines(keepends=True), name)
-    return code
+class _GradingShell(InteractiveShell):
+    """An IPython shell that starts no processes and displays nothing.
 
-
-_RUNS_THE_CELL: Final = re.compile(r"\s*%%(time|timeit|capture|prun)\b.*")
-_RUNS_THE_LINE: Final = re.compile(r"^(\s*)%time\s+(?=\S)", re.MULTILINE)
-_MAGIC: Final = re.compile(r"^(\s*)([%!?].*|.*\?)$", re.MULTILINE)
-
-
-def without_magics(source: str) -> str:
-    r"""Leave out what only IPython understands: to import it would take longer than most notebooks.
-
-    Examples
-    --------
-    >>> without_magics("%%time\n%matplotlib inline\n%time x = 1")
-    '\npass\nx = 1'
-    >>> without_magics("%%bash\nls")
-    ''
+    Attributes
+    ----------
+    commands : list of str
+        The shell commands and installations that were skipped.
     """
-    source, runs = _RUNS_THE_CELL.subn("", source, count=1)
-    if not runs and source.lstrip().startswith("%%"):
-        return ""
-    return _MAGIC.sub(r"\1pass", _RUNS_THE_LINE.sub(r"\1", source))
+
+    def __init__(self, seconds: float, **options: Any) -> None:
+        self.commands: list[str] = []
+        self._seconds = seconds
+        self._skips = 0
+        self._incomplete: set[str] = set()
+        """The variables whose value is missing or made up because something was skipped."""
+        self._error: BaseException | None = None
+        self._failure = ""
+        super().__init__(**options)
+        self.display_formatter.format = lambda *_, **__: ({}, {})
+        self.loop_runner = self._run_in_loop
+        self._loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(self._loop)
+        for name in (*_INSTALLERS, *_SCRIPTS, *_IGNORED):
+            self._skip_magic(name)
+
+    def run_limited(self, source: str) -> str:
+        """Run a cell within the limits, and describe its first error, if any."""
+        self._failure = ""
+        importlib.invalidate_caches()  # The previous cell may have written a module.
+        try:
+            with limited(self._seconds, may_sleep=True):
+                self.run_cell(source, store_history=True)
+        except BaseException:  # A limit can also strike between statements, in IPython's own code.
+            self.showtraceback()
+        return self._failure
+
+    def note_skip(self) -> None:
+        """Record that the running statement did not get a real result."""
+        self._skips += 1
+
+    def _skip_magic(self, name: str) -> None:
+        def skip(line: str, cell: str | None = None) -> None:
+            self.note_skip()
+            if name not in _IGNORED:
+                self.commands.append(f"{name} {line}".strip())
+
+        # IPython 9 loads its magics on first use, which would overwrite the replacement.
+        if self.find_line_magic(name) or self.find_cell_magic(name):
+            self.register_magic_function(skip, "line_cell", name)
+
+    def _run_in_loop(self, cell: Coroutine[Any, Any, Any]) -> Any:
+        # Waiting uses no CPU time, so it needs a timeout of its own.
+        return self._loop.run_until_complete(asyncio.wait_for(cell, self._seconds))
+
+    # --- methods of InteractiveShell ----------------------------------------------------------------------
+
+    async def run_ast_nodes(self, nodelist: list[ast.stmt], *args: Any, **options: Any) -> bool:
+        """Run a cell's statements up to the first error that Jupyter would have too; return whether there was one."""
+        for node in nodelist:
+            skips = self._skips
+            read, assigned = _names(node)
+            self._error = None
+            has_failed = await super().run_ast_nodes([node], *args, **options)
+            is_affected = self._skips > skips or not self._incomplete.isdisjoint(read)
+            if has_failed and not (is_affected or self._is_due_to_grading(node)):
+                return True
+            if has_failed or is_affected:
+                self._incomplete |= assigned
+            else:
+                self._incomplete -= assigned
+        return False
+
+    def _is_due_to_grading(self, node: ast.stmt) -> bool:
+        """Return whether a limit, or a package or extension that is not installed here, explains the last error."""
+        is_magic = any(getattr(each, "attr", "") == "run_line_magic" for each in ast.walk(node))
+        is_not_installed = isinstance(self._error, ImportError) and bool(self.commands)
+        return is_magic or is_not_installed or isinstance(self._error, Stopped)
+
+    def should_run_async(self, raw_cell: str, **options: Any) -> bool:
+        """Return whether a cell needs the event loop. In Jupyter it always runs, but `asyncio.run` needs it stopped."""
+        return bool(_NEEDS_LOOP.search(raw_cell) and "asyncio.run(" not in raw_cell) or bool(
+            super().should_run_async(raw_cell, **options)
+        )
+
+    def system(self, cmd: str) -> None:
+        """Skip a shell command, except `mkdir`, which a later `%%writefile` may depend on."""
+        self.note_skip()
+        if re.fullmatch(r"\s*mkdir( +[\w./-]+)+\s*", cmd):
+            for word in cmd.split()[1:]:
+                if not word.startswith(("-", "/")) and ".." not in word:
+                    os.makedirs(word, exist_ok=True)
+        else:
+            self.commands.append(cmd.strip())
+
+    def getoutput(self, cmd: str, *_: Any, **__: Any) -> Any:
+        """Skip `x = !command`, which gives no lines."""
+        self.system(cmd)
+        return SList()
+
+    def showtraceback(self, exc_tuple: Any = None, *_: Any, **__: Any) -> None:
+        """Record an error instead of printing it."""
+        error = exc_tuple[1] if isinstance(exc_tuple, tuple) else sys.exception()
+        self._error = error
+        text = f"{error.msg} (line {error.lineno})" if isinstance(error, SyntaxError) else error
+        self._failure = self._failure or f"{type(error).__name__}: {text}"
+
+    showsyntaxerror = showindentationerror = showtraceback
+
+    def ask_exit(self) -> None:
+        """Handle `exit()`."""
+        raise SystemExit
+
+    def enable_gui(self, gui: str | None = None) -> None:
+        """Start no GUI event loop."""
 
 
-class _Anything:
-    """Takes whatever is done with it: what stands for a picture, or for what came of a check."""
+def _names(node: ast.stmt) -> tuple[set[str], set[str]]:
+    """Return the names that a statement reads, and those that it assigns or imports."""
+    read, assigned = set(), set()
+    for each in ast.walk(node):
+        if isinstance(each, ast.Name):
+            (read if isinstance(each.ctx, ast.Load) else assigned).add(each.id)
+        elif isinstance(each, ast.alias):
+            assigned.add(each.asname or each.name.partition(".")[0])
+    # The variables of a definition are local.
+    if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+        return read, {node.name}
+    return read, assigned
+
+
+class _Placeholder:
+    """Replaces `exercises.check`, `exercises.get` and their results: it accepts any call, attribute or index."""
+
+    def __init__(self, on_call: Callable[[], None]) -> None:
+        self._on_call = on_call
 
     def __call__(self, *_: Any, **__: Any) -> Any:
+        self._on_call()
         return self
 
     def __getattr__(self, name: str) -> Any:

@@ -11,6 +11,7 @@ import os
 import random
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, BinaryIO
 
 from agentflow.check.common_things import CommonThings
@@ -48,12 +49,11 @@ class Nodes:
         self.make = loads_there(pickled)
         self.common = CommonThings(self.make)
 
-    def look(self, cells: list[str], name: str, seconds: float) -> str:
-        """Take the class from a notebook; return what is wrong if it is not there."""
-        from agentflow.labs.exercises.student_notebook import check_nothing, class_in
+    def look(self, cells: list[str], name: str, file: str, seconds: float) -> str:
+        """Load the class from the cells of a file; return the reason if they do not define it."""
+        from agentflow.labs.exercises.student_notebook import class_in
 
-        check_nothing()
-        found, wrong = class_in(cells, name, seconds)
+        found, wrong = class_in(cells, name, Path(file), seconds, self.output)
         if found is not None:
             self.make = found
             self.common = CommonThings(found)
