@@ -75,6 +75,11 @@ def level_of_caller() -> int:
     return level
 
 
+def is_ours(file: str) -> bool:
+    """Whether a file belongs to agentflow."""
+    return file.startswith(_OURS)
+
+
 @lru_cache(maxsize=1)
 def _libraries() -> tuple[str, ...]:
     """The folders of the standard library and of installed packages."""

@@ -267,6 +267,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
                 patience=FOLLOWERS_WAIT_SECS,
             )
             self._deployment.own.topology = neighbours
+            self._deployment.own.guard.inspect_all(own.values())
             self._driver.call(self._populate, specs, own)
             if masters:
                 self._await_leader()

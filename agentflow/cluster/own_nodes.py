@@ -125,6 +125,7 @@ class OwnNodes(Faults):
         self._add_node(node_id, make)
 
     def _add_node(self, node_id: NodeId, make: Maker) -> None:
+        self._deployment.own.guard.inspect_all([*self._deployment.own.makers.values(), make])
         self.read(lambda: self._deployment.own.add(node_id, make))
 
     def tell(self, node: Any, message: Any) -> Request:

@@ -35,6 +35,7 @@ from enum import Enum
 from typing import Any
 
 from agentflow.core.callback_errors import Slip, slip_of
+from agentflow.core.callback_guard import CallbackStopped, Guard
 from agentflow.core.context import ATOMS, Context, plain_copy
 from agentflow.core.machine import (
     Answer,
@@ -56,17 +57,21 @@ from agentflow.core.value_copies import brief
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["CallbackMachine", "Context", "callbacks"]
+__all__ = ["ARGUMENTS", "CallbackMachine", "Context", "callbacks", "signature"]
 
-_RESERVED = frozenset({"start", "message", "timer", "local", "crash", "recover"})
-_ARGUMENTS = {
-    "on_start": (),
-    "on_recover": (),
-    "on_message": ("msg", "source"),
-    "on_timer": ("name",),
-    "on_local": ("msg",),
+ARGUMENTS = {
+    "on_start": ("ctx",),
+    "on_recover": ("ctx",),
+    "on_message": ("msg", "source", "ctx"),
+    "on_timer": ("name", "ctx"),
+    "on_local": ("msg", "ctx"),
+    "on_crash": (),
 }
+"""The callbacks, and their parameters after `self`."""
+
+_RESERVED = frozenset(name.removeprefix("on_") for name in ARGUMENTS)
 _NOTHING: dict[Any, Any] = {}
+_NO_GUARD = Guard()
 _PLAIN = (dict, list, tuple, str, bytes, int, float, type(None))
 
 
@@ -89,6 +94,8 @@ class CallbackMachine:
         Which of its lives this is, from 1.
     now : float
         The instant it comes to life.
+    guard : Guard
+        Calls the callbacks, and may stop one that does not return.
 
     Examples
     --------
@@ -111,8 +118,10 @@ class CallbackMachine:
         stored: Mapping[Any, Any] | None = None,
         incarnation: int = 1,
         now: float = 0.0,
+        guard: Guard = _NO_GUARD,
     ) -> None:
         self.node = node
+        self._guard = guard
         others = tuple(peer for peer in peers if peer != node_id)
         chance = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
         self.ctx = Context(node_id, others, chance, now)
@@ -162,7 +171,7 @@ class CallbackMachine:
             # `_call` without the call: most of what happens in a run is this.
             self._ran = True
             try:
-                result = handler(message, source, ctx)
+                result = self._guard.call(handler, (message, source, ctx))
                 if result is not None:
                     _refuse_to_wait(handler, result)
             except (Exception, SystemExit) as error:
@@ -234,7 +243,7 @@ class CallbackMachine:
         """Let the node see its end; the host calls it."""
         hook = getattr(self.node, "on_crash", None)
         if hook is not None:
-            hook()
+            self._guard.call(hook, ())
 
     # --- calling --------------------------------------------------------------------------------------
 
@@ -282,20 +291,35 @@ class CallbackMachine:
         """Call one of the node's own functions; `name` says which kind of callback it is."""
         self._ran = True
         try:
-            _refuse_to_wait(handler, handler(*args, self.ctx))
+            _refuse_to_wait(handler, self._guard.call(handler, (*args, self.ctx)))
         except (Exception, SystemExit) as error:
             self._slipped(name, handler, args, error)
 
     def _slipped(
         self, name: str, handler: Callable[..., Any], args: tuple[Any, ...], error: BaseException
     ) -> None:
-        form = f"{getattr(handler, '__name__', name)}({', '.join(['self', *_ARGUMENTS[name], 'ctx'])})"
+        form = signature(name, getattr(handler, "__name__", name))
+        if isinstance(error, CallbackStopped):
+            # How far the callback got depends on the computer, so none of it may show: a run must be repeatable.
+            self.node = _Absent()
+            self.ctx._effects, self.ctx._timers = [], {}
         self._break(slip_of(error, _when(name, args), handler, form))
 
     def _break(self, slip: Slip) -> None:
         """Say a last word; the host takes the node down for it."""
         self.broken = True
         self.ctx._effects.append(Note("error", slip))
+
+
+def signature(callback: str, name: str = "") -> str:
+    """Return how a callback is declared, under its own name or another.
+
+    Examples
+    --------
+    >>> signature("on_timer"), signature("on_message", "on_PING")
+    ('on_timer(self, name, ctx)', 'on_PING(self, msg, source, ctx)')
+    """
+    return f"{name or callback}({', '.join(['self', *ARGUMENTS[callback]])})"
 
 
 def _refuse_to_wait(handler: Callable[..., Any], result: Any) -> None:
@@ -343,7 +367,10 @@ def _unkept(error: str) -> Slip:
 
 
 def callbacks(
-    make: Callable[[], Any], peers: Sequence[NodeId], seed: int | str | random.Random = 0
+    make: Callable[[], Any],
+    peers: Sequence[NodeId],
+    seed: int | str | random.Random = 0,
+    guard: Guard = _NO_GUARD,
 ) -> Callable[[NodeId, Any, int, float], CallbackMachine]:
     """Return a factory for the host that gives every life of a node a new object.
 
@@ -355,6 +382,8 @@ def callbacks(
         The names of all nodes.
     seed : int, str or random.Random
         Fixes the nodes' chance.
+    guard : Guard
+        Calls `make` and the callbacks, and may stop one that does not return.
 
     Examples
     --------
@@ -370,10 +399,10 @@ def callbacks(
     ) -> CallbackMachine:
         slip = None
         try:
-            node = make()
+            node = guard.call(make, ())
         except Exception as error:
             node, slip = (
-                _Unborn(),
+                _Absent(),
                 slip_of(
                     error,
                     "when it was made",
@@ -383,8 +412,9 @@ def callbacks(
             )
         if not hasattr(node, "__dict__") or isinstance(node, type):
             raise InvalidConfig(f"{brief(node)} cannot be a node; give a class with callbacks")
+        guard.inspect(type(node))
         machine = CallbackMachine(
-            node, node_id, peers, seed=seed, stored=stored, incarnation=incarnation, now=now
+            node, node_id, peers, seed=seed, stored=stored, incarnation=incarnation, now=now, guard=guard
         )
         if slip is not None:
             machine._break(slip)
@@ -393,5 +423,5 @@ def callbacks(
     return factory
 
 
-class _Unborn:
-    """Stands in for a node that could not be made."""
+class _Absent:
+    """Stands in for a node that could not be made, or that was stopped in the middle of a callback."""

@@ -81,7 +81,8 @@ def simulated(space: Space, events: Sequence[tuple[int, Any]], seed: int) -> Sim
     """Do the same in a simulation, event by event; its time stands still."""
     # Messages that all take as long keep their order.
     network = Network(latency_ms=5) if space.is_fifo else None
-    sim = Simulation(nodes=space.nodes, seed=seed, topology=space.topology, network=network)
+    with space.locals.guard.shared():
+        sim = Simulation(nodes=space.nodes, seed=seed, topology=space.topology, network=network)
     sim.hold()
     sim.run_for(0)
     numbers: dict[int, list[int]] = defaultdict(list)

@@ -24,6 +24,7 @@ from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.value_keys import key_of
+from agentflow.runtime.callback_guard import CallbackGuard
 
 __all__ = ["COPIES", "CRASH", "WAKE", "WIDTH", "Action", "LocalStates", "Move"]
 
@@ -94,7 +95,11 @@ class LocalStates:
     ) -> None:
         self.names = tuple(nodes)
         self._peers = neighbours(topology, self.names)
-        self._makers = {name: callbacks(make, self._peers[name], seed) for name, make in nodes.items()}
+        self.guard = CallbackGuard()
+        self.guard.inspect_all(nodes.values())
+        self._makers = {
+            name: callbacks(make, self._peers[name], seed, self.guard) for name, make in nodes.items()
+        }
         self._tells = tells
         self._places = {name: place for place, name in enumerate(nodes)}
         self.lives: list[_Life] = []

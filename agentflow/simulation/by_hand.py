@@ -220,6 +220,7 @@ class ByHand(Base):
     ask = by_hand(Base.ask)
 
     def _add_node(self, node_id: NodeId, make: Maker) -> None:
+        self._world.spec.guard.inspect_all([*self._world.nodes.values(), make])
         self._world.add_node(node_id, make)
 
     def _tell(self, node_id: NodeId, message: Any, what: str) -> Request:

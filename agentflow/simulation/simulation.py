@@ -144,6 +144,7 @@ class Simulation(ByHand, Breaking, OtherClasses):
             nodes=own,
             topology=neighbours,
         )
+        spec.guard.inspect_all(own.values())
         self.judged, self.properties = judged, checked_properties(properties)
         self._move_in(World(spec, self._journal, network=network))
 

@@ -11,6 +11,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import Topology
 from agentflow.ids import NodeId
+from agentflow.runtime.callback_guard import CallbackGuard, simulation_guard
 from agentflow.transport.network import Network
 
 VIRTUAL_EPOCH = 946_684_800.0
@@ -41,3 +42,5 @@ class Spec:
     codec_check: bool
     nodes: Mapping[NodeId, Callable[[], Any]]
     topology: Topology = "complete"
+    guard: CallbackGuard = dataclasses.field(default_factory=simulation_guard, compare=False, repr=False)
+    """The same in every replay, because it knows which callbacks did not return."""

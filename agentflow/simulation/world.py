@@ -116,6 +116,7 @@ class World:
         )
         self.deployment.journal = journal
         self.deployment.own.topology = spec.topology
+        self.deployment.own.guard = spec.guard
         self.injector = Injector(self.driver, self.deployment.leader, self.groups, f"{spec.seed}")
         if spec.masters:
             self.deployment.add_client(CLIENT)

@@ -15,6 +15,7 @@ from agentflow.core.machine import Machine
 from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.host import Host
 from agentflow.runtime.stable import StableMemory
 from agentflow.transport.network import Network
@@ -33,6 +34,8 @@ class OwnNodes:
         By class, what all its nodes have in common.
     observer : callable or None
         Called with each node after it was made, and after each of its events.
+    guard : CallbackGuard
+        Stops callbacks that do not return.
     """
 
     def __init__(self, host: Host, seed: int) -> None:
@@ -43,6 +46,7 @@ class OwnNodes:
         self.topology: Topology = "complete"
         self.common: dict[type, CommonThings] = {}
         self.observer: Callable[[CallbackMachine], None] | None = None
+        self.guard = CallbackGuard(is_live=True)
 
     def add(self, node_id: NodeId, make: Maker, *, start: bool = True) -> None:
         """Add a node, and have the others know it.
@@ -79,7 +83,7 @@ class OwnNodes:
         return self._links[node_id]
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
-        factory = callbacks(self.makers[node_id], self.peers(node_id), self._seed)
+        factory = callbacks(self.makers[node_id], self.peers(node_id), self._seed, self.guard)
         self._look_after(self.makers[node_id])
         machine = factory(node_id, stored, incarnation, now)
         self._look_after(type(machine.node))  # where a function makes the nodes, from the first of them on

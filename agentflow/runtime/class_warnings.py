@@ -1,0 +1,160 @@
+"""Mistakes in the class of a node that no exception would report: methods that nothing calls, and calls that wait.
+
+Law: a method that something may call is not reported.
+"""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import re
+from collections.abc import Collection, Iterator
+from types import FunctionType
+from typing import Any, Final, NamedTuple
+
+from agentflow.core.callbacks import ARGUMENTS, signature
+from agentflow.other_names import by_other_name
+from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
+from agentflow.tracebacks import is_library, is_ours
+
+__all__ = ["NO_INPUT", "Mistake", "never_called", "no_waiting", "waiting", "waits_of"]
+
+_MEANT: Final = by_other_name(
+    {
+        "on_start": "start init initialize initialise begin boot setup startup started create",
+        "on_recover": "recover recovery recovered restart restarted reboot restore resume",
+        "on_message": "message msg receive recv receivemessage",
+        "on_timer": "timer timeout tick alarm timerfired timerexpired",
+        "on_local": "local localmessage request user client command input",
+        "on_crash": "crash crashed stop shutdown kill",
+    }
+)
+"""Callbacks, by the words that people write for them."""
+
+NO_INPUT: Final = "a node cannot ask for input; its user speaks to it in on_local"
+
+_BY_ARGUMENTS: Final = {0: "on_crash", 1: "on_start", 2: "on_local", 3: "on_message"}
+_LOOKS_LIKE_A_CALLBACK: Final = re.compile(r"[oO]n[_A-Z]")
+
+
+class Mistake(NamedTuple):
+    """The text of a warning, and its place in the user's source."""
+
+    text: str
+    file: str
+    line: int
+    module: dict[str, Any]
+    """The global variables of that file."""
+
+
+def never_called(kind: type, others: Collection[type] = ()) -> list[Mistake]:
+    """Return the methods of a node's class that are never called; `others` are classes that may send it messages.
+
+    Examples
+    --------
+    >>> class Node:
+    ...     def on_init(self, ctx): pass
+    >>> never_called(Node)[0].text
+    'Node.on_init is never called: it is not a callback. Did you mean on_start(self, ctx)?'
+    """
+    methods: dict[str, FunctionType] = {}
+    for name, method in methods_of(kind):
+        methods.setdefault(name, method)
+    suspects = {
+        name: meant
+        for name, method in methods.items()
+        if not is_ours(method.__code__.co_filename) and (meant := _meant_by(name, method, methods))
+    }
+    if not suspects:
+        return []
+    reached = Reachable(kind, methods.keys() - suspects.keys())
+    strings = reached.strings.union(
+        *(Reachable(other, dict(methods_of(other))).strings for other in others if other is not kind),
+        _constants_of(kind, reached),
+    )
+    found = []
+    for name, meant in suspects.items():
+        method = inspect.unwrap(methods[name])
+        if name not in reached.names and not _is_named(name, strings) and not _is_listed(methods[name], kind):
+            text = f"{kind.__name__}.{name} is never called: it is not a callback. Did you mean {signature(meant)}?"
+            code = method.__code__
+            found.append(Mistake(text, code.co_filename, code.co_firstlineno, method.__globals__))
+    return found
+
+
+def _meant_by(name: str, method: FunctionType, methods: Collection[str]) -> str:
+    """Return the callback that a method seems meant to be; nothing if it is one, or may be something else."""
+    code = getattr(inspect.unwrap(method), "__code__", None)
+    if name in ARGUMENTS or name[:2].lower() != "on" or code is None:
+        return ""
+    parameters = code.co_varnames[1 : code.co_argcount]
+    takes_ctx = bool({"ctx", "context"} & set(parameters))
+    word = name[2:].lstrip("_")
+    near = difflib.get_close_matches(word.lower().replace("_", ""), _MEANT, 1, 0.8)
+    meant = _MEANT[near[0]] if near else ""
+    if not _LOOKS_LIKE_A_CALLBACK.match(name):
+        return meant if takes_ctx else ""  # `onstart`, but not `once`
+    if name.startswith("on_") and (len(parameters) >= 3 or code.co_flags & inspect.CO_VARARGS):
+        # It can handle the messages of a type, which may have any name.
+        is_general = meant == "on_message" and meant not in methods and word.islower()
+        return meant if is_general else ""
+    if name.startswith("on_") and not word.islower() and not meant:
+        return ""  # the handler of a type with too few parameters: its first message reports that
+    return meant or (_BY_ARGUMENTS.get(len(parameters), "") if takes_ctx else "")
+
+
+def _is_named(name: str, strings: Collection[str]) -> bool:
+    """Whether a string names a method: as the type of a message, or for `getattr(self, "on_" + state)`."""
+    return name.removeprefix("on_") in strings or any(
+        len(each) > 1 and name.startswith(each.partition("{")[0].partition("%")[0] or " ") for each in strings
+    )
+
+
+def _constants_of(kind: type, reached: Reachable) -> Iterator[str]:
+    """Yield the strings that a class's code has by name, as in `MSG = "msg"`."""
+    spaces = [*map(vars, kind.__mro__), *(function.__globals__ for function in reached.functions)]
+    for space in spaces:
+        yield from (value for name in reached.names if type(value := space.get(name)) is str)
+
+
+def _is_listed(method: FunctionType, kind: type) -> bool:
+    """Whether the class has a method under a second name, or in a table of handlers."""
+    count = 0
+    for base in kind.__mro__:
+        for value in vars(base).values():
+            items = (
+                value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
+            )
+            count += sum(item is method for item in items)
+    return count > 1
+
+
+def waits_of(kind: type) -> list[Mistake]:
+    """Return the lines that the callbacks of a class can reach and that wait in real time."""
+    found = []
+    for function in Reachable(
+        kind, [name for name, _ in methods_of(kind) if name.startswith("on_")]
+    ).functions:
+        file = function.__code__.co_filename
+        if not is_ours(file) and not is_library(file):
+            variables = variables_of(function)
+            for code in codes_of(function.__code__):
+                for line, call in waits_in(code, variables).items():
+                    found.append(waiting(function.__qualname__, call, file, line, function.__globals__))
+    return found
+
+
+def waiting(function: str, call: str, file: str, line: int, module: dict[str, Any]) -> Mistake:
+    """Describe a line that waits in real time."""
+    where = f"{function.rpartition('<locals>.')[2]}, line {line}"
+    if call == "input":
+        return Mistake(f"{where}: {NO_INPUT}. Use tell() or ask()", file, line, module)
+    text = (
+        f"{where}: {no_waiting(call)}. While a callback runs, no virtual time passes and no message arrives"
+    )
+    return Mistake(text, file, line, module)
+
+
+def no_waiting(call: str) -> str:
+    """Say what to do in place of a call that waits."""
+    return f"a callback may not wait ({call}); set a timer with ctx.set_timer and go on in on_timer"

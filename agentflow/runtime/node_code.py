@@ -1,0 +1,189 @@
+"""What the code of a node refers to: the functions that it can reach, and its calls that wait in real time.
+
+Law: none of the user's code runs here. What is found is good for a warning, not for a proof.
+"""
+
+from __future__ import annotations
+
+import builtins
+import dis
+import functools
+import inspect
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any, Final
+
+from agentflow.tracebacks import is_library, is_ours
+
+__all__ = ["Reachable", "codes_of", "methods_of", "variables_of", "waits_in"]
+
+_WAITS: Final = {
+    ("time", "sleep"): "time.sleep",
+    ("asyncio.tasks", "sleep"): "asyncio.sleep",
+    ("select", "select"): "select.select",
+}
+_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
+
+
+class Reachable:
+    """The code that some methods of a class can reach by name.
+
+    Attributes
+    ----------
+    functions : list of function
+        These methods, and the user's functions and methods that they name, directly or not.
+    names : set of str
+        All names of attributes and global variables in them.
+    strings : set of str
+        All their string constants.
+
+    Examples
+    --------
+    >>> class Node:
+    ...     def on_start(self, ctx): self.greet("hello")
+    ...     def greet(self, word): pass
+    ...     def unused(self): pass
+    >>> reached = Reachable(Node, ["on_start"])
+    >>> [each.__name__ for each in reached.functions], reached.strings
+    (['on_start', 'greet'], {'hello'})
+    """
+
+    def __init__(self, kind: type, roots: Iterable[str]) -> None:
+        self.functions: list[FunctionType] = []
+        self.names: set[str] = set()
+        self.strings: set[str] = set()
+        self._classes = {id(kind)}
+        self._methods = list(methods_of(kind))
+        roots = {*roots, "__init__", "__call__"}
+        while due := [
+            method
+            for name, method in self._methods
+            if (name in roots or name in self.names or name in self.strings) and method not in self.functions
+        ]:
+            for method in due:
+                self._add(method)
+
+    def _add(self, function: FunctionType) -> None:
+        if function in self.functions:
+            return
+        self.functions.append(function)
+        variables = variables_of(function)
+        for code in codes_of(function.__code__):
+            self.names.update(code.co_names)
+            self.strings.update(_strings(code.co_consts))
+            for _, value in _referenced(code, variables):
+                if type(value) is FunctionType and _is_users(value):
+                    self._add(value)
+                elif type(value) is not ModuleType:
+                    self._add_class(value if issubclass(type(value), type) else type(value))
+
+    def _add_class(self, kind: type) -> None:
+        if id(kind) not in self._classes:
+            self._classes.add(id(kind))
+            self._methods += [(name, method) for name, method in methods_of(kind) if _is_users(method)]
+
+
+def methods_of(kind: type) -> Iterator[tuple[str, FunctionType]]:
+    """Yield the methods of a class and then of its bases, by name; a decorated one also as it was written."""
+    for base in kind.__mro__:
+        for name, value in vars(base).items():
+            method = value.__func__ if type(value) in (staticmethod, classmethod) else value
+            if type(method) is FunctionType:
+                yield name, method
+                if type(inner := inspect.unwrap(method)) is FunctionType and inner is not method:
+                    yield name, inner
+
+
+def codes_of(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object and those of the functions and comprehensions in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from codes_of(constant)
+
+
+def variables_of(function: FunctionType) -> dict[str, Any]:
+    """Return the variables that have a value before a function is called: global ones, its closure, its defaults."""
+    code = function.__code__
+    variables = dict(function.__globals__)
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # it has no value yet
+            variables[name] = cell.cell_contents
+    parameters = code.co_varnames[: code.co_argcount]
+    return variables | dict(zip(reversed(parameters), reversed(function.__defaults__ or ()), strict=False))
+
+
+def waits_in(code: CodeType, variables: Mapping[str, Any]) -> dict[int, str]:
+    """Return the lines of some code that wait in real time, each with the name of what it calls.
+
+    Examples
+    --------
+    >>> import time
+    >>> waits_in(compile("x = 1; nap(x)", "", "exec"), {"nap": time.sleep})
+    {1: 'time.sleep'}
+    """
+    return {line: name for line, value in _referenced(code, variables) if (name := _name_of_wait(value))}
+
+
+def _name_of_wait(value: Any) -> str:
+    if value is None:
+        return ""
+    # By identity, for Jupyter replaces these.
+    if value is builtins.input or value is sys.stdin:
+        return "input"
+    if value is getattr(sys.modules.get("getpass"), "getpass", None):
+        return "input"
+    if type(value) in (FunctionType, BuiltinFunctionType):
+        return _WAITS.get((value.__module__, value.__name__), "")
+    return ""
+
+
+def _referenced(code: CodeType, variables: Mapping[str, Any]) -> Iterator[tuple[int, Any]]:
+    """Yield the lines and values of the variables, and of their attributes, that some code reads."""
+    imported: dict[str, Any] = {}
+    module = value = None
+    is_importing = False
+    for line, operation, name in _instructions(code):
+        if operation == "IMPORT_NAME":
+            module = value = sys.modules.get(name)
+        elif operation == "IMPORT_FROM":
+            value = inspect.getattr_static(module, name, None)
+        elif operation.startswith("STORE_") and is_importing:
+            imported[name] = value
+        elif operation.startswith(_LOADS):
+            value = imported.get(name, variables.get(name, vars(builtins).get(name)))
+            yield line, value
+        elif operation in ("LOAD_ATTR", "LOAD_METHOD") and value is not None:
+            value = inspect.getattr_static(value, name, None)
+            yield line, value
+        else:
+            value = None
+        is_importing = operation.startswith("IMPORT_")
+
+
+@functools.lru_cache(maxsize=1024)
+def _instructions(code: CodeType) -> tuple[tuple[int, str, str], ...]:
+    """Return the line, operation and name of each instruction; one that joins two operations counts as two."""
+    found = []
+    for each in dis.get_instructions(code):
+        line = (each.positions and each.positions.lineno) or code.co_firstlineno
+        if "_FAST" in each.opname and isinstance(each.argval, tuple):
+            found += [(line, each.opname, each.argval[0]), (line, "LOAD_FAST", each.argval[1])]
+        elif each.opname != "EXTENDED_ARG":
+            found.append((line, each.opname, each.argval if isinstance(each.argval, str) else ""))
+    return tuple(found)
+
+
+def _strings(constants: Iterable[Any]) -> Iterator[str]:
+    for constant in constants:
+        if isinstance(constant, str):
+            yield constant
+        elif isinstance(constant, tuple | frozenset):
+            yield from _strings(constant)
+
+
+def _is_users(function: FunctionType) -> bool:
+    file = function.__code__.co_filename
+    return not is_ours(file) and not is_library(file)

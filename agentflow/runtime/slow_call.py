@@ -1,0 +1,224 @@
+"""One call of a node's code that takes long, as another thread sees it from samples of its stack.
+
+Law: a call is charged for the time in which it computes or waits on purpose; not for a busy machine, nor for a person in a
+debugger.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+import linecache
+import math
+import time
+from collections.abc import Callable, Sequence
+from types import FrameType, TracebackType
+from typing import Final, NamedTuple
+
+from agentflow.core.context import Context
+from agentflow.core.value_copies import brief
+from agentflow.numeric import seconds
+from agentflow.runtime.node_code import waits_in
+from agentflow.tracebacks import Place, is_library, is_ours, places_of
+
+__all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall"]
+
+LIMIT_S: Final = 3.0
+"""How long one loop in a callback may compute or sleep, unless the class has `callback_seconds`."""
+
+LIMIT_BYTES: Final = 10**9
+"""How much the process may grow during such a loop."""
+
+WITHOUT_LOOP: Final = 10
+"""A call may take so many times the limit outside the user's loops: an import or a library call nearly always ends."""
+
+_LONGEST_GAP_S: Final = 0.25
+"""More than this between two samples is not counted as waiting: the process may have been suspended."""
+
+_DEBUGGERS: Final = frozenset({"bdb", "pdb", "code", "debugpy", "pydevd", "_pydevd_bundle"})
+_BLOCKING: Final = frozenset(
+    {
+        ("threading", "wait"),
+        ("threading", "join"),
+        ("threading", "_wait_for_tstate_lock"),
+        ("selectors", "select"),
+    }
+)
+_FOR: Final = (ast.For, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+_NO_LOOP, _FOR_LOOP, _WHILE_LOOP = range(3)
+
+
+class Loop(NamedTuple):
+    """A loop in the user's source, or a whole call; of two loops, the greater is more likely to be endless."""
+
+    kind: int
+    depth: int
+    """The place of its frame in the stack."""
+    outerness: int
+    """Its first line, negated."""
+    file: str
+
+    @property
+    def source(self) -> tuple[str, int]:
+        """Its file and first line."""
+        return self.file, -self.outerness
+
+
+class SlowCall:
+    """The samples of one call.
+
+    Parameters
+    ----------
+    frame : frame
+        The frame of `Guard.call`.
+    cpu : callable
+        Returns the processor time of the thread that makes the call.
+
+    Attributes
+    ----------
+    event : str
+        What tells this call from others, and is the same when the run is repeated.
+    spent_s, waited_s : float
+        The time it was charged for, and the part of it in which it waited.
+    wait : str
+        What it was waiting in at the last sample, if anything.
+    own : list of frame
+        The user's frames at the last sample, the outermost first.
+    limit_s : float
+        The limit of the node's class.
+    """
+
+    def __init__(self, frame: FrameType, cpu: Callable[[], float]) -> None:
+        self.event = _event_of(frame)
+        self.spent_s = self.waited_s = 0.0
+        self.wait = ""
+        self.own: list[FrameType] = []
+        self.limit_s = LIMIT_S
+        self._cpu = cpu
+        self._clocks = (cpu(), time.monotonic())
+        self._samples = 0
+        self._bytes = _memory()
+        self._entered: dict[tuple[FrameType, Loop], tuple[float, int]] = {}
+        """The loops that it is in, each with the time spent and the samples taken when it was first seen there."""
+
+    def sample(self, stack: Sequence[FrameType]) -> None:
+        """Take a sample: the frames below that of `Guard.call`, the outermost first."""
+        before, self._clocks = self._clocks, (self._cpu(), time.monotonic())
+        computed, passed = (now - then for now, then in zip(self._clocks, before, strict=True))
+        self._samples += 1
+        if any(_module_of(frame).partition(".")[0] in _DEBUGGERS for frame in stack):
+            self.own, self.wait, self._entered = [], "", {}
+            return
+        self.own = [frame for frame in stack if _is_users(frame, stack[0])]
+        self.wait = _wait_of(stack[-1]) if self.own else ""
+        waited = min(passed, _LONGEST_GAP_S) if self.wait else 0.0
+        self.waited_s += waited
+        self.spent_s += max(waited, min(computed, passed))
+        self.limit_s = _limit_of(self.own)
+        loops = [(frame, loop) for depth, frame in enumerate(self.own) for loop in _loops_of(frame, depth)]
+        self._entered = {each: self._entered.get(each, (self.spent_s, self._samples)) for each in loops}
+
+    def endless(self, share: Callable[[Loop], float]) -> Loop | None:
+        """Return the loop to blame if the call must be stopped.
+
+        `share` gives the part of the limit that a loop may use.
+        """
+        # One long gap between two samples may be a garbage collection.
+        ages = {
+            loop: self.spent_s - spent_s
+            for (_, loop), (spent_s, samples) in self._entered.items()
+            if self._samples - samples >= 2
+        }
+        for loop, age in ages.items():
+            limit_s = self.limit_s * share(loop) * (WITHOUT_LOOP if loop.kind == _NO_LOOP else 1)
+            if age > limit_s or (loop.kind != _NO_LOOP and self._is_too_large()):
+                return max(other for other in ages if ages[other] >= age / 2)
+        return None
+
+    def _is_too_large(self) -> bool:
+        return self.limit_s == LIMIT_S and _memory() - self._bytes > LIMIT_BYTES
+
+    def places(self, loop: Loop) -> tuple[Place, ...]:
+        """Return the traceback that ends at the first line of a loop: where in it the call is at the moment is chance."""
+        trace = None
+        for frame in reversed(self.own if loop.kind == _NO_LOOP else self.own[: loop.depth + 1]):
+            trace = TracebackType(trace, frame, frame.f_lasti, _line_of(frame))
+        *outer, last = places_of(trace)
+        line = loop.source[1] or last.line
+        return (*outer, last._replace(line=line, end_line=line, column=-1, end_column=-1))
+
+
+def _event_of(frame: FrameType) -> str:
+    function, args = frame.f_locals["function"], frame.f_locals["args"]
+    parts = [f"{each.id} at {each.now}" if isinstance(each, Context) else brief(each, 200) for each in args]
+    return f"{getattr(function, '__qualname__', '')}({', '.join(parts)})"
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _line_of(frame: FrameType) -> int:
+    return frame.f_lineno or frame.f_code.co_firstlineno
+
+
+def _is_users(frame: FrameType, callback: FrameType) -> bool:
+    file = frame.f_code.co_filename
+    return not is_ours(file) and (not is_library(file) or file == callback.f_code.co_filename)
+
+
+def _wait_of(frame: FrameType) -> str:
+    """Return the name of what the innermost frame waits in. A person may take any time to answer `input`."""
+    if (_module_of(frame), frame.f_code.co_name) in _BLOCKING:
+        return f"{_module_of(frame)}.{frame.f_code.co_qualname}"
+    call = waits_in(frame.f_code, {**frame.f_globals, **frame.f_locals}).get(_line_of(frame), "")
+    return "" if call == "input" else call
+
+
+def _limit_of(own: Sequence[FrameType]) -> float:
+    for frame in own:
+        given = inspect.getattr_static(frame.f_locals.get("self"), "callback_seconds", LIMIT_S)
+        if given is not LIMIT_S:
+            return seconds(given) or math.inf
+    return LIMIT_S
+
+
+def _loops_of(frame: FrameType, depth: int) -> list[Loop]:
+    """Return the loops that a frame is in. Without its source, a whole function counts as one."""
+    code, line = frame.f_code, _line_of(frame)
+    file = code.co_filename
+    spans = _loops_in("".join(linecache.getlines(file, frame.f_globals)))
+    if spans is None:
+        return [Loop(_FOR_LOOP, depth, 0, file)]
+    loops = [
+        Loop(kind, depth, -first, file)
+        for kind, first, last in spans
+        if code.co_firstlineno <= first <= line <= last
+    ]
+    return loops if depth else [*loops, Loop(_NO_LOOP, depth, 0, file)]
+
+
+@functools.lru_cache(maxsize=32)
+def _loops_in(source: str) -> list[tuple[int, int, int]] | None:
+    """Return the kind, first line and last line of each loop; None if there is no source that can be parsed."""
+    try:
+        tree = ast.parse(source)
+    except (SyntaxError, ValueError):
+        return None
+    loops = [node for node in ast.walk(tree) if isinstance(node, (ast.While, *_FOR))]
+    spans = [
+        (
+            _WHILE_LOOP if isinstance(node, ast.While) else _FOR_LOOP,
+            node.lineno,
+            node.end_lineno or node.lineno,
+        )
+        for node in loops
+    ]
+    return spans if source else None
+
+
+def _memory() -> int:
+    import psutil
+
+    return psutil.Process().memory_info().rss
