@@ -45,20 +45,21 @@ def pytest_addoption(parser):
     )
 
 
+SHARED_BROWSER = "e2e_live"
+"""The folder whose tests share one JupyterLab and one page, which take 10 s of processor time to start."""
+
 SLOW = (
+    SHARED_BROWSER,
     "test_notebooks.py",
     "e2e/test_quickstart.py",
     "locks/test_faults.py",
-    "e2e_live/test_views.py",
-    "e2e_live/test_freezing.py",
-    "e2e_live/test_busy.py",
     "cluster/test_survival.py",
     "server/test_survival.py",
     "cli/test_fuzz.py",
     "cli/test_commands.py",
     "cluster/agents/test_promises.py",
 )
-"""Files that take longest. They come first: at the end, one of them would keep a core busy and leave the others idle."""
+"""Files and folders that take longest. They come first: at the end, one of them would keep a core busy and leave the others idle."""
 
 
 def pytest_configure(config):
@@ -75,6 +76,19 @@ def pytest_configure(config):
     settings.load_profile("agentflow")
     # pytest-xdist would begin with the files that have the most tests.
     config.option.loadscopereorder = False
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    """With `--dist loadfile`, give all tests that share the browser to one worker, as if they were one file."""
+    from xdist.scheduler import LoadFileScheduling
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid):
+            path = super()._split_scope(nodeid)
+            return SHARED_BROWSER if Path(path).parent.name == SHARED_BROWSER else path
+
+    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 VIRTUAL = {"check", "core", "labs", "mit_labs", "simulation"}
@@ -95,7 +109,7 @@ FIRST_TRY_LINES = 40
 
 def pytest_collection_modifyitems(config, items):
     places = {HERE / name: place for place, name in enumerate(SLOW)}
-    items.sort(key=lambda item: places.get(item.path, len(SLOW)))
+    items.sort(key=lambda item: places.get(item.path, places.get(item.path.parent, len(SLOW))))
     if config.getoption("--brief"):
         items[:] = brief(items)
     # On a busy machine a real clock may run out on a correct test, so one that fails is tried again; a fault fails

@@ -59,7 +59,8 @@ def read(lab):
     with browser() as chromium:
 
         def open_one(name, cells=None):
-            reader = Reader(lab, chromium.new_page(viewport=TALL), cells, name)
+            # Without a GPU, every frame of an animation on so tall a page is expensive. `e2e_live` has them on.
+            reader = Reader(lab, chromium.new_page(viewport=TALL, reduced_motion="reduce"), cells, name)
             opened.append(reader)
             return reader
 
