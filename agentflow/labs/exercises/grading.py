@@ -150,8 +150,12 @@ def _candidates(handed_in: Submission, target: Path) -> list[_Candidate]:
             handed_in, name=f"{handed_in.name}/{file.relative_to(target).as_posix()}"
         )
         source = Submission(handed_in.student, file, file.relative_to(target.parent).as_posix())
-        nested = ([], "it is an archive within an archive; unpack it by hand")
-        found.append(_Candidate(shown, source, *(nested if source.is_archive else cells_of(file))))
+        if source.is_archive:
+            found.append(
+                _Candidate(shown, source, [], "it is an archive within an archive; unpack it by hand")
+            )
+        else:
+            found.append(_Candidate(shown, source, *cells_of(file)))
     return found or [_Candidate(handed_in, handed_in, [], reason or "the archive has no file to grade")]
 
 

@@ -27,6 +27,8 @@ from agentflow.labs.exercises.student_limits import Output, Stopped, limited
 
 __all__ = ["class_in"]
 
+_Shell: Any = InteractiveShell  # Which of its methods have annotations varies between versions.
+
 _INSTALLERS: Final = ("pip", "uv", "conda", "mamba", "micromamba")
 _SCRIPTS: Final = ("script", "bash", "sh")
 _IGNORED: Final = ("timeit", "matplotlib", "pinfo", "pinfo2", "load", "loadpy", "pastebin")
@@ -102,7 +104,7 @@ def _start_shell(file: Path, seconds: float) -> _GradingShell:
     return shell
 
 
-class _GradingShell(InteractiveShell):
+class _GradingShell(_Shell):  # type: ignore[misc]
     """An IPython shell that starts no processes and displays nothing.
 
     Attributes
@@ -220,7 +222,8 @@ class _GradingShell(InteractiveShell):
 
 def _names(node: ast.stmt) -> tuple[set[str], set[str]]:
     """Return the names that a statement reads, and those that it assigns or imports."""
-    read, assigned = set(), set()
+    read: set[str] = set()
+    assigned: set[str] = set()
     for each in ast.walk(node):
         if isinstance(each, ast.Name):
             (read if isinstance(each.ctx, ast.Load) else assigned).add(each.id)
