@@ -14,7 +14,7 @@ The modules:
   time. What it says comes back as data and is judged in the grader's process.
 - `student_limits`, `student_notebook`: what that process does not let a class do, and how it finds it.
 - `submissions`, `student_files`, `grading`: find students' files, copy or unpack them, and make a row for each student and test.
-- `assignment`: an exercise as a notebook for nbgrader.
+- `assignment`, `nbgrader_score`: write an exercise as a notebook for nbgrader, and report the points of its test cells.
 - `course`: the exercises that come with agentflow.
 """
 

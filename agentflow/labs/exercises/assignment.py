@@ -1,7 +1,8 @@
-"""An exercise as a notebook that nbgrader makes an assignment of.
+"""Writes an exercise as the source notebook of an nbgrader assignment.
 
-The cells carry nbgrader's metadata (version 3 of its format): the class is a cell for the solution, the tests are locked
-and have points, and what tries hidden seeds stands between the marks that nbgrader cuts out for students.
+The cells carry version 3 of nbgrader's metadata. The class is the solution cell, and the tests are locked cells with points.
+Hidden seeds stand between the markers that nbgrader removes for students. `nbgrader_score` recognizes a test cell by its
+first line.
 """
 
 from __future__ import annotations
@@ -9,12 +10,17 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from agentflow.labs.exercises.exercise import Exercise, Test
 
 __all__ = ["notebook"]
+
+_IMPORT: Final = "from agentflow.labs import exercises"
+"""Each test cell imports what it uses: a student may have given these names to something else."""
+
+_VERDICT: Final = "assert checked.passed[0], checked.hint[0]\nchecked.score"
 
 
 def notebook(exercise: Exercise, name: str, seeds: Sequence[int] = ()) -> dict[str, Any]:
@@ -25,23 +31,23 @@ def notebook(exercise: Exercise, name: str, seeds: Sequence[int] = ()) -> dict[s
     exercise : Exercise
         The exercise.
     name : str
-        What `get` finds it by.
+        The name by which `get` finds it.
     seeds : sequence of int
         Hidden seeds.
     """
     cells = [
         _cell("markdown", f"{exercise.name}-statement", exercise.statement, locked=True),
         _cell("code", f"{exercise.name}-class", with_marks(exercise.skeleton), solution=True),
-        _cell("code", f"{exercise.name}-import", "from agentflow.labs import exercises", locked=True),
+        _cell("code", f"{exercise.name}-import", _IMPORT, locked=True),
     ]
     for number, test in enumerate(exercise.tests, 1):
         call = f"exercises.check({name!r}, {exercise.class_name}, test={test.name!r}"
-        source = f"# {test.name}\nchecked = {call})\ndisplay(checked)\nchecked.score"
+        source = f"# {test.name}\nfrom IPython.display import display\n{_IMPORT}\n\nchecked = {call})\ndisplay(checked)\n{_VERDICT}"
         cells.append(_graded(f"{exercise.name}-test-{number}", source, test))
         if seeds and len(list(test.seeds)) > 1:
             source = (
-                f"# {test.name}: tried with other seeds when it is graded\n"
-                f"### BEGIN HIDDEN TESTS\n{call}, seeds={list(seeds)}).score\n### END HIDDEN TESTS"
+                f"# {test.name}: tried with other seeds when it is graded\n### BEGIN HIDDEN TESTS\n"
+                f"{_IMPORT}\n\nchecked = {call}, seeds={list(seeds)})\n{_VERDICT}\n### END HIDDEN TESTS"
             )
             cells.append(_graded(f"{exercise.name}-hidden-{number}", source, test))
     return {
@@ -56,7 +62,7 @@ def notebook(exercise: Exercise, name: str, seeds: Sequence[int] = ()) -> dict[s
 
 
 def with_marks(skeleton: str) -> str:
-    r"""Put marks around the gaps: nbgrader cuts out what a teacher writes between them.
+    r"""Put solution markers around the gaps; nbgrader removes what a teacher writes between them.
 
     Examples
     --------
@@ -101,5 +107,5 @@ def _cell(kind: str, name: str, source: str, **marks: bool) -> dict[str, Any]:
 
 
 def written(made: dict[str, Any]) -> str:
-    """Write a notebook as Jupyter does."""
+    """Serialize a notebook as Jupyter does."""
     return json.dumps(made, indent=1, ensure_ascii=False) + "\n"

@@ -1,28 +1,30 @@
-"""What came of a check, as a DataFrame that shows pictures of what failed."""
+"""The result of a check: a DataFrame that also shows a diagram of each failed run."""
 
 from __future__ import annotations
 
 import html
+import sys
 from collections.abc import Sequence
 from typing import Any
 
 import pandas as pd
 
+from agentflow.labs.exercises.nbgrader_score import score_for
 from agentflow.labs.exercises.trying import Outcome
 
 __all__ = ["Report"]
 
 ARROWS = 40
-"""Messages that a picture shows: the last ones before the end."""
+"""How many messages a diagram shows, counted from the end of the run."""
 
 
 class Report(pd.DataFrame):
-    """A row for each test; what is made of it is a plain DataFrame.
+    """A table with a row for each test. Tables derived from it are plain DataFrames.
 
     Attributes
     ----------
     outcomes : list of Outcome
-        What came of each test, with the simulation of one that failed.
+        The result of each test, with the simulation if it failed.
     """
 
     _metadata = ["outcomes"]  # noqa: RUF012 - pandas reads it
@@ -30,7 +32,7 @@ class Report(pd.DataFrame):
 
     @classmethod
     def of(cls, outcomes: Sequence[Outcome]) -> Report:
-        """Make the table."""
+        """Build the table from the outcomes."""
         made = cls(
             {
                 "test": pd.Series([each.test for each in outcomes], dtype="string"),
@@ -45,22 +47,25 @@ class Report(pd.DataFrame):
 
     @property
     def score(self) -> float:
-        """The points earned: as the last line of a cell, what nbgrader takes for its grade."""
-        return float(sum(each.points for each in self.outcomes))
+        """The points earned. As the last line of a test cell, it is the grade that nbgrader records.
+
+        There it raises `AssertionError` after showing the score if points are missing; elsewhere it never raises.
+        """
+        return score_for(self, sys._getframe(1))
 
     @property
     def possible(self) -> float:
-        """The points there are."""
+        """The maximum number of points."""
         return float(sum(each.possible for each in self.outcomes))
 
     def to_pandas(self) -> pd.DataFrame:
-        """Return the table alone."""
+        """Return the table as a plain DataFrame."""
         return pd.DataFrame(self)
 
     def _repr_html_(self) -> str:
         rows = "".join(_row(each) for each in self.outcomes)
         failed = "".join(filter(None, (_shown(each) for each in self.outcomes if not each.passed)))
-        failed = failed.replace("<details>", "<details open>", 1)  # what failed first is looked at first
+        failed = failed.replace("<details>", "<details open>", 1)  # Only the first failure starts expanded.
         return (
             f"<p><b>{self.score:g} of {self.possible:g} points</b></p>"
             "<table><thead><tr><th style='text-align:left'>test</th><th>points</th><th>seed</th>"

@@ -7,12 +7,26 @@ import subprocess
 import sys
 from pathlib import Path
 
+import nbclient
+import nbformat
 import pytest
 
 from agentflow.errors import InvalidConfig
 from agentflow.labs import exercises
 
 SOLUTION = (Path(__file__).parent / "solutions" / "lamport_clock.py").read_text()
+SETTINGS = """
+%config InteractiveShell.ast_node_interactivity = 'none'
+%precision %.1f points
+%xmode Minimal
+import sys, warnings
+warnings.simplefilter("error")
+shell = get_ipython()
+shell.display_formatter.active_types = ["text/html"]
+shell.set_custom_exc((Exception,), lambda *args, **options: [])
+shell.events.register("pre_run_cell", lambda info: print("starting", file=sys.stderr))
+"""
+"""What a notebook may configure that hides a result or an error, or adds text to stderr."""
 
 
 @pytest.fixture
@@ -48,6 +62,60 @@ def test_an_exercise_that_students_notebooks_could_not_find_is_refused(tmp_path)
     assert "exercises.check('week3:OWN', " in own.notebook(path, name="week3:OWN").read_text(encoding="utf-8")
 
 
+def points_of(cell, possible):
+    """Apply the rule of nbgrader's `determine_grade`."""
+    for output in cell.outputs:
+        if output.output_type == "error" or output.get("name") == "stderr":
+            return 0
+        if output.output_type == "execute_result":
+            return float(output.data["text/plain"])
+    return possible
+
+
+def test_a_test_cell_earns_what_the_class_deserves_whatever_the_notebook_configures(source, monkeypatch):
+    monkeypatch.setenv("AGENTFLOW_SEEDS", str(source.parents[2] / "seeds.txt"))
+    monkeypatch.setenv("NBGRADER_EXECUTION", "autograde")
+    monkeypatch.setenv("IPYTHONDIR", str(source.parent))
+    generated = "".join(json.loads(source.read_text(encoding="utf-8"))["cells"][3]["source"])
+    name = "every event counts"
+    earlier_version = (
+        f"# {name}\nchecked = exercises.check('lamport_clock', LamportClock, test={name!r})\n"
+        "display(checked)\nchecked.score"
+    )
+    half = (
+        "from agentflow.labs.exercises.trying import Outcome\n"
+        "half = exercises.Report.of([Outcome('a', 0.5, 0.5), Outcome('b', 0.5, hint='no')])"
+    )
+    quiet = (
+        "shell.events.callbacks['pre_run_cell'].pop()\nshell.showtraceback = lambda *args, **options: None"
+    )
+    steps = [
+        (SOLUTION, None),
+        (SETTINGS, None),
+        (generated, 1),
+        (earlier_version, 1),
+        (f"{quiet}\n{half}\n{exercises.get('lamport_clock').skeleton}", None),
+        (earlier_version, 0),
+        ("half.score", 0.5),
+    ]
+    ordinary = [
+        "assert half.score == 0.5\nprint(half.score)",
+        "import os; del os.environ['NBGRADER_EXECUTION']",
+    ]
+    sources = [cell for cell, _ in steps] + [generated, *ordinary, "half.score"]
+    notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(each) for each in sources])
+    statuses = []
+    nbclient.NotebookClient(
+        notebook,
+        allow_errors=True,
+        on_cell_executed=lambda execute_reply, **_: statuses.append(execute_reply["content"]["status"]),
+    ).execute()
+    for cell, (_, points) in zip(notebook.cells, steps, strict=False):
+        assert points is None or points_of(cell, 1) == points, cell
+    # nbgrader adds an error to the outputs of a cell with this status.
+    assert statuses == ["ok"] * 5 + ["error"] * 3 + ["ok"] * 3
+
+
 @pytest.fixture
 def nbgrader(tmp_path):
     """Run a command of nbgrader's.
@@ -79,9 +147,16 @@ def test_nbgrader_makes_grades_and_exports_it(source, nbgrader):
     released = (course / "release" / "week1" / "clock.ipynb").read_text(encoding="utf-8")
     assert "771771" not in released
     assert "YOUR CODE HERE" in released
-    for student, name in {"ada": "LamportClock", "bob": "CountsAlone"}.items():
+    skeleton = exercises.get("lamport_clock").skeleton
+    solutions = {
+        "ada": SOLUTION,
+        "bob": f"{SOLUTION}\nLamportClock = CountsAlone",
+        "cem": f"{SOLUTION}{SETTINGS}display = exercises = None",
+        "dee": f"{skeleton}{SETTINGS}shell.events.callbacks['pre_run_cell'].pop()",
+    }
+    for student, solution in solutions.items():
         notebook = json.loads(released)
-        notebook["cells"][1]["source"] = f"{SOLUTION}\nLamportClock = {name}"
+        notebook["cells"][1]["source"] = solution
         folder = course / "submitted" / student / "week1"
         folder.mkdir(parents=True)
         (folder / "clock.ipynb").write_text(json.dumps(notebook), encoding="utf-8")
@@ -89,4 +164,9 @@ def test_nbgrader_makes_grades_and_exports_it(source, nbgrader):
     nbgrader("export")
     with (course / "grades.csv").open(encoding="utf-8") as file:
         scores = {row["student_id"]: (row["score"], row["max_score"]) for row in csv.DictReader(file)}
-    assert scores == {"ada": ("6.0", "6.0"), "bob": ("2.0", "6.0")}
+    assert scores == {
+        "ada": ("6.0", "6.0"),
+        "bob": ("2.0", "6.0"),
+        "cem": ("6.0", "6.0"),
+        "dee": ("0.0", "6.0"),
+    }
