@@ -18,6 +18,7 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
+from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.labs.exercises.trying import Grader, Outcome
 from agentflow.paths import path_of
 from agentflow.user_files.text import read_text, trimmed
@@ -181,7 +182,10 @@ class Exercise:
 
         That is a `Simulation` to rewind and to look into. Nothing limits the class here.
         """
-        return self._chosen(test)[0].scenario(node, seed)
+        try:
+            return self._chosen(test)[0].scenario(node, seed)
+        except Counterexample as found:
+            return found.sim
 
     def notebook(self, path: Any, *, name: str = "", seeds: Any = None) -> Path:
         """Write a notebook that nbgrader makes an assignment of; give its path.

@@ -16,6 +16,7 @@ import msgspec
 from agentflow.check import judge_running
 from agentflow.errors import AgentflowError
 from agentflow.labs.exercises.grader_side import Limits, MissingAttribute, Stopped, StudentProcess
+from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.simulation.simulation import Simulation
 
 if TYPE_CHECKING:
@@ -170,8 +171,12 @@ def _first(words: str) -> str:
 
 def _sim_in(error: BaseException) -> Any:
     """Return the simulation that a scenario had made when it failed."""
-    for frame, _ in traceback.walk_tb(error.__traceback__):
+    if isinstance(error, Counterexample):
+        return error.sim
+    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):  # a scenario may play several
         for value in frame.f_locals.values():
             if isinstance(value, Simulation):
                 return value
+            if isinstance(value, Schedule):
+                return value.sim
     return None

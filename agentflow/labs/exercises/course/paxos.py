@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+from agentflow.labs.exercises.ballots import CHOICES, PROMISES, QUORUMS, play
 from agentflow.labs.exercises.exercise import Exercise, Test
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
@@ -12,8 +13,8 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Paxos
 
-Some nodes agree on one value, while messages are lost and nodes crash and come back. Write `Paxos`: every node is proposer,
-acceptor and learner.
+Some nodes agree on one value, while nodes crash and come back, and messages are lost, overtake each other or arrive twice in a
+row. Write `Paxos`: every node is proposer, acceptor and learner.
 
 When the user of a node says a value, the node proposes it. Each node calls `ctx.decide(value)` when it knows what was chosen:
 
@@ -67,12 +68,16 @@ def _all_know(sim: Simulation, names: str = "abc", within: float = 60) -> Simula
 
 def _one_proposer(node: Any, seed: int) -> Simulation:
     sim = _nodes(node, seed)
+    if seed % 2:  # the first attempt is lost
+        sim.partition({"a"}, {"b", "c"})
     sim.tell("a", "x")
-    return _all_know(sim, within=10)
+    sim.run_for(0.1).heal()
+    return _all_know(sim, within=60 if seed % 2 else 10)
 
 
 def _several_proposers(node: Any, seed: int) -> Simulation:
-    sim = _nodes(node, seed, loss=0.1)
+    play(PROMISES, node, seed)
+    sim = _nodes(node, seed, loss=0.1, duplicate=0.1)
     for name, value in zip("abc", "xyz", strict=True):
         sim.tell(name, value)
         sim.run_for(random.Random(f"{seed}{name}").uniform(0, 0.1))
@@ -80,23 +85,34 @@ def _several_proposers(node: Any, seed: int) -> Simulation:
 
 
 def _later_proposer(node: Any, seed: int, *, restarts: bool = False) -> Simulation:
-    """Have `a` and `b` choose x; then `a` is gone, and `c` proposes y to a `b` that has not heard of the decision."""
+    """Have one node and `b` choose x; then the first is gone, and the third proposes y."""
+    first, later = "ca" if seed % 2 else "ac"
     sim = _nodes(node, seed)
-    sim.partition({"c"}, {"a", "b"})
-    sim.tell("a", "x")
-    _all_know(sim, "a", within=10)
+    sim.partition({later}, {first, "b"})
+    sim.tell(first, "x")
+    _all_know(sim, first, within=10)
     sim.partition({"a"}, {"b"}, {"c"})
-    sim.kill("a")
+    sim.kill(first)
     if restarts:
         sim.kill("b")
         sim.restart("b")
     sim.heal()
-    sim.tell("c", "y")
-    return _all_know(sim, "c")
+    sim.tell(later, "y")
+    return _all_know(sim, later)
+
+
+def _chosen_value(node: Any, seed: int) -> Simulation:
+    sim = _later_proposer(node, seed)
+    if sim.check():
+        play(CHOICES, node, seed)
+    return sim
 
 
 def _restarted_acceptor(node: Any, seed: int) -> Simulation:
-    return _later_proposer(node, seed, restarts=True)
+    sim = _later_proposer(node, seed, restarts=True)
+    if sim.check():
+        play([*PROMISES, *CHOICES], node, seed, restarts=True)
+    return sim
 
 
 def _minority(node: Any, seed: int) -> Simulation:
@@ -109,6 +125,7 @@ def _minority(node: Any, seed: int) -> Simulation:
     sim.tell("d", "y")
     _all_know(sim, "cde")
     sim.heal()
+    play(QUORUMS, node, seed)
     return sim.run_for(20)
 
 
@@ -118,10 +135,15 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     tests=[
         Test("one proposer is heard", _one_proposer, seeds=range(2)),
-        Test("two of five decide nothing", _minority, seeds=range(2)),
+        Test(
+            "two of five decide nothing",
+            _minority,
+            seeds=range(2),
+            hint="Each phase needs answers of a majority of different nodes, all for the current number.",
+        ),
         Test(
             "what is chosen stays chosen",
-            _later_proposer,
+            _chosen_value,
             points=2,
             seeds=range(2),
             hint="A proposer may learn from the promises that a value was accepted. Which one does it have to propose?",

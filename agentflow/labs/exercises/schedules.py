@@ -1,0 +1,115 @@
+"""Adversarial schedules for the tests of exercises.
+
+Law: a schedule knows a message only by its sender, its receiver and the event that caused it. So it works for every
+solution, whatever its messages are called, and it depends on nothing but the seed.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from agentflow.core.record import Record
+from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.states import waits_of
+
+__all__ = ["Counterexample", "Schedule", "slow_links"]
+
+TICK: Final = 0.0002
+"""Seconds between two deliveries: enough to order them in a picture, and too few for a timer to expire."""
+
+
+class Counterexample(AssertionError):
+    """A schedule broke a solution; `sim` is the run, which `Exercise.replay` returns."""
+
+    def __init__(self, words: str, sim: Simulation) -> None:
+        super().__init__(words)
+        self.sim = sim
+
+
+class Schedule:
+    """A simulation in which a message arrives only when the test delivers it.
+
+    Each method returns the messages that the nodes sent in response, as records of the trace.
+    """
+
+    def __init__(self, node: Any, seed: int, names: Iterable[str]) -> None:
+        self.sim = Simulation(seed=seed, nodes=dict.fromkeys(names, node))
+        self.sim.hold()
+        self.sim.run_for(0)
+        self._held: dict[int, Record] = {}
+        self._seen = 0
+        self._sent()
+
+    def held(self, source: str = "", destination: str = "") -> list[Record]:
+        """Return the messages under way, the oldest first; an empty name stands for any node."""
+        self._sent()
+        return [
+            each
+            for each in self._held.values()
+            if source in ("", each.source) and destination in ("", each.destination)
+        ]
+
+    def tell(self, name: str, message: Any) -> list[Record]:
+        """Pass a request of its user to a node."""
+        self.sim.tell(name, message)
+        return self._tick()
+
+    def deliver(self, messages: Iterable[Record], *, twice: bool = False) -> list[Record]:
+        """Deliver those of the messages that are still under way, in this order."""
+        caused = []
+        for each in messages:
+            if self._held.pop(each.message, None) is not None:
+                if twice:
+                    self.sim.duplicate(each)
+                    self.sim.deliver(each)
+                self.sim.deliver(each)
+                caused += self._tick()
+        return caused
+
+    def timeout(self, name: str) -> list[Record]:
+        """Let the next timer of a node expire, if it has one."""
+        if waits_of(self.sim._world)[name]:
+            self.sim.timeout(name)
+        return self._tick()
+
+    def restart(self, name: str) -> None:
+        """Crash a node and start it again."""
+        self.sim.kill(name)
+        self.sim.restart(name)
+        self._tick()
+
+    def _tick(self) -> list[Record]:
+        self.sim.run_for(TICK)
+        return self._sent()
+
+    def _sent(self) -> list[Record]:
+        records, self._seen = self.sim.trace.since(self._seen), self.sim.trace.next
+        assert all(each.kind != "error" for each in records), "a node raised an exception"
+        sent = [each for each in records if each.kind == "send"]
+        self._held.update((each.message, each) for each in sent)
+        for each in records:
+            if each.kind == "drop":
+                self._held.pop(each.message, None)
+        return sent
+
+
+def slow_links(sim: Simulation, names: Sequence[str], chance: random.Random, steps: int) -> Iterator[None]:
+    """Let time pass in short steps, and yield before each, while random links stall for a while.
+
+    A link keeps the order of its messages and loses none. All links work again at the end.
+    """
+    links = list(itertools.permutations(names, 2))
+    stalled: list[tuple[str, str]] = []
+    most = chance.randint(1, len(links) // 2)
+    for _ in range(steps):
+        if chance.random() < 0.3:
+            if len(stalled) == most:
+                sim.release(*stalled.pop(chance.randrange(most)))
+            stalled.append(chance.choice([each for each in links if each not in stalled]))
+            sim.hold(*stalled[-1])
+        yield
+        sim.run_for(chance.uniform(0, 0.06))
+    sim.release()
