@@ -14,6 +14,7 @@ import os
 import re
 import sys
 import sysconfig
+import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -53,14 +54,16 @@ def class_in(
     file : Path
         The file that the cells come from, in a temporary copy of the student's folder.
     seconds : float
-        The CPU time limit of a cell.
+        The CPU time limit of a cell. Once the cells have used twice as much in all, it drops to a tenth, so that a
+        notebook with many experiments still finishes before the grader ends its process.
     output : Output
         Where `print` writes. Its limit applies to each cell separately.
     """
-    shell = _start_shell(file, seconds)
+    shell = _start_shell(file)
+    slow_after = time.process_time() + 2 * seconds
     failures = []
     for number, source in enumerate(cells, 1):
-        if error := shell.run_limited(source):
+        if error := shell.run_limited(source, seconds if time.process_time() < slow_after else seconds / 10):
             failures.append((f"class {name}" not in source, number, error))
         output.forget()
     found = shell.user_ns.get(name)
@@ -84,15 +87,13 @@ def _is_script(file: Path) -> bool:
     return file.suffix.lower() == ".py"
 
 
-def _start_shell(file: Path, seconds: float) -> _GradingShell:
+def _start_shell(file: Path) -> _GradingShell:
     os.environ["IPYTHONDIR"] = str(file.parent / ".ipython")  # Not the teacher's profile and history.
     os.environ["MPLBACKEND"] = "agg"
     os.environ.pop("VIRTUAL_ENV", None)  # IPython would add its packages to sys.path.
     # Cells run so quickly that cached bytecode of a module that is written twice would look current.
     sys.dont_write_bytecode = True
-    shell: _GradingShell = _GradingShell.instance(
-        seconds=seconds, config=Config({"HistoryManager": {"enabled": False}})
-    )
+    shell: _GradingShell = _GradingShell.instance(config=Config({"HistoryManager": {"enabled": False}}))
     for each in ("check", "get"):
         setattr(agentflow.labs.exercises, each, _Placeholder(shell.note_skip))
     if _is_script(file):
@@ -113,9 +114,9 @@ class _GradingShell(_Shell):  # type: ignore[misc]
         The shell commands and installations that were skipped.
     """
 
-    def __init__(self, seconds: float, **options: Any) -> None:
+    def __init__(self, **options: Any) -> None:
         self.commands: list[str] = []
-        self._seconds = seconds
+        self._seconds = 0.0
         self._skips = 0
         self._incomplete: set[str] = set()
         """The variables whose value is missing or made up because something was skipped."""
@@ -128,13 +129,15 @@ class _GradingShell(_Shell):  # type: ignore[misc]
         asyncio.set_event_loop(self._loop)
         for name in (*_INSTALLERS, *_SCRIPTS, *_IGNORED):
             self._skip_magic(name)
+        # %%time would run its cell as one statement, which anything that is refused would end.
+        self._replace_magic("time", "cell", lambda line, cell: self.run_cell(cell).result)
 
-    def run_limited(self, source: str) -> str:
+    def run_limited(self, source: str, seconds: float) -> str:
         """Run a cell within the limits, and describe its first error, if any."""
-        self._failure = ""
+        self._failure, self._seconds = "", seconds
         importlib.invalidate_caches()  # The previous cell may have written a module.
         try:
-            with limited(self._seconds, may_sleep=True):
+            with limited(seconds, may_sleep=True):
                 self.run_cell(source, store_history=True)
         except BaseException:  # A limit can also strike between statements, in IPython's own code.
             self.showtraceback()
@@ -150,13 +153,19 @@ class _GradingShell(_Shell):  # type: ignore[misc]
             if name not in _IGNORED:
                 self.commands.append(f"{name} {line}".strip())
 
+        self._replace_magic(name, "line_cell", skip)
+
+    def _replace_magic(self, name: str, kind: str, function: Callable[..., Any]) -> None:
         # IPython 9 loads its magics on first use, which would overwrite the replacement.
         if self.find_line_magic(name) or self.find_cell_magic(name):
-            self.register_magic_function(skip, "line_cell", name)
+            self.register_magic_function(function, kind, name)
 
     def _run_in_loop(self, cell: Coroutine[Any, Any, Any]) -> Any:
         # Waiting uses no CPU time, so it needs a timeout of its own.
-        return self._loop.run_until_complete(asyncio.wait_for(cell, self._seconds))
+        task = self._loop.create_task(cell)
+        while not self._loop.run_until_complete(asyncio.wait([task], timeout=self._seconds))[0]:
+            task.cancel()
+        return task.result()
 
     # --- methods of InteractiveShell ----------------------------------------------------------------------
 
@@ -177,10 +186,13 @@ class _GradingShell(_Shell):  # type: ignore[misc]
         return False
 
     def _is_due_to_grading(self, node: ast.stmt) -> bool:
-        """Return whether a limit, or a package or extension that is not installed here, explains the last error."""
+        """Return whether the last error comes from a limit, or from something that Jupyter has and this shell lacks."""
+        error = self._error
         is_magic = any(getattr(each, "attr", "") == "run_line_magic" for each in ast.walk(node))
-        is_not_installed = isinstance(self._error, ImportError) and bool(self.commands)
-        return is_magic or is_not_installed or isinstance(self._error, Stopped)
+        is_not_installed = isinstance(error, ImportError) and bool(self.commands)
+        needs_kernel = isinstance(error, AttributeError) and isinstance(error.obj, _GradingShell | Output)
+        is_limit = isinstance(error, Stopped | asyncio.CancelledError)
+        return is_magic or is_not_installed or needs_kernel or is_limit
 
     def should_run_async(self, raw_cell: str, **options: Any) -> bool:
         """Return whether a cell needs the event loop. In Jupyter it always runs, but `asyncio.run` needs it stopped."""

@@ -139,6 +139,8 @@ def test_what_the_grader_skips_or_refuses_does_not_end_its_cell(tmp_path):
         f"os.system({touch!r})",
         "%pip install --no-index nowhere\nimport nowhere\nnowhere.configure()",
         "%load_ext nowhere",
+        "%%time\ninput()",
+        "kernel = get_ipython().kernel",
         "%matplotlib widget",
         "%timeit -n 1000000000 os.getcwd()",
         "name = input()\ngreeting = 'hello ' + name\nprint(greeting)",
@@ -160,8 +162,14 @@ def test_what_the_grader_skips_or_refuses_does_not_end_its_cell(tmp_path):
 
 
 @pytest.mark.long
-def test_a_cell_that_awaits_for_ever_does_not_stop_the_next(tmp_path):
-    assert graded(tmp_path, ["import asyncio\nawait asyncio.Event().wait()", "class Node: pass"]).passed.all()
+def test_waiting_for_ever_does_not_hide_the_class(tmp_path):
+    wait = "await asyncio.Event().wait()"
+    assert graded(tmp_path, [f"import asyncio\n{wait}\n{wait}\nclass Node: pass"]).passed.all()
+
+
+@pytest.mark.long
+def test_many_slow_experiments_do_not_use_up_the_time_of_the_notebook(tmp_path):
+    assert graded(tmp_path, [*["while True: pass"] * 31, "class Node: pass"]).passed.all()
 
 
 def test_the_reason_names_the_error_in_the_cell_of_the_class_and_what_was_not_run(tmp_path):
