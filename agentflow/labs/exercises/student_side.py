@@ -1,7 +1,6 @@
-"""The process in which a student's nodes live: it is told of one event at a time and says what the node did.
+"""The process that runs a student's nodes: it receives one event at a time and reports what the node did.
 
-Law: nothing here knows of a test, a seed, the other nodes' state or how the run goes on. What the grader says is a name,
-a message, the time.
+Law: this process never learns a test, a seed or how the run continues. The grader sends only names, messages and the time.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ __all__ = ["serve"]
 
 
 class Nodes:
-    """The student's nodes, by numbers that the grader chose.
+    """The student's nodes, indexed by numbers that the grader assigns.
 
     Parameters
     ----------
     seconds : float
-        How long a callback may compute.
+        The CPU time limit of a callback.
     output : int
         How many characters they may print.
     """
@@ -45,7 +44,7 @@ class Nodes:
     # --- the class ----------------------------------------------------------------------------------------
 
     def take(self, pickled: bytes) -> None:
-        """Take the class from its pickle."""
+        """Load the class from its pickle."""
         self.make = loads_there(pickled)
         self.common = CommonThings(self.make)
 
@@ -60,7 +59,7 @@ class Nodes:
         return wrong
 
     def shared(self) -> str:
-        """Return the name of something that all nodes have and one of them changed."""
+        """Return the name of a variable that all nodes share and one of them changed, and reset it."""
         self.output.forget()
         name = self.common.changed()
         self.common.restore()
@@ -78,7 +77,7 @@ class Nodes:
         chance: Any,
         stable: dict[Any, Any],
     ) -> Any:
-        """Begin a life of a node."""
+        """Start or restart a node."""
         rng = random.Random()
         rng.setstate(chance)
         stored: dict[Any, Any] = {}
@@ -99,7 +98,7 @@ class Nodes:
     ) -> Any:
         """Call a callback of a node, or of a copy that gets the number `after`.
 
-        `known` are the time, the other nodes and the timers; a node that crashes learns nothing more.
+        `known` holds the time, the peers and the timers. It is None for a crash.
         """
         machine = self.machines[number]
         if after != number:
@@ -119,12 +118,12 @@ class Nodes:
         return self._done(after)
 
     def forget(self, numbers: list[int]) -> None:
-        """Let go of nodes that nobody asks for any more."""
+        """Free nodes that the grader has no reference to."""
         for number in numbers:
             self.machines.pop(number, None)
 
     def _done(self, number: int) -> Any:
-        """Say what the node did: effects, timers, attributes, whether it failed, and what it printed."""
+        """Return the node's effects, timers and attributes, whether it failed, and what it printed."""
         machine = self.machines[number]
         effects, machine.ctx._effects = machine.ctx._effects, []
         said: list[tuple[Any, ...]] = []
@@ -152,8 +151,8 @@ class Nodes:
 
 
 def serve() -> None:
-    """Answer the grader until it has no more to ask."""
-    # The nodes have no part in the conversation: what they read and write are other files.
+    """Answer the grader's requests until it closes the pipe."""
+    # The pipes move to other descriptors, so that a node's input and output cannot corrupt the protocol.
     inlet, outlet = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
     with open(os.devnull, "r+b") as nowhere:
         for number in (0, 1, 2):
@@ -168,7 +167,7 @@ def serve() -> None:
         try:
             answer = ("", getattr(nodes, what)(*args))
             data = _told(answer)
-        except BaseException as error:  # also one that means to end the process
+        except BaseException as error:  # SystemExit too
             data = dumps_there((f"{type(error).__name__}: {error}", None))
         outlet.write(len(data).to_bytes(4, "big") + data)
         outlet.flush()
@@ -180,7 +179,7 @@ def _heard(inlet: BinaryIO) -> Any:
 
 
 def _told(answer: tuple[str, Any]) -> bytes:
-    """Write an answer; attributes that are no data are named in it."""
+    """Serialize an answer. An attribute that cannot be serialized is replaced by the name of its type."""
     try:
         return dumps_there(answer)
     except Exception:
