@@ -128,12 +128,17 @@ def traceback_of(places: Iterable[Place]) -> TracebackType | None:
 def _link_at(place: Place) -> TracebackType:
     """Make a function fail at exactly this place, so that a traceback shows this line of the source."""
     function = FunctionType(_code_at(place), {"__name__": place.module, "__file__": place.file})
+    (link,) = _failing(function)
+    assert link is not None, "the code raises"
+    return link
+
+
+def _failing(function: FunctionType) -> Iterator[TracebackType | None]:
+    """Yield where a function raises. A frame keeps its callers alive, with their variables, but not beyond a generator."""
     try:
         function()
     except ZeroDivisionError as error:
-        link = error.__traceback__ and error.__traceback__.tb_next
-    assert link is not None, "the code raises"
-    return link
+        yield error.__traceback__ and error.__traceback__.tb_next
 
 
 def _code_at(place: Place) -> CodeType:

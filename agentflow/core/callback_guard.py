@@ -50,15 +50,23 @@ class Guard:
         finally:
             if self.is_stopping:
                 try:
-                    self.finish_stop()
+                    stopped = self.finish_stop()
                 except Interrupt:  # one that was still pending when the function ended
-                    self.finish_stop()
+                    stopped = self.finish_stop()
+                if stopped is not None:
+                    try:
+                        raise stopped from None
+                    finally:
+                        del (
+                            stopped
+                        )  # a cycle through this frame would keep all that the callback has allocated
 
     def wake(self) -> None:
         """Note that a call is about to begin."""
 
-    def finish_stop(self) -> None:
-        """Raise `CallbackStopped` if the call that has just ended is the interrupted one."""
+    def finish_stop(self) -> CallbackStopped | None:
+        """Return the exception for the call that has just ended, if it is an interrupted one."""
+        return None
 
     def inspect(self, kind: type) -> None:
         """Look for mistakes in the class of a node that was just made."""

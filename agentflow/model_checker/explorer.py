@@ -22,6 +22,7 @@ from agentflow.model_checker.search_result import Search
 from agentflow.model_checker.shorten import shortened, told_in_order
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import Symmetry
+from agentflow.runtime.slow_call import memory_bytes
 from agentflow.simulation.in_processes import in_processes
 
 __all__ = ["Explorer"]
@@ -81,10 +82,11 @@ class Explorer:
     ) -> None:
         self.space, self.seed, self.liveness = space, seed, liveness
         self.result, self.processes, self.symmetry = result, processes, symmetry
-        # By the processor's time, a busy machine finds what a quiet one does. Others' time counts only by the clock.
-        self.clock = time.monotonic if processes > 1 else getattr(time, "thread_time", time.monotonic)
+        # By the processor's time, a busy machine finds what a quiet one does. Others' time, and sleep, count only by the clock.
+        by_clock = processes > 1 or space.locals.guard.has_waits
+        self.clock = time.monotonic if by_clock else getattr(time, "thread_time", time.monotonic)
         self.begun, self.seconds = self.clock(), seconds
-        self.most = _memory() + memory
+        self.most = memory_bytes() + memory
         self.progress = Progress(result)
 
     def run(self, depth: int | None, states: int) -> Exploration:
@@ -110,7 +112,7 @@ class Explorer:
 
         def enough(looked: Search) -> bool:
             self.progress.say(lambda: f"{looked.states:,} states, depth {looked.depth}")
-            return self._is_over(until) or _memory() > self.most
+            return self._is_over(until) or memory_bytes() > self.most
 
         result = self.result
         looked = search(self.space, depth=depth, states=states, enough=enough, symmetry=self.symmetry)
@@ -206,12 +208,3 @@ class Walks:
             if wander(self._space, f"{self._seed}/{number}").complaint:
                 return number
         return -1
-
-
-def _memory() -> int:
-    """Return the bytes that this process has in memory; 0 where the system does not tell."""
-    try:
-        import psutil
-    except ImportError:  # in a browser
-        return 0
-    return psutil.Process().memory_info().rss

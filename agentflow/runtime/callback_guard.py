@@ -62,11 +62,17 @@ class CallbackGuard(Guard):
     ----------
     is_live : bool
         Whether the nodes run in real time: then nothing is replayed, and a callback that waits gets no warning.
+
+    Attributes
+    ----------
+    has_waits : bool
+        Whether a callback is known to wait in real time, which a budget of processor time does not count.
     """
 
     def __init__(self, *, is_live: bool = False) -> None:
         super().__init__()
         self.is_idle = True
+        self.has_waits = False
         self._is_live = is_live
         self._stops: dict[tuple[str, int], dict[str, _Stop]] = {}
         """By loop and event, the calls that were stopped."""
@@ -108,6 +114,7 @@ class CallbackGuard(Guard):
         if kind in self._inspected or kind in _faultless:
             return
         unused, waits = never_called(kind, tuple(others)), waits_of(kind)
+        self.has_waits |= bool(waits)
         if not unused and not waits:
             _faultless.add(kind)
         for mistake in unused if self._is_live else unused + waits:
@@ -131,17 +138,17 @@ class CallbackGuard(Guard):
             self._cpu_clock[thread] = time.pthread_getcpuclockid(thread)
         WATCHDOG.watch(self)
 
-    def finish_stop(self) -> None:
-        """Raise `CallbackStopped` if the call that has just ended is the interrupted one."""
+    def finish_stop(self) -> CallbackStopped | None:
+        """Return the exception for the call that has just ended, if it is an interrupted one."""
         frame = sys._getframe(1)
         with _stopping:
             if frame not in self._interrupted:
-                return
+                return None
             interruption, stop = self._interrupted[frame]
             interruption.end()
             del self._interrupted[frame]
             self.is_stopping = bool(self._interrupted)
-        raise CallbackStopped(stop.text).with_traceback(traceback_of(stop.places)) from None
+        return CallbackStopped(stop.text).with_traceback(traceback_of(stop.places))
 
     # --- in the watchdog's thread ---------------------------------------------------------------------
 
@@ -156,7 +163,8 @@ class CallbackGuard(Guard):
         before, self._slow = self._slow, {}
         for thread, innermost in stacks().items() if was_idle or before else ():
             for frame, stack in self._calls(innermost):
-                call = self._slow[frame] = before.pop(frame, None) or SlowCall(frame, self._cpu_of(thread))
+                call = before.pop(frame) if frame in before else SlowCall(frame, self._cpu_of(thread))
+                self._slow[frame] = call
                 if stack:
                     self._examine(thread, frame, call, stack)
         for call in before.values():
@@ -195,7 +203,7 @@ class CallbackGuard(Guard):
             self._warn_of_wait(call)
         loop = call.endless(functools.partial(self._share, call))
         if loop is not None:
-            stop = _Stop(_explanation(call.limit_s), call.places(loop))
+            stop = _Stop(_explanation(call), call.places(loop))
             if not self._is_live:
                 stop = self._stops.setdefault(loop.source, {}).setdefault(call.event, stop)
             self._interrupt(thread, frame, stack[0], stop)
@@ -221,6 +229,7 @@ class CallbackGuard(Guard):
             self.is_stopping = bool(self._interrupted)
 
     def _warn_of_wait(self, call: SlowCall) -> None:
+        self.has_waits = True
         frame = call.own[-1]
         code = frame.f_code
         try:
@@ -239,11 +248,12 @@ def _wake_up(frame: FrameType | None) -> None:
             waiter.release()
 
 
-def _explanation(limit_s: float) -> str:
-    limits = f"{limit_s:g} s or {LIMIT_BYTES / 1e9:g} GB" if limit_s == LIMIT_S else f"{limit_s:g} s"
+def _explanation(call: SlowCall) -> str:
+    """One text for time and memory: which limit an endless loop reaches first differs from run to run."""
+    memory = f" and {LIMIT_BYTES / 1e9:g} GB" if call.limit_s == LIMIT_S else ""
     return (
-        "the callback did not return (an endless loop? No message arrives while it runs: go on in on_message, or in "
-        f"on_timer after ctx.set_timer. If it needs more than {limits}, set callback_seconds in its class)"
+        f"{call.name} did not return (an endless loop? No message arrives while a callback runs, so return and wait with "
+        f"ctx.set_timer. callback_seconds in the class raises the limit of {call.limit_s:g} s{memory})"
     )
 
 

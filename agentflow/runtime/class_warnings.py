@@ -75,7 +75,13 @@ def never_called(kind: type, others: Collection[type] = ()) -> list[Mistake]:
     found = []
     for name, meant in suspects.items():
         method = inspect.unwrap(methods[name])
-        if name not in reached.names and not _is_named(name, strings) and not _is_listed(methods[name], kind):
+        is_handler = _may_handle_a_type(name, method) and name.removeprefix("on_") in strings
+        if (
+            not is_handler
+            and name not in reached.names
+            and not _is_named(name, strings)
+            and not _is_listed(methods[name], kind)
+        ):
             text = f"{kind.__name__}.{name} is never called: it is not a callback. Did you mean {signature(meant)}?"
             code = method.__code__
             found.append(Mistake(text, code.co_filename, code.co_firstlineno, method.__globals__))
@@ -91,11 +97,10 @@ def _meant_by(name: str, method: FunctionType, methods: Collection[str]) -> str:
     takes_ctx = bool({"ctx", "context"} & set(parameters))
     word = name[2:].lstrip("_")
     near = difflib.get_close_matches(word.lower().replace("_", ""), _MEANT, 1, 0.8)
-    meant = _MEANT[near[0]] if near else ""
+    meant = _MEANT[near[0]] if near else "on_timer" if word.endswith(("_timeout", "_timer")) else ""
     if not _LOOKS_LIKE_A_CALLBACK.match(name):
         return meant if takes_ctx else ""  # `onstart`, but not `once`
-    if name.startswith("on_") and (len(parameters) >= 3 or code.co_flags & inspect.CO_VARARGS):
-        # It can handle the messages of a type, which may have any name.
+    if _may_handle_a_type(name, method):
         is_general = meant == "on_message" and meant not in methods and word.islower()
         return meant if is_general else ""
     if name.startswith("on_") and not word.islower() and not meant:
@@ -103,11 +108,16 @@ def _meant_by(name: str, method: FunctionType, methods: Collection[str]) -> str:
     return meant or (_BY_ARGUMENTS.get(len(parameters), "") if takes_ctx else "")
 
 
+def _may_handle_a_type(name: str, method: FunctionType) -> bool:
+    """Whether a method can be called for the messages of a type, which may have any name."""
+    code = inspect.unwrap(method).__code__
+    return name.startswith("on_") and bool(code.co_argcount > 3 or code.co_flags & inspect.CO_VARARGS)
+
+
 def _is_named(name: str, strings: Collection[str]) -> bool:
-    """Whether a string names a method: as the type of a message, or for `getattr(self, "on_" + state)`."""
-    return name.removeprefix("on_") in strings or any(
-        len(each) > 1 and name.startswith(each.partition("{")[0].partition("%")[0] or " ") for each in strings
-    )
+    """Whether a string names a method, or its beginning, as in `getattr(self, "on_" + state)`."""
+    beginnings = (re.split("[{%]", each)[0] for each in strings)
+    return name in strings or any(each.endswith("_") and name.startswith(each) for each in beginnings)
 
 
 def _constants_of(kind: type, reached: Reachable) -> Iterator[str]:
@@ -139,7 +149,7 @@ def waits_of(kind: type) -> list[Mistake]:
         if not is_ours(file) and not is_library(file):
             variables = variables_of(function)
             for code in codes_of(function.__code__):
-                for line, call in waits_in(code, variables).items():
+                for line, call in waits_in(code, function.__globals__, variables).items():
                     found.append(waiting(function.__qualname__, call, file, line, function.__globals__))
     return found
 

@@ -24,7 +24,6 @@ _WAITS: Final = {
     ("asyncio.tasks", "sleep"): "asyncio.sleep",
     ("select", "select"): "select.select",
 }
-_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
 
 
 class Reachable:
@@ -73,7 +72,7 @@ class Reachable:
         for code in codes_of(function.__code__):
             self.names.update(code.co_names)
             self.strings.update(_strings(code.co_consts))
-            for _, value in _referenced(code, variables):
+            for _, value in _referenced(code, function.__globals__, variables):
                 if type(value) is FunctionType and _is_users(value):
                     self._add(value)
                 elif type(value) is not ModuleType:
@@ -90,6 +89,7 @@ def methods_of(kind: type) -> Iterator[tuple[str, FunctionType]]:
     for base in kind.__mro__:
         for name, value in vars(base).items():
             method = value.__func__ if type(value) in (staticmethod, classmethod) else value
+            method = method.fget if type(method) is property else method
             if type(method) is FunctionType:
                 yield name, method
                 if type(inner := inspect.unwrap(method)) is FunctionType and inner is not method:
@@ -105,9 +105,9 @@ def codes_of(code: CodeType) -> Iterator[CodeType]:
 
 
 def variables_of(function: FunctionType) -> dict[str, Any]:
-    """Return the variables that have a value before a function is called: global ones, its closure, its defaults."""
+    """Return the variables that have a value before a function is called: its closure and its defaults."""
     code = function.__code__
-    variables = dict(function.__globals__)
+    variables = {}
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # it has no value yet
             variables[name] = cell.cell_contents
@@ -115,16 +115,20 @@ def variables_of(function: FunctionType) -> dict[str, Any]:
     return variables | dict(zip(reversed(parameters), reversed(function.__defaults__ or ()), strict=False))
 
 
-def waits_in(code: CodeType, variables: Mapping[str, Any]) -> dict[int, str]:
+def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]) -> dict[int, str]:
     """Return the lines of some code that wait in real time, each with the name of what it calls.
+
+    `module` has its global variables, and `variables` its other ones, as far as they are known.
 
     Examples
     --------
     >>> import time
-    >>> waits_in(compile("x = 1; nap(x)", "", "exec"), {"nap": time.sleep})
+    >>> waits_in(compile("x = 1; nap(x)", "", "exec"), {"nap": time.sleep}, {})
     {1: 'time.sleep'}
     """
-    return {line: name for line, value in _referenced(code, variables) if (name := _name_of_wait(value))}
+    return {
+        line: name for line, value in _referenced(code, module, variables) if (name := _name_of_wait(value))
+    }
 
 
 def _name_of_wait(value: Any) -> str:
@@ -140,20 +144,25 @@ def _name_of_wait(value: Any) -> str:
     return ""
 
 
-def _referenced(code: CodeType, variables: Mapping[str, Any]) -> Iterator[tuple[int, Any]]:
+def _referenced(
+    code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]
+) -> Iterator[tuple[int, Any]]:
     """Yield the lines and values of the variables, and of their attributes, that some code reads."""
     imported: dict[str, Any] = {}
-    module = value = None
+    source = value = None
     is_importing = False
     for line, operation, name in _instructions(code):
         if operation == "IMPORT_NAME":
-            module = value = sys.modules.get(name)
+            source = value = sys.modules.get(name)
         elif operation == "IMPORT_FROM":
-            value = inspect.getattr_static(module, name, None)
+            value = inspect.getattr_static(source, name, None)
         elif operation.startswith("STORE_") and is_importing:
             imported[name] = value
-        elif operation.startswith(_LOADS):
-            value = imported.get(name, variables.get(name, vars(builtins).get(name)))
+        elif operation in ("LOAD_GLOBAL", "LOAD_NAME"):
+            value = module.get(name, vars(builtins).get(name))
+            yield line, value
+        elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")):
+            value = imported.get(name, variables.get(name))
             yield line, value
         elif operation in ("LOAD_ATTR", "LOAD_METHOD") and value is not None:
             value = inspect.getattr_static(value, name, None)

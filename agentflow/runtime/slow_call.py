@@ -11,8 +11,8 @@ import functools
 import inspect
 import linecache
 import math
-import time
 from collections.abc import Callable, Sequence
+from time import monotonic
 from types import FrameType, TracebackType
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from agentflow.numeric import seconds
 from agentflow.runtime.node_code import waits_in
 from agentflow.tracebacks import Place, is_library, is_ours, places_of
 
-__all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall"]
+__all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall", "memory_bytes"]
 
 LIMIT_S: Final = 3.0
 """How long one loop in a callback may compute or sleep, unless the class has `callback_seconds`."""
@@ -77,6 +77,8 @@ class SlowCall:
 
     Attributes
     ----------
+    name : str
+        The name of the callback.
     event : str
         What tells this call from others, and is the same when the run is repeated.
     spent_s, waited_s : float
@@ -90,21 +92,25 @@ class SlowCall:
     """
 
     def __init__(self, frame: FrameType, cpu: Callable[[], float]) -> None:
-        self.event = _event_of(frame)
+        function, args = frame.f_locals["function"], frame.f_locals["args"]
+        self.name = (
+            "__init__" if isinstance(function, type) else getattr(function, "__name__", "the callback")
+        )
+        self.event = _event_of(function, args)
         self.spent_s = self.waited_s = 0.0
         self.wait = ""
         self.own: list[FrameType] = []
         self.limit_s = LIMIT_S
         self._cpu = cpu
-        self._clocks = (cpu(), time.monotonic())
+        self._clocks = (cpu(), monotonic())
         self._samples = 0
-        self._bytes = _memory()
+        self._bytes = memory_bytes()
         self._entered: dict[tuple[FrameType, Loop], tuple[float, int]] = {}
         """The loops that it is in, each with the time spent and the samples taken when it was first seen there."""
 
     def sample(self, stack: Sequence[FrameType]) -> None:
         """Take a sample: the frames below that of `Guard.call`, the outermost first."""
-        before, self._clocks = self._clocks, (self._cpu(), time.monotonic())
+        before, self._clocks = self._clocks, (self._cpu(), monotonic())
         computed, passed = (now - then for now, then in zip(self._clocks, before, strict=True))
         self._samples += 1
         if any(_module_of(frame).partition(".")[0] in _DEBUGGERS for frame in stack):
@@ -137,7 +143,7 @@ class SlowCall:
         return None
 
     def _is_too_large(self) -> bool:
-        return self.limit_s == LIMIT_S and _memory() - self._bytes > LIMIT_BYTES
+        return self.limit_s == LIMIT_S and memory_bytes() - self._bytes > LIMIT_BYTES
 
     def places(self, loop: Loop) -> tuple[Place, ...]:
         """Return the traceback that ends at the first line of a loop: where in it the call is at the moment is chance."""
@@ -146,11 +152,12 @@ class SlowCall:
             trace = TracebackType(trace, frame, frame.f_lasti, _line_of(frame))
         *outer, last = places_of(trace)
         line = loop.source[1] or last.line
-        return (*outer, last._replace(line=line, end_line=line, column=-1, end_column=-1))
+        text = linecache.getline(last.file, line).rstrip().encode()
+        column = len(text) - len(text.lstrip())
+        return (*outer, last._replace(line=line, end_line=line, column=column, end_column=len(text)))
 
 
-def _event_of(frame: FrameType) -> str:
-    function, args = frame.f_locals["function"], frame.f_locals["args"]
+def _event_of(function: object, args: Sequence[object]) -> str:
     parts = [f"{each.id} at {each.now}" if isinstance(each, Context) else brief(each, 200) for each in args]
     return f"{getattr(function, '__qualname__', '')}({', '.join(parts)})"
 
@@ -172,7 +179,7 @@ def _wait_of(frame: FrameType) -> str:
     """Return the name of what the innermost frame waits in. A person may take any time to answer `input`."""
     if (_module_of(frame), frame.f_code.co_name) in _BLOCKING:
         return f"{_module_of(frame)}.{frame.f_code.co_qualname}"
-    call = waits_in(frame.f_code, {**frame.f_globals, **frame.f_locals}).get(_line_of(frame), "")
+    call = waits_in(frame.f_code, frame.f_globals, frame.f_locals).get(_line_of(frame), "")
     return "" if call == "input" else call
 
 
@@ -218,7 +225,10 @@ def _loops_in(source: str) -> list[tuple[int, int, int]] | None:
     return spans if source else None
 
 
-def _memory() -> int:
-    import psutil
-
+def memory_bytes() -> int:
+    """Return the bytes that this process has in memory; 0 where psutil is missing."""
+    try:
+        import psutil
+    except ImportError:
+        return 0
     return psutil.Process().memory_info().rss

@@ -84,16 +84,18 @@ class Watchdog:
 
 
 def stacks_of_threads() -> Mapping[int, FrameType]:
-    """Return the innermost frame of each thread."""
+    """Return the innermost frame of each other thread."""
     # Before Python 3.11.8, a garbage collection inside this call can deadlock (gh-106883).
     pauses = sys.version_info < (3, 11, 8) and gc.isenabled()
     if pauses:
         gc.disable()
     try:
-        return sys._current_frames()
+        frames = sys._current_frames()
     finally:
         if pauses:
             gc.enable()
+    del frames[threading.get_ident()]  # a cycle, which would keep the variables of all threads alive
+    return frames
 
 
 class Interruption:

@@ -24,6 +24,7 @@ from agentflow.cluster.tables.elections import candidacies
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated
+from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
 from agentflow.simulation.in_processes import in_processes
 from agentflow.tracebacks import level_of_caller, text_of
@@ -241,8 +242,7 @@ def trials(
     if count < 1:
         raise InvalidConfig(f"processes must be a whole number ≥ 1, not {processes!r}", field="processes")
     if count == 1:
-        for seed in seeds:
-            yield try_seed(scenario, seed, properties, measure)
+        yield from _each(scenario, properties, measure, seeds)
         return
     order = list(seeds)
     chunks = [order[at : at + CHUNK] for at in range(0, len(order), CHUNK)]
@@ -256,7 +256,21 @@ def _several(
     measure: Measure | None,
     seeds: Sequence[int],
 ) -> list[Trial]:
-    return [try_seed(scenario, seed, properties, measure) for seed in seeds]
+    return list(_each(scenario, properties, measure, seeds))
+
+
+def _each(
+    scenario: Callable[[int], Simulation],
+    properties: Sequence[Property],
+    measure: Measure | None,
+    seeds: Iterable[int],
+) -> Generator[Trial, None, None]:
+    """Try seeds with one guard, so that an endless callback does not take its full time limit for every seed."""
+    guard = CallbackGuard()
+    for seed in seeds:
+        with guard.shared():
+            trial = try_seed(scenario, seed, properties, measure)
+        yield trial
 
 
 def sweep(

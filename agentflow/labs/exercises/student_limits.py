@@ -18,6 +18,8 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final
 
+from agentflow.runtime.class_warnings import NO_INPUT, no_waiting
+
 __all__ = ["Output", "Stopped", "keep_memory_to", "limited", "set_limits"]
 
 _STARTS_PROCESSES: Final = frozenset(
@@ -123,7 +125,7 @@ def _watch(event: str, args: tuple[Any, ...]) -> None:
     if _State.seconds and event in _STARTS_PROCESSES:
         raise Stopped(f"a node may not start a process ({event})")
     if _State.seconds and event == "builtins.input":
-        raise Stopped("a node cannot ask for input; its user speaks to it in on_local")
+        raise Stopped(NO_INPUT)
 
 
 _slept: Final = time.sleep
@@ -134,9 +136,7 @@ def _sleep(seconds: float) -> None:
     if threading.current_thread() is not threading.main_thread():
         _slept(seconds)
     elif _State.seconds and not _State.may_sleep:
-        raise Stopped(
-            "a callback may not wait (time.sleep); set a timer with ctx.set_timer and go on in on_timer"
-        )
+        raise Stopped(no_waiting("time.sleep"))
 
 
 def keep_memory_to(megabytes: int) -> None:
