@@ -27,7 +27,9 @@ A trace of Raft, from `judge_raft` in `raft.py`:
 
 A history, from `check_linearizable`:
 
-1. `History.partition` splits it by key; `history_rows.py` reads tables and csv rows.
+1. `history_rows.py` reads tables, with `history_columns.py` and `history_events.py`; `own_history.py` reads the requests
+   of nodes, with `history_requests.py`. `history_meaning.py` interprets the answers for the model, and `by_key` splits
+   the operations.
 2. `OrderSearch` looks for an order of each key's operations, in turns and within a budget of steps. `key_values.py`,
    with `appends.py` and `intervals.py`, makes it fast for keys and registers; other models use `ModelProblem`.
 3. Where there is no order, `explain.explained` looks for the few operations that show it.

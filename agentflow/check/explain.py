@@ -13,7 +13,7 @@ import msgspec
 
 from agentflow.check.history import FOREVER, Operation, brief
 from agentflow.check.key_values import ValueProblem
-from agentflow.check.models import KeyValue, Model, reads_of
+from agentflow.check.models import Model, is_key_value, reads_of
 from agentflow.check.search import ModelProblem, OrderSearch, arrange
 from agentflow.check.shrink import ddmin
 from agentflow.check.verdict import Verdict, violated
@@ -25,7 +25,7 @@ EFFORT = 400_000
 def search_for(operations: Sequence[Operation], model: Model) -> OrderSearch:
     """Make the search for an order of one object's operations."""
     arranged = arrange(operations, model)
-    if isinstance(model, KeyValue) and type(model).apply is KeyValue.apply:
+    if is_key_value(model):
         return OrderSearch(arranged, ValueProblem(arranged, model))
     return OrderSearch(arranged, ModelProblem(arranged, model))
 

@@ -29,7 +29,9 @@ from typing import Any
 import msgspec
 
 from agentflow import numeric
+from agentflow.check.history_fields import Caveats, fields_of, one_of
 from agentflow.check.history_rows import blank, instant, rows_of
+from agentflow.check.models import KeyValue
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
 
@@ -159,14 +161,16 @@ class History:
     ----------
     operations : iterable of Operation or dict, or a DataFrame
         The operations known so far, in any order. The keys of a dict, and the columns of a table, are the fields of
-        `Operation`; times may be instants, as text too. Blank rows are skipped.
+        `Operation`; times may be instants, as text too. Blank rows are skipped. A column such as `status`, `ok` or `error`
+        says how each operation ended, and a `cas` may have `from` and `to`, or `old` and `new`. Jepsen's events, with
+        `process`, `type`, `f` and `value`, are accepted too.
     whole : bool
         Whether it has everything from the beginning; if not, the first values of the objects are not known.
 
     Raises
     ------
     InvalidConfig
-        If a row is not an operation; the message names it and the column.
+        If a row is not an operation, or an unknown column could change the verdict; the message names them.
 
     Examples
     --------
@@ -187,10 +191,13 @@ class History:
         self, operations: Iterable[Operation | Mapping[str, Any]] | Any = (), *, whole: bool = True
     ) -> None:
         self.whole = whole
+        self.caveats: Caveats = (
+            msgspec.structs.replace(operations.caveats) if isinstance(operations, History) else Caveats()
+        )
         self._operations: list[Operation | None] = []
         self._open: dict[Hashable, int] = {}
         self._clock = 0.0
-        for operation in sorted(_operations(operations), key=lambda each: each.invoked):
+        for operation in sorted(_operations(operations, self.caveats), key=lambda each: each.invoked):
             self._operations.append(operation)
             ends = (operation.invoked, operation.returned)
             self._clock = max(self._clock, *(end + 1 for end in ends if end != FOREVER))
@@ -311,6 +318,8 @@ class History:
         kind, payload = record.kind, record.payload
         if kind not in _TOLD or payload is None:
             return
+        if isinstance(payload, Mapping):
+            payload = self._completed(record, fields_of(payload))
         process = field_of(payload, "process")
         process = record.node if process is None else process
         op = field_of(payload, "op")
@@ -331,6 +340,14 @@ class History:
         else:
             self.unknown(process, op=op)
 
+    def _completed(self, record: Record, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields of a payload that is a mapping, with `value` as its argument or result."""
+        name = "argument" if record.kind == "invoke" else "result"
+        value = one_of(fields, (name, "value"))
+        if record.kind == "invoke" and not value and fields.get("function") in KeyValue.writes:
+            self.caveats.object_to(f"record {record.seq} is a write without an 'argument'; give it one", name)
+        return {**fields, name: value[0]} if value else fields
+
     # --- reading ----------------------------------------------------------------------------------------
 
     def __iter__(self) -> Iterator[Operation]:
@@ -350,14 +367,24 @@ class History:
         A history of independent objects is linearizable iff each object's part is (Herlihy and Wing
         1990, theorem 1: locality).
         """
-        parts: dict[Any, list[Operation]] = {}
-        for operation in self:
+        return by_key(self)
+
+
+def by_key(operations: Iterable[Operation]) -> dict[Any, list[Operation]]:
+    """Group operations by key, in the order of first use."""
+    parts: dict[Any, list[Operation]] = {}
+    for operation in operations:
+        try:
             parts.setdefault(operation.key, []).append(operation)
-        return parts
+        except TypeError:
+            raise InvalidConfig(
+                f"{operation}: its key is not hashable; use a string, a number or a tuple", field="key"
+            ) from None
+    return parts
 
 
-def _operations(source: Any) -> Iterator[Operation]:
-    for place, row in rows_of(source):
+def _operations(source: Any, caveats: Caveats) -> Iterator[Operation]:
+    for place, row in rows_of(source, caveats):
         operation = Operation(**row) if isinstance(row, dict) else row
         if not isinstance(operation, Operation):
             raise InvalidConfig(

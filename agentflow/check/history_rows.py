@@ -12,16 +12,17 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from agentflow import numeric
+from agentflow.check.history_columns import COLUMNS, completed_rows
+from agentflow.check.history_events import EVENT_LAYOUT, are_event_columns, paired
+from agentflow.check.history_fields import CAS_FIELDS, Caveats, words_of
 from agentflow.core.scheduling.check_settings import nearest
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.grids import grid_of, grid_of_records
-from agentflow.user_files.header import Layout
+from agentflow.user_files.header import TITLE_ROWS_MAX, Layout
 from agentflow.user_files.tables import Fit, Table, read_table
 from agentflow.user_files.text import folded
 
-__all__ = ["COLUMNS", "blank", "instant", "rows_of"]
-
-COLUMNS: Final = ("process", "function", "argument", "result", "invoked", "returned", "key")
+__all__ = ["blank", "instant", "rows_of"]
 
 _NOTHING: Final = frozenset({"", "nan", "nat", "none", "null", "na", "<na>"})
 """What programs write into an empty cell."""
@@ -30,7 +31,7 @@ _SPAN: Final = re.compile(r"(?:(-?\d+) days?,? ?)?(?:\+?(\d+):(\d\d):(\d\d(?:\.\
 
 
 def _column_of(heading: str) -> str | None:
-    name = folded(heading).lower()
+    name = re.sub(r"\.\d+$", "", folded(heading).lower())  # pandas reads a second `key` as `key.1`
     return name if name in COLUMNS else None
 
 
@@ -42,6 +43,7 @@ _LAYOUT: Final = Layout(
     numbers=("invoked", "returned"),
     verbatim=("argument", "result", "key"),
     values=("process", "argument", "result", "key"),
+    has_equal_duplicates=True,
 )
 
 
@@ -94,7 +96,7 @@ def _written(text: str) -> float | None:
     return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
 
 
-def rows_of(source: Any) -> Iterator[tuple[str, Any]]:
+def rows_of(source: Any, caveats: Caveats) -> Iterator[tuple[str, Any]]:
     """Yield each row with its place in words: an operation, or the fields of one.
 
     Raises
@@ -113,18 +115,23 @@ def rows_of(source: Any) -> Iterator[tuple[str, Any]]:
     if records and all(map(_is_text_row, records)):
         grid = grid_of_records(records)
     if grid is not None:
-        yield from _read_table(read_table(grid, _LAYOUT, _fit))
+        caveats.has_blank_cells = True
+        if any(map(are_event_columns, grid.rows[: TITLE_ROWS_MAX + 1])):
+            table = read_table(grid, EVENT_LAYOUT)
+            rows = _read(paired(_placed(table)), is_text=True)
+        else:
+            rows = _read_table(read_table(grid, _LAYOUT, _fit))
+        yield from completed_rows(rows, caveats)
         return
-    places = [f"row {number}" for number in range(len(records))]
-    dicts = {at: _renamed(row) for at, row in enumerate(records) if isinstance(row, Mapping)}
-    if dicts:
-        _check_columns(list(dict.fromkeys(name for row in dicts.values() for name in row)))
-    read = _read(dicts, places, is_text=False)
-    for at, row in enumerate(records):
-        if at in read:
-            yield places[at], read[at]
-        elif at not in dicts:
-            yield places[at], row
+    placed = [(f"row {number}", row) for number, row in enumerate(records)]
+    dicts = [(place, _renamed(place, row)) for place, row in placed if isinstance(row, Mapping)]
+    names = list(dict.fromkeys(name for _, row in dicts for name in row))
+    if are_event_columns(names):
+        dicts = paired(dicts)
+    elif dicts:
+        _check_columns(names)
+    yield from completed_rows(_read(dicts, is_text=False), caveats)
+    yield from ((place, row) for place, row in placed if not isinstance(row, Mapping))
 
 
 def _is_text_row(row: Any) -> bool:
@@ -134,22 +141,32 @@ def _is_text_row(row: Any) -> bool:
     )
 
 
-def _renamed(row: Mapping[Any, Any]) -> dict[Any, Any]:
-    """Return a dict with its keys spelt as the columns are; a key that is already spelt so comes first."""
-    return {
-        name if (name := _column_of(str(key))) and name not in row else key: cell for key, cell in row.items()
-    }
+def _renamed(place: str, row: Mapping[Any, Any]) -> dict[str, Any]:
+    """Return a dict with its keys spelt as the columns are."""
+    renamed: dict[str, Any] = {}
+    for key, cell in row.items():
+        name = _column_of(str(key)) or str(key)
+        if name not in renamed or numeric.is_blank(renamed[name]):
+            renamed[name] = cell
+        elif not numeric.is_blank(cell) and cell != renamed[name]:
+            both = " and ".join(repr(each) for each in row if _column_of(str(each)) == name)
+            raise InvalidConfig(f"{place} has both {both}, with different values; leave one out", field=name)
+    return renamed
+
+
+def _placed(table: Table) -> list[tuple[str, dict[str, Any]]]:
+    return [(f"row {label!r}", row) for label, row in zip(table.labels, table.records(), strict=False)]
 
 
 def _read_table(table: Table) -> list[tuple[str, dict[str, Any]]]:
     if table.labels or (table.columns and not any(name in COLUMNS for name in table.columns)):
         _check_columns(list(table.columns))
-    places = [f"row {label!r}" for label in table.labels]
-    rows = _read(dict(enumerate(table.records())), places, is_text=True)
-    _check_spellings(rows.values(), ("key",))
-    if not any(fields["function"] == "append" for fields in rows.values()):
-        _check_spellings(rows.values(), ("argument", "result"))
-    return [(places[at], fields) for at, fields in rows.items()]
+    rows = _read(_placed(table), is_text=True)
+    fields = [row for _, row in rows]
+    _check_spellings(fields, ("key",))
+    if not any(row["function"] == "append" for row in fields):
+        _check_spellings(fields, ("argument", "result"))
+    return rows
 
 
 def _fit(table: Table) -> Fit:
@@ -191,23 +208,19 @@ def _check_columns(given: list[Any]) -> None:
             f"{'is' if len(lacking) == 1 else 'are'} missing; there are: {', '.join(map(str, given))}. Rename the columns",
             field=lacking[0],
         )
-    # Other columns are ignored, but without its keys a history would be judged as that of one object.
+    # Without its keys, a history would be judged as that of one object.
     if "key" in missing and (near := next((name for name in strange if nearest(name, ["key"])), None)):
         raise InvalidConfig(
             f"a history has no column {near!r}; did you mean 'key'? Rename it or drop it", field="key"
         )
 
 
-def _read(
-    tables: Mapping[int, Mapping[str, Any]], places: list[str], *, is_text: bool
-) -> dict[int, dict[str, Any]]:
-    """Return the fields of each operation by the number of its row, without blank rows."""
-    rows = {}
+def _read(given: Iterable[tuple[str, dict[str, Any]]], *, is_text: bool) -> list[tuple[str, dict[str, Any]]]:
+    """Validate the times of rows and restore the types of their values; blank rows are left out."""
+    rows = []
     kinds: dict[str, str] = {}
-    for at, row in tables.items():
-        place = places[at]
-        fields = {name: row[name] for name in COLUMNS if name in row}
-        if all(map(blank, fields.values())):
+    for place, fields in given:
+        if all(blank(fields.get(name)) for name in COLUMNS):
             continue
         for name in ("function", "invoked"):
             if blank(fields.get(name)):
@@ -217,7 +230,7 @@ def _read(
             if not blank(value):
                 kinds.setdefault(_kind_of(place, name, value), place)
         is_text = is_text or isinstance(fields["invoked"], str)
-        rows[at] = {"process": place, **fields}
+        rows.append((place, {"process": place, **fields}))
     if len(kinds) > 1:
         first, second = list(kinds.items())[:2]
         raise InvalidConfig(
@@ -225,7 +238,7 @@ def _read(
             field="invoked",
         )
     if is_text:
-        _values_from_text(rows.values())
+        _values_from_text([fields for _, fields in rows])
     return rows
 
 
@@ -248,7 +261,12 @@ def _values_from_text(rows: Collection[dict[str, Any]]) -> None:
     """Turn texts back into values where a text file has lost the types; all or none, or 1 would differ from '1'."""
     if any(fields["function"] == "append" for fields in rows):
         return
-    cells = [(fields, name) for fields in rows for name in ("argument", "result") if name in fields]
+    cells = [
+        (fields, name)
+        for fields in rows
+        for name in fields
+        if name in ("argument", "result") or (fields["function"] == "cas" and words_of(name) in CAS_FIELDS)
+    ]
     texts = [(fields, name) for fields, name in cells if isinstance(fields[name], str)]
     lost = any(fields["function"] == "cas" for fields, _ in texts)
     numbers = any(

@@ -10,10 +10,11 @@ from being refuted in a moment.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import Any
+from typing import Any, NoReturn
 
 from agentflow.check.explain import explained, search_for
-from agentflow.check.history import History, Operation, brief
+from agentflow.check.history import History, Operation, brief, by_key
+from agentflow.check.history_meaning import Interpretation
 from agentflow.check.models import KeyValue, Model, Register
 from agentflow.check.search import OrderSearch
 from agentflow.check.verdict import Outcome, Verdict, kept, violated
@@ -58,6 +59,12 @@ def check_linearizable(
         that no order can place, `evidence` it and those about it, `facts["core"]` a small part of the
         history that has no order, and `facts["order"]` an order of all before it.
 
+    Raises
+    ------
+    InvalidConfig
+        If the history cannot be read for this model, or the verdict depends on an error that does not say whether its
+        operation may have taken effect. An operation that was answered with an error never counts as done.
+
     Examples
     --------
     >>> history = History()
@@ -91,8 +98,15 @@ def check_linearizable(
         history = History(history)
     if not history.whole:
         return kept(PROMISE, whole=False)
-    turns = _Turns(history.partition(), model, steps, memory_mb * 1e6, enough)
+    meant = Interpretation(history, model)
+    turns = _Turns(by_key(meant.operations), model, steps, memory_mb * 1e6, enough)
     turns.run()
+    if meant.unclear and turns.bad is None and not (turns.given_up or turns.waiting):
+        # An order exists if the unclear errors were indefinite. The verdict stands only if it does not rest on that.
+        turns = _Turns(by_key(meant.without_unclear()), model, steps, memory_mb * 1e6, enough)
+        turns.run()
+        if turns.bad is not None:
+            _refuse_unclear([each for each in meant.unclear.values() if each.key == turns.bad[0]])
     if turns.bad is not None:
         key, part = turns.bad
         if explain:
@@ -106,6 +120,16 @@ def check_linearizable(
         why = f"not decided within {turns.steps} steps" + (f" for keys {some}" if keys != [None] else "")
         return Verdict(PROMISE, Outcome.UNKNOWN, why, facts=facts | {"undecided": keys})
     return Verdict(PROMISE, facts=facts)
+
+
+def _refuse_unclear(operations: list[Operation]) -> NoReturn:
+    raise InvalidConfig(
+        "the history is linearizable only if an operation that was answered with an error took effect, and the answer "
+        f"does not say whether it may have: {'; '.join(map(str, operations[:3]))}. Make the answer af.Unknown('...') or "
+        "'timeout' if it may have, and af.Refused('...') or 'refused' if not; answer= takes a function that translates "
+        "the answers of your nodes",
+        field="result",
+    )
 
 
 class _Turns:

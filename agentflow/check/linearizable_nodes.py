@@ -1,4 +1,4 @@
-"""Linearizability as a property: what users of nodes are answered must fit one order of their requests, at any moment."""
+"""Linearizability as a property: in every state, one order of the users' requests explains their answers."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Any
 
 import msgspec
 
-from agentflow.check.history import History
 from agentflow.check.linearizable import check_linearizable
 from agentflow.check.models import Model
-from agentflow.check.own_history import answer_value, question_of
+from agentflow.check.own_history import history_of_asked
 from agentflow.check.properties import Property
 from agentflow.check.state import State
+from agentflow.errors import InvalidConfig
 
 __all__ = ["Explained", "linearizable"]
 
 
 class Explained(msgspec.Struct, frozen=True):
-    """Says whether some order of the requests explains the answers."""
+    """The function behind the property: whether some order of the requests explains the answers."""
 
     model: Any
     request: Callable[[Any], Any] | None
@@ -27,26 +27,15 @@ class Explained(msgspec.Struct, frozen=True):
     __name__ = "linearizable"
 
     def __call__(self, state: State) -> bool:
-        """Ask about a state."""
-        history = History()
-        events = [(asked.began, number, asked) for number, asked in enumerate(state.asked)]
-        events += [(asked.ended, number, asked) for _, number, asked in events if asked.answers]
-        left_out = set()
-        for at, number, asked in sorted(events, key=lambda event: event[0]):
-            user = f"user of {asked.node}"
-            if at == asked.began:
-                question = asked.message if self.request is None else self.request(asked.message)
-                if question is None:
-                    left_out.add(number)
-                else:
-                    function, key, argument = question_of(question, asked.node)
-                    history.invoke(user, function, argument, key=key, op=number, at=at)
-            elif number not in left_out:
-                said = asked.answers[0]
-                value = answer_value(said) if self.answer is None else self.answer(said)
-                history.returns(user, value, op=number, at=at)
-        verdict = check_linearizable(history, self.model)
+        """Judge the requests and answers of a state."""
+        verdict = check_linearizable(history_of_asked(state.asked, self.request, self.answer), self.model)
         assert not verdict.is_violated, verdict.explanation
+        if not verdict:
+            raise InvalidConfig(
+                f"linearizability was {verdict.explanation}; use fewer concurrent requests, or pass the history to "
+                "af.check_linearizable with more steps",
+                field="properties",
+            )
         return True
 
 
@@ -55,14 +44,14 @@ def linearizable(
     request: Callable[[Any], Any] | None = None,
     answer: Callable[[Any], Any] | None = None,
 ) -> Property:
-    """Say that some order of their requests always explains what the users of nodes are answered.
+    """Declare that the requests and answers of the nodes' users are linearizable.
 
     Parameters
     ----------
     model : Model, its class, or str
-        What the nodes are together: `"register"`, `"kv"`, or a model of your own.
+        The object that the nodes implement together: `"register"`, `"kv"`, or a model of your own.
     request, answer : callable, optional
-        What is asked and answered, if that is not plain; as for `Simulation.history`.
+        Functions that translate requests and answers; see `Simulation.history`.
 
     Examples
     --------

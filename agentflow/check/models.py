@@ -16,7 +16,7 @@ state, and checking gets faster:
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, TypeGuard, runtime_checkable
 
 from agentflow.errors import InvalidConfig
 
@@ -62,6 +62,17 @@ def reads_of(model: Model) -> frozenset[str]:
     ['get', 'read']
     """
     return frozenset(getattr(model, "reads", ()))
+
+
+def is_key_value(model: Model) -> TypeGuard[KeyValue]:
+    """Whether a model is a register or a key with the built-in functions and no others.
+
+    Examples
+    --------
+    >>> is_key_value(Register(0))
+    True
+    """
+    return isinstance(model, KeyValue) and type(model).apply is KeyValue.apply
 
 
 class KeyValue:

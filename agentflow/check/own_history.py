@@ -1,33 +1,32 @@
-"""The history of what users of nodes asked and were answered, for judges of histories.
+"""Build the history of what the users of nodes asked and were answered, from a trace or from a state.
 
-Law: a request that is not understood is an error, for a history without it could be explained by anything.
+Law: a request that is not understood is an error, because a history without it could get the wrong verdict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any
 
-from agentflow.check.history import History, field_of
-from agentflow.core.record import Record, word_of
-from agentflow.core.value_copies import brief
-from agentflow.errors import InvalidConfig
+from agentflow.check.history import History
+from agentflow.check.history_answers import failure_of, is_success
+from agentflow.check.history_fields import Caveats
+from agentflow.check.history_requests import Question, questions_of
+from agentflow.check.models import KeyValue
+from agentflow.check.state import Asked
+from agentflow.core.record import Record
 from agentflow.ids import NodeId
 
-__all__ = ["own_history", "question_of"]
+__all__ = ["history_of_asked", "own_history"]
 
-VALUES: Final = {"read": 0, "get": 0, "write": 1, "put": 1, "set": 1, "append": 1, "cas": 2}
-"""What a request can ask for, and how many values come with it."""
-
-_FIELDS: Final = {1: (("value", "argument"),), 2: (("expected", "old"), ("new", "value"))}
-"""The names of these values in a dict or an object."""
+Translation = Callable[[Any], Any] | None
 
 
 def own_history(
     records: Iterable[Record],
     nodes: Collection[NodeId],
-    request: Callable[[Any], Any] | None = None,
-    answer: Callable[[Any], Any] | None = None,
+    request: Translation = None,
+    answer: Translation = None,
 ) -> History:
     """Read from a trace what users of nodes and clients of keys asked, and what they were answered.
 
@@ -50,79 +49,66 @@ def own_history(
     >>> print(*own_history(trace, "ab"), sep=", ")
     a: write(3) outcome unknown [0, ...], b: read() -> 3 [1, 2]
     """
-    history, open_ = History(), dict[str, NodeId]()
-    for number, record in enumerate(records):
-        if not number:
-            history.whole = not record.seq
-        if record.kind == "ask" and record.node in nodes:
-            asked = record.payload if request is None else request(record.payload)
-            if asked is not None:
-                function, key, argument = question_of(asked, record.node)
-                history.invoke(record.node, function, argument, key=key, op=record.type, at=record.seq)
-                open_[record.type] = record.node
-        elif record.kind == "answer" and record.type in open_:
-            said = answer_value(record.payload) if answer is None else answer(record.payload)
-            history.returns(open_.pop(record.type), said, op=record.type, at=record.seq)
+    records = list(records)
+    history = History(whole=not records or not records[0].seq)
+    asks = {
+        each.seq: (each.node, each.payload) for each in records if each.kind == "ask" and each.node in nodes
+    }
+    questions = _questions(asks, request, history.caveats)
+    waiting: dict[str, tuple[NodeId, str]] = {}
+    for record in records:
+        if record.kind == "ask" and record.seq in questions:
+            function, key, argument = questions[record.seq]
+            history.invoke(record.node, function, argument, key=key, op=record.type, at=record.seq)
+            waiting[record.type] = record.node, function
+        elif record.kind == "answer" and record.type in waiting:
+            node, function = waiting.pop(record.type)
+            history.returns(node, _result(record.payload, function, answer), op=record.type, at=record.seq)
         else:
             history.feed(record)
     return history
 
 
-def question_of(asked: Any, node: NodeId = "") -> tuple[str, Any, Any]:
-    """Return the function, the key and the argument of a request.
+def history_of_asked(asked: Sequence[Asked], request: Translation, answer: Translation) -> History:
+    """Return the history of the requests of a `State`.
 
     Examples
     --------
-    >>> question_of("read"), question_of(("set", "x", 3)), question_of({"type": "CAS", "old": 1, "new": 2})
-    (('read', None, None), ('set', 'x', 3), ('cas', None, (1, 2)))
+    >>> print(*history_of_asked([Asked("a", "read", (3,), began=0, ended=1)], None, None))
+    user of a: read() -> 3 [0, 1]
     """
-    parts = (asked,) if isinstance(asked, str) else asked
-    key, values = None, None
-    if isinstance(parts, tuple | list):
-        name, *rest = parts or ("",)
-        count = VALUES.get(_word(name))
-        if count is not None and len(rest) - count in (0, 1):
-            key = rest.pop(0) if len(rest) > count else None
-            values = rest
-    else:
-        name = field_of(asked, "type") or type(asked).__name__
-        count = VALUES.get(_word(name))
-        if count is not None:
-            key = field_of(asked, "key")
-            values = [_first(asked, names) for names in _FIELDS.get(count, ())]
-    if values is None:
-        raise InvalidConfig(
-            f"the history does not know what {brief(asked)}{node and ', said to '}{node}, asks for. It knows "
-            f"{', '.join(VALUES)} as in 'read', ('write', 3), ('set', 'x', 3) or {{'type': 'WRITE', 'value': 3}}; give "
-            "history(request) a function that returns such a thing, or None for what is no question",
-            field="request",
-        )
-    return _word(name), key, tuple(values) if len(values) > 1 else values[0] if values else None
+    history = History()
+    messages = {number: (each.node, each.message) for number, each in enumerate(asked)}
+    questions = _questions(messages, request, history.caveats)
+    events = [(asked[number].began, False, number) for number in questions]
+    events += [(asked[number].ended, True, number) for number in questions if asked[number].answers]
+    for at, is_answer, number in sorted(events):
+        user, (function, key, argument) = f"user of {asked[number].node}", questions[number]
+        if is_answer:
+            history.returns(user, _result(asked[number].answers[0], function, answer), op=number, at=at)
+        else:
+            history.invoke(user, function, argument, key=key, op=number, at=at)
+    return history
 
 
-def answer_value(answer: Any) -> Any:
-    """Return the value that an answer brings: the answer itself, or its field `value`.
-
-    Examples
-    --------
-    >>> answer_value(3), answer_value({"type": "OK", "value": 3}), answer_value({"x": 3})
-    (3, 3, {'x': 3})
-    """
-    if isinstance(answer, dict):
-        return answer.get("value", answer)
-    return getattr(answer, "value", answer)
+def _questions(
+    messages: Mapping[int, tuple[NodeId, Any]], request: Translation, caveats: Caveats
+) -> dict[int, Question]:
+    """Read numbered requests, except those that the user's translation leaves out."""
+    if request is not None:
+        translated = {number: (node, request(message)) for number, (node, message) in messages.items()}
+        messages = {number: each for number, each in translated.items() if each[1] is not None}
+    return dict(zip(messages, questions_of(list(messages.values()), caveats), strict=True))
 
 
-def _word(name: Any) -> str:
-    text = (
-        name
-        if isinstance(name, str)
-        else word_of(name)
-        if hasattr(name, "name") and hasattr(name, "value")
-        else ""
-    )
-    return text.lower()
-
-
-def _first(asked: Any, names: Iterable[str]) -> Any:
-    return next((found for name in names if (found := field_of(asked, name)) is not None), None)
+def _result(said: Any, function: str, answer: Translation) -> Any:
+    """Return the value of an answer, unless that would lose its report of an error or of a successful `cas`."""
+    if answer is not None:
+        value = answer(said)
+        # `lambda said: said.get("value")` must not turn an error into a write that succeeded, or a read of None.
+        is_silent = value is None or (function in (*KeyValue.writes, "append") and not failure_of(value))
+        return said if is_silent and not is_success(value) and failure_of(said) else value
+    value = said.get("value", said) if isinstance(said, dict) else getattr(said, "value", said)
+    if value is said or failure_of(said):
+        return said
+    return said if function == "cas" and is_success(said) and not isinstance(value, bool) else value

@@ -84,18 +84,22 @@ class Judged(OwnNodes, TableSource):
     ) -> History:
         """Return what users of your own nodes and clients of keys asked, and what they were answered.
 
-        Give it to `af.check_linearizable`. Understood are `read` and `get`, `write`, `put`, `set` and `append` with
-        one value, and `cas` with two, in capital or small letters: `"read"`, `("write", 3)`, and with a key before the
-        values `("get", "x")`, `("cas", "x", 1, 2)`; or a dict or an object such as
-        `{"type": "WRITE", "key": "x", "value": 3}`, where `cas` has `old` and `new`. Of an answer with a `value`, this
-        counts.
+        Pass it to `af.check_linearizable`. Registers and keys know `read` and `get`; `write`, `put`, `set` and `append`
+        with one value; and `cas` with two, in upper or lower case. A request is `"read"` or `("write", 3)`, has a key
+        before its values as in `("cas", "x", 1, 2)`, or is a dict or an object such as
+        `{"type": "WRITE", "key": "x", "value": 3}`, where `cas` has `from` and `to`, or `old` and `new`. A model of
+        your own gets other requests in the same forms, such as `("add", 2)`.
+
+        If an answer has a `value`, that is the result. An operation that was answered with an error, such as
+        `{"type": "error", "code": 11}`, `{"ok": False}` or `"timeout"`, does not count as done.
 
         Parameters
         ----------
         request : callable, optional
-            Gets what a user said and returns it in one of these forms, or None if it is no question.
+            Translates a request into one of these forms, or returns None to leave it out.
         answer : callable, optional
-            Gets an answer and returns the value in it.
+            Returns the value in an answer; or `af.Refused("...")` if the operation did not take effect, and
+            `af.Unknown("...")` if it may have.
 
         Examples
         --------

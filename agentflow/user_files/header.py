@@ -57,6 +57,8 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
         Columns of any type, which is inferred if the table's reader could not do so.
     is_closed : bool
         Whether a column with values and no heading is refused; otherwise it is dropped.
+    has_equal_duplicates : bool
+        Whether two columns that mean the same must agree, even if only one has the exact name.
     """
 
     what: str
@@ -68,6 +70,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     verbatim: Collection[str] = ()
     values: Collection[str] = ()
     is_closed: bool = False
+    has_equal_duplicates: bool = False
 
     def refuse(self, why: str) -> NoReturn:
         """Raise `InvalidConfig` for the table."""

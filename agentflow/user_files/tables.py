@@ -181,7 +181,10 @@ def _positions(grid: Grid, cells: list[list[Any]], layout: Layout) -> dict[str, 
 def _one_of(name: str, first: int, second: int, grid: Grid, cells: list[list[Any]], layout: Layout) -> int:
     """Merge two columns that mean the same, and return the position of the result."""
     one, other = grid.rows[0][first], grid.rows[0][second]
-    if not layout.is_closed and one != other and name in (one, other):
+    if layout.has_equal_duplicates:
+        if list(map(repr, cells[first])) == list(map(repr, cells[second])):
+            return first
+    elif not layout.is_closed and one != other and name in (one, other):
         return first if one == name else second
     if any(not is_blank(a) and not is_blank(b) for a, b in zip(cells[first], cells[second], strict=True)):
         layout.refuse(f"has both {one!r} and {other!r}, which are the same; leave one out")

@@ -5,9 +5,16 @@ from enum import StrEnum
 
 import pytest
 
-from agentflow.check.own_history import own_history, question_of
+from agentflow.check import check_linearizable
+from agentflow.check.own_history import own_history
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
+
+
+def question_of(asked):
+    history = own_history([Record(0, 0.0, "a", "ask", type="1", payload=asked)], "a")
+    check_linearizable(history)
+    return next((each.function, each.key, each.argument) for each in history)
 
 
 class Kind(StrEnum):

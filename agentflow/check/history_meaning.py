@@ -1,0 +1,224 @@
+"""Turn the answers of a history into those of a model: errors did not happen or may have, and a `cas` is true or false.
+
+This is done when a history is judged, so that it is the same for every source, and because it depends on the model.
+
+Law: a value that was written, or that the model itself answers, is never taken for an error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from agentflow import numeric
+from agentflow.check.history import FOREVER, History, Operation, brief
+from agentflow.check.history_answers import Failure, failure_of, is_success, unwrapped
+from agentflow.check.history_fields import words_of
+from agentflow.check.models import ANY, KeyValue, Model, is_key_value, reads_of
+from agentflow.errors import InvalidConfig, Refused
+
+__all__ = ["Interpretation"]
+
+_DEFINITE: Final = (Failure.DEFINITE, Failure.MISMATCH, Failure.ABSENT)
+_NULLS: Final = frozenset({"none", "nil", "null"})
+
+_PROBES_MAX: Final = 2_000
+"""Calls of a user's model that are spent on finding out which answers it can give."""
+
+
+class Interpretation:
+    """The operations of a history as a model understands them.
+
+    Attributes
+    ----------
+    operations : list of Operation
+        Without those that definitely failed. Those with any other error are pending.
+    unclear : dict
+        The original of each operation whose error does not say whether it may have taken effect, by its position.
+
+    Raises
+    ------
+    InvalidConfig
+        If an operation lacks a value that the model needs, or has an answer that could mean several things.
+    """
+
+    def __init__(self, history: History, model: Model) -> None:
+        self.operations: list[Operation] = []
+        self.unclear: dict[int, Operation] = {}
+        self._model = model
+        self._reads = reads_of(model)
+        self._has_blanks = history.caveats.has_blank_cells
+        given = list(history)
+        self._written = _Written(given, model)
+        if is_key_value(model):
+            history.caveats.raise_objection()
+            for operation in given:
+                self._add_key_value(operation)
+        else:
+            self._add_own(given)
+
+    def without_unclear(self) -> list[Operation]:
+        """Return the operations as they are if every unclear error was definite."""
+        return [each for at, each in enumerate(self.operations) if at not in self.unclear]
+
+    def _add_failed(self, operation: Operation, failure: Failure) -> None:
+        if failure in _DEFINITE or operation.function in self._reads:
+            return
+        if failure is not Failure.INDEFINITE:
+            self.unclear[len(self.operations)] = operation
+        self.operations.append(replace(operation, result=None, returned=FOREVER))
+
+    # --- registers and keys -------------------------------------------------------------------------------
+
+    def _add_key_value(self, operation: Operation) -> None:
+        if operation.is_pending:
+            outcome = operation.result
+        elif operation.function in self._reads:
+            outcome = self._value_read(operation.result)
+        elif operation.function == "cas":
+            outcome = _cas_outcome(operation)
+        else:
+            outcome = self._write_outcome(operation.result)
+        if isinstance(outcome, Failure):
+            self._add_failed(operation, outcome)
+        else:
+            is_same = outcome is operation.result
+            self.operations.append(operation if is_same else replace(operation, result=outcome))
+
+    def _value_read(self, answer: Any) -> Any:
+        initial = self._model.initial
+        if answer in self._written:
+            return answer
+        if answer is None or (isinstance(answer, str) and not answer):
+            # A cell cannot tell None from the empty text.
+            return ("" if initial == "" else None) if self._has_blanks else answer
+        failure = Failure.ABSENT if words_of(answer) in _NULLS else failure_of(answer)
+        if failure is not None:
+            return initial if failure is Failure.ABSENT else failure
+        inside = unwrapped(answer)
+        return self._value_read(inside[0]) if inside else answer
+
+    def _write_outcome(self, answer: Any) -> Any:
+        if (
+            answer is None or answer in self._written
+        ):  # A write may answer with the value that it wrote or replaced.
+            return answer
+        failure = _failure_or_false(answer)
+        if failure is None and (inside := unwrapped(answer)) and not is_success(answer):
+            return self._write_outcome(inside[0])
+        return failure or answer
+
+    # --- models of the user's own -------------------------------------------------------------------------
+
+    def _add_own(self, given: list[Operation]) -> None:
+        failures = {
+            at: failure
+            for at, each in enumerate(given)
+            if not each.is_pending
+            and each.result not in self._written
+            and (failure := _failure_or_false(each.result))
+        }
+        for function, answer in _probe(self._model, given) if failures else ():
+            if not failures:
+                break
+            if answer is not ANY:
+                failures = {
+                    at: failure
+                    for at, failure in failures.items()
+                    if given[at].function != function or not _is_models_own(given[at].result, failure, answer)
+                }
+        for at, operation in enumerate(given):
+            if at in failures:
+                self._add_failed(operation, failures[at])
+            else:
+                self.operations.append(operation)
+
+
+def _failure_or_false(answer: Any) -> Failure | None:
+    return Failure.NEGATIVE if numeric.own(answer) is False else failure_of(answer)
+
+
+def _cas_outcome(operation: Operation) -> Any:
+    """Return whether a `cas` wrote, or its failure."""
+    answer = operation.result
+    failure = failure_of(answer)
+    if (
+        failure is None
+        and (inside := unwrapped(answer))
+        and (isinstance(inside[0], bool) or not is_success(answer))
+    ):
+        answer = inside[0]
+        failure = failure_of(answer)
+    if failure is not None:
+        return False if failure in (Failure.NEGATIVE, Failure.MISMATCH) else failure
+    if isinstance(answer, bool) or numeric.own(answer) in (0, 1):
+        return answer
+    if is_success(answer):
+        return True
+    raise InvalidConfig(
+        f"{operation}: a cas answers whether it wrote, and {brief(operation.result)} does not say; give True or False "
+        "as its result, or pass answer= a function that translates the answers of your nodes",
+        field="result",
+    )
+
+
+def _is_models_own(result: Any, failure: Failure, answer: Any) -> bool:
+    """Whether a result that looks like an error is for the model to judge, given one answer of the model."""
+    if numeric.own(result) is False or (type(answer) is type(result) and answer == result):
+        return True
+    # A model that reports errors may word them by state, as in "error: only 5 left".
+    is_of_network = failure is Failure.INDEFINITE or isinstance(result, Refused)
+    return not is_of_network and failure_of(answer) is not None
+
+
+def _probe(model: Model, operations: Sequence[Operation]) -> Iterator[tuple[str, Any]]:
+    """Yield functions and the model's answers to them, breadth first over the states that the operations lead to."""
+    calls = {(each.function, repr(each.argument)): each for each in operations}.values()
+    states, seen = [model.initial], {model.initial}
+    pairs = ((state, each) for state in states for each in calls)
+    for state, each in itertools.islice(pairs, _PROBES_MAX):
+        # The model need not accept a call in a state that the history never puts it in. The search reports the others.
+        with contextlib.suppress(Exception):
+            answer, after = model.apply(state, each.function, each.argument)
+            if after not in seen:
+                seen.add(after)
+                states.append(after)
+            yield each.function, answer
+
+
+class _Written:
+    """The values that the operations of a history store, and the initial one."""
+
+    def __init__(self, operations: Sequence[Operation], model: Model) -> None:
+        values = [model.initial]
+        for each in operations:
+            is_pair = each.function == "cas" and isinstance(each.argument, tuple | list)
+            if each.function in KeyValue.writes or (
+                each.argument is not None and each.function not in KeyValue.reads
+            ):
+                values += each.argument[1:] if is_pair else [each.argument]
+        # With their types, because False is a refusal even if 0 was written.
+        self._hashable: set[tuple[type, Any]] = set()
+        self._others: list[tuple[type, Any]] = []
+        for value in values:
+            try:
+                self._hashable.add((type(value), value))
+            except TypeError:
+                self._others.append((type(value), value))
+        has_appends = any(each.function == "append" for each in operations)
+        self._beginnings = (
+            tuple({each for each in values if isinstance(each, str) and each}) if has_appends else ()
+        )
+
+    def __contains__(self, value: Any) -> bool:
+        """Whether a value was written, or is a text that appends may have made."""
+        if isinstance(value, str) and value.startswith(self._beginnings):
+            return True
+        try:
+            return (type(value), value) in self._hashable
+        except TypeError:
+            return (type(value), value) in self._others
