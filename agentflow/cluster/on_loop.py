@@ -108,6 +108,7 @@ class OnLoop(Facade):
                 super(OnLoop, self).masters_up(),
                 super(OnLoop, self).heartbeat_ages(),
                 self._driver.now,
+                super(OnLoop, self).own_nodes(),
             )
         )
 
@@ -118,6 +119,10 @@ class OnLoop(Facade):
     def masters_up(self) -> Any:
         """Every master's machine; after the end, as they were then."""
         return self._last[1] if self._closed else super().masters_up()
+
+    def own_nodes(self) -> dict[NodeId, bool]:
+        """The nodes that a user wrote, and whether each is alive; after the end, as they were then."""
+        return self._last[4] if self._closed else super().own_nodes()
 
     def heartbeat_ages(self) -> dict[NodeId, float]:
         """Seconds since the leader last heard each worker; after the end, as it was then."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from agentflow.cluster.base import ClusterBase
@@ -52,9 +52,14 @@ class TableSource(ClusterBase):
         """The locks that are held now."""
         return []
 
-    def own_nodes(self) -> Collection[NodeId]:
-        """The names of the nodes that a user wrote."""
-        return tuple(self._deployment.own.makers)
+    def own_nodes(self) -> dict[NodeId, bool]:
+        """The nodes that a user wrote, and whether each is alive, as one is that waits for a simulation to begin."""
+        host = self._deployment.host
+        there = frozenset(host.nodes)
+        return {
+            node_id: node_id in there and (host.state(node_id) != "down" or not host.incarnation(node_id))
+            for node_id in self._deployment.own.makers
+        }
 
     def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:
         """Whom each node refused; nodes of one process refuse nobody."""

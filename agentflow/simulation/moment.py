@@ -60,7 +60,7 @@ class Moment(Viewable):
         self.network = host.network.describe()
         self.faults = sim._world.injector.active
         self.keys = dict(sim.plane().keys)
-        self._rows = list(node_rows(machines))
+        self._rows = list(node_rows(sim))
         self._began = sim.began
         self._machines = {node_id: host.machine(node_id) for node_id in host.nodes}
 
@@ -74,7 +74,7 @@ class Moment(Viewable):
         return machine.node if isinstance(machine, CallbackMachine) else machine
 
     def nodes(self) -> pd.DataFrame:
-        """The masters as a table, with the columns of `frames.nodes()`."""
+        """The masters and your own nodes as a table, with the columns of `frames.nodes()`."""
         return Rows(NODES, self._rows, self._began).to_pandas()
 
     def __repr__(self) -> str:

@@ -143,8 +143,8 @@ class ClusterFrames(Frames, Advising):
         return self._frame(schemas.WORKERS, lambda: worker_rows(self._source))
 
     def nodes(self) -> pd.DataFrame:
-        """Every master, with its role, term and log."""
-        return self._frame(schemas.NODES, lambda: node_rows(self._source.masters_up()))
+        """Every master, with its role, term and log, and every node of your own."""
+        return self._frame(schemas.NODES, lambda: node_rows(self._source))
 
     def refused(self) -> pd.DataFrame:
         """Whom the nodes did not let in or did not hear, and why; empty where all nodes share a process."""

@@ -6,7 +6,7 @@ Law: call these functions inside `Source.read`, where nothing changes meanwhile.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from agentflow.cluster.tables import schemas
@@ -49,8 +49,8 @@ class Source(Protocol):
         """The trace."""
         ...
 
-    def own_nodes(self) -> Collection[NodeId]:
-        """The names of the nodes that a user wrote."""
+    def own_nodes(self) -> Mapping[NodeId, bool]:
+        """The nodes that a user wrote, and whether each is alive."""
         ...
 
     def masters_up(self) -> dict[NodeId, Master | None]:
@@ -210,9 +210,9 @@ def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
 # --- rows of the masters ----------------------------------------------------------------------------------
 
 
-def node_rows(masters: dict[NodeId, Master | None]) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `nodes`."""
-    for node_id, master in masters.items():
+def node_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `nodes`: the masters, then the user's own nodes."""
+    for node_id, master in source.masters_up().items():
         if master is None:
             yield (node_id, False, None, None, None, None, None, None)
         else:
@@ -227,6 +227,8 @@ def node_rows(masters: dict[NodeId, Master | None]) -> Iterator[tuple[Any, ...]]
                 raft.applied,
                 raft.last_index,
             )
+    for node_id, is_alive in source.own_nodes().items():
+        yield (node_id, is_alive, None, None, None, None, None, None)
 
 
 def log_rows(source: Source) -> Iterator[tuple[Any, ...]]:

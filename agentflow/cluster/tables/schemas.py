@@ -102,11 +102,11 @@ ELECTIONS: Final = Schema(
 
 NODES: Final = Schema(
     "nodes",
-    "one row for each master",
+    "one row for each master and each node of your own",
     (
-        Column("id", TEXT, "name of the master"),
+        Column("id", TEXT, "name of the node"),
         Column("alive", FLAG, "whether it is up"),
-        Column("role", TEXT, "its role; none while it is down", ROLES),
+        Column("role", TEXT, "a master's role; none while it is down, and for your own nodes", ROLES),
         Column("term", COUNT, "its term"),
         Column("leader", TEXT, "leader that it follows"),
         Column("commit", COUNT, "its commit index"),

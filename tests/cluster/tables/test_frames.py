@@ -335,3 +335,26 @@ def test_events_name_their_message_and_say_what_they_can_know_of():
     for row in arrived.itertuples():
         before = sent.vector[row.message]
         assert all(row.vector.get(node, 0) >= count for node, count in before.items())
+
+
+class Idle:
+    def on_local(self, msg, ctx):
+        pass
+
+
+def test_nodes_has_a_row_for_each_node_of_ones_own():
+    sim = af.Simulation(masters=1, nodes={"a": Idle, "b": Idle}, seed=1)
+    assert sim.frames.nodes().alive.all()
+    sim.run_for(1).kill("a")
+    nodes = sim.run_for(1).frames.nodes().set_index("id")
+    assert nodes.alive.to_dict() == {"master-1": True, "a": False, "b": True}
+    assert nodes.term.isna().tolist() == [False, True, True]
+    assert sim.state_at(0.5).nodes().alive.tolist() == [True, True, True]
+
+
+def test_nodes_of_ones_own_keep_their_rows_when_the_cluster_closes():
+    with af.Cluster(nodes={"a": Idle, "b": Idle}) as cluster:
+        cluster.kill("a")
+        before = cluster.frames.nodes()
+    assert before.set_index("id").alive.to_dict() == {"a": False, "b": True}
+    assert cluster.frames.nodes().equals(before)
