@@ -371,8 +371,12 @@ def live(kind: type[Scene], subject: Any) -> LiveView:
 
 
 def displayed(kind: type[Scene], subject: Any) -> bool:
-    """Show an object in the notebook: live while it goes on and somebody watches, else as a still."""
+    """Show an object in the notebook: live while it goes on and somebody watches, else as a still.
+
+    The saved picture of a cluster or a simulation is that of this cell; a run is followed to its end.
+    """
     if session.shell() is None:
         return False
     view = live(kind, subject) if session.attended() else None
-    return session.show(subject, view, (kind(subject) if view is None else view.scene).still)
+    scene = kind(subject) if view is None else view.scene
+    return session.show(subject, view, scene.still, pin=isinstance(subject, Facade))

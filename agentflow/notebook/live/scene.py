@@ -102,6 +102,12 @@ class Scene:
         return subject is None or bool(getattr(subject, "closed", False))
 
     @property
+    def is_simulation(self) -> bool:
+        """Whether it shows a simulation, whose saved picture is always that of its own cell."""
+        subject = self.subject
+        return isinstance(subject, Facade) and subject.moves_time
+
+    @property
     def version(self) -> int:
         """Another number once something that had ended has changed, as a run that is tried again."""
         return -1

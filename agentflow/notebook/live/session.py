@@ -3,7 +3,10 @@
 Law: a saved notebook needs no kernel to show what was there. In JupyterLab and Notebook 7 our extension sees to that
 (`notebook/labextension`), and a view stays alive after its subject has ended. Other front ends save what they were
 sent, so there the picture takes the place of the view at its end, at the latest when the kernel shuts down. If nobody
-watches, as in a scheduled run, displays are pictures from the beginning, brought up to date at the end of each cell.
+watches, as in a scheduled run, displays are pictures from the beginning.
+
+A pinned display keeps the picture of the moment at which it was shown, whatever later cells do. The pictures of other
+displays are refreshed at the end of each cell.
 """
 
 from __future__ import annotations
@@ -43,15 +46,20 @@ Bundle = dict[str, Any]
 
 
 class Display:
-    """One place in a notebook where an object is shown."""
+    """One place in a notebook where an object is shown; `pinned` is its picture if that never changes."""
 
     def __init__(
-        self, subject: Any, view: LiveView | Dashboard | None = None, still: Callable[[], Bundle] = dict
+        self,
+        subject: Any,
+        view: LiveView | Dashboard | None = None,
+        still: Callable[[], Bundle] = dict,
+        pinned: Bundle | None = None,
     ) -> None:
         self.id = f"agentflow-{uuid.uuid4().hex}"
         self._subject = weakref.ref(subject)
         self.view = view
         self.still = still
+        self.pinned = pinned
         self._said = ""
 
     @property
@@ -77,8 +85,8 @@ class Display:
 
     def freeze(self) -> None:
         """Replace it by the still."""
-        if self.subject is not None:
-            self.publish(self.still(), update=True)
+        if self.pinned or self.subject is not None:
+            self.publish(self.pinned or self.still(), update=True)
 
 
 _lock = free_in_children(threading.Lock())
@@ -105,16 +113,20 @@ def attended() -> bool:
     return bool(getattr(kernel, "_allow_stdin", False))
 
 
-def show(subject: Any, view: LiveView | Dashboard | None, still: Callable[[], Bundle]) -> bool:
-    """Show an object in the notebook, as `still` draws it if there is no view; False outside a notebook."""
+def show(subject: Any, view: LiveView | Dashboard | None, still: Callable[[], Bundle], *, pin: bool) -> bool:
+    """Show an object in the notebook, as `still` draws it if there is no view; False outside a notebook.
+
+    With `pin`, the saved notebook gets the picture of this moment.
+    """
     if subject is None or shell() is None:
         return False
     _hook()
-    display = Display(subject, view if attended() else None, still)
-    bundle = still() if display.view is None else display.view.bundle()
-    with _lock:
-        _displays.append(display)
-        del _displays[:-MOST]
+    display = Display(subject, view if attended() else None, still, still() if pin else None)
+    bundle = (display.pinned or still()) if display.view is None else display.view.bundle(display.pinned)
+    if display.view is not None or not pin:
+        with _lock:
+            _displays.append(display)
+            del _displays[:-MOST]
     display.publish(bundle, update=False)
     return True
 
@@ -142,9 +154,9 @@ def replace(view: object, still: Bundle) -> None:
         mine = [each for each in _displays if each.view is view]
         _displays[:] = [each for each in _displays if each not in mine]
     for display in mine:
-        if still:
+        if picture := display.pinned or still:
             with contextlib.suppress(Exception):
-                display.publish(still, update=True)
+                display.publish(picture, update=True)
 
 
 def _end() -> None:

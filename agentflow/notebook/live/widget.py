@@ -95,10 +95,10 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
     def _heard(self, _: Any, content: Any, buffers: Any) -> None:
         self._feed.hear(self, content)
 
-    def bundle(self) -> Bundle:
-        """Return the widget, and the still for front ends without widgets."""
-        if is_warm() or self.scene.subject is None or not attended():
-            return _bundle(self, self.scene.still())
+    def bundle(self, pinned: Bundle | None = None) -> Bundle:
+        """Return the widget, and the still for front ends without widgets; a `pinned` still is the one to save."""
+        if pinned or is_warm() or self.scene.subject is None or not attended():
+            return _bundle(self, pinned or self.scene.still(), is_pinned=bool(pinned))
         # People see the live view at once; it does not wait until graphviz is ready to draw the still.
         draw = find("text", type(self.scene.subject))
         said = repr(self.scene.subject) if draw is None else draw(self.scene.subject)
@@ -108,7 +108,7 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
         return self.bundle(), {}
 
     def _ipython_display_(self) -> None:
-        if not show(self.scene.subject, self, self.scene.still):
+        if not show(self.scene.subject, self, self.scene.still, pin=self.scene.is_simulation):
             raise NotImplementedError
 
     def __repr__(self) -> str:
@@ -131,9 +131,9 @@ class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
         """Return the pictures of its views, in order."""
         return self._together(lambda view: view.scene.still())
 
-    def bundle(self) -> Bundle:
-        """Return the widget, and what its views are without one."""
-        return _bundle(self, self._together(LiveView.bundle))
+    def bundle(self, pinned: Bundle | None = None) -> Bundle:
+        """Return the widget, and what its views are without one; a `pinned` still is the one to save."""
+        return _bundle(self, pinned or self._together(LiveView.bundle), is_pinned=bool(pinned))
 
     def _together(self, draw: Callable[[LiveView], Bundle]) -> Bundle:
         """Join what is drawn of each view; one whose subject is gone has words alone."""
@@ -147,14 +147,15 @@ class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
         return self.bundle(), {}
 
     def _ipython_display_(self) -> None:
-        if not show(self, self, self.still):
+        if not show(self, self, self.still, pin=all(view.scene.is_simulation for view in self._views)):
             raise NotImplementedError
 
 
-def _bundle(widget: Any, still: Bundle) -> Bundle:
+def _bundle(widget: Any, still: Bundle, *, is_pinned: bool = False) -> Bundle:
     """A widget in every form: for our extension of JupyterLab, for other front ends, for those without widgets."""
     view = {"version_major": 2, "version_minor": 0, "model_id": widget.model_id}
-    return {KEPT_MIME: {"model_id": widget.model_id}, WIDGET_MIME: view, **still}
+    kept = {"model_id": widget.model_id} | ({"pinned": True} if is_pinned else {})
+    return {KEPT_MIME: kept, WIDGET_MIME: view, **still}
 
 
 @functools.cache

@@ -52,6 +52,7 @@ export function view(model, el, { name, draw, keep, history }) {
   }
   state.do = (name, given) => {
     state.last = { line: "…", error: "" };
+    root.used = true; // from here on, `labextension` saves the latest picture
     send({ what: "do", do: name, ...given });
     paint();
   };

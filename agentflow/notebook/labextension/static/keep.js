@@ -90,9 +90,10 @@
         this.still.setHidden(found.length > 0 || this.waits);
       }
 
-      /** The last picture, as the views had it from the kernel; what was saved before, if there are none. */
+      /** The picture to save: the views' last one, unless the output is pinned to its cell and nobody has used its controls. */
       picture() {
-        return pictures(this.roots) || this.model.data[HTML];
+        const stays = this.model.data[KEPT].pinned && !this.roots.some((each) => each.used);
+        return (!stays && pictures(this.roots)) || this.model.data[HTML];
       }
     }
 
