@@ -6,6 +6,7 @@ not known is called by its type.
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
@@ -80,6 +81,8 @@ _CLIENT: Final = (
 _ANSWERS: Final = frozenset({Raft.VOTE_RESP, Raft.PRE_VOTE_RESP, Raft.APP_RESP, Raft.HEARTBEAT_RESP})
 _WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Greet, talk.Stranger)
 _PLAIN: Final = (str, int, float, bool, bytes, tuple, list, set, frozenset, type(None))
+_NUMBER: Final = re.compile(r"\d+(?:[.,]\d+)*")
+
 WORDS_AT_MOST: Final = 28
 
 
@@ -283,4 +286,20 @@ def brief(words: str, most: int = WORDS_AT_MOST) -> str:
     >>> brief("abcdef", 4)
     'abc…'
     """
-    return words if len(words) <= most else words[: most - 1] + "…"
+    return words if len(words) <= most else before_number(words, most - 1) + "…"
+
+
+def before_number(words: str, end: int) -> str:
+    """Return the words up to an index, or up to the number that it would split: a part of a number reads as another.
+
+    A run of more than 15 digits is cut like any word.
+
+    Examples
+    --------
+    >>> before_number("at 1,495.5 s", 6), before_number("at 12 s", 5)
+    ('at ', 'at 12')
+    """
+    for number in _NUMBER.finditer(words, 0, end + 32):
+        if number.start() < end < number.end() and len(number[0]) <= 15:
+            return words[: number.start()]
+    return words[:end]

@@ -156,8 +156,9 @@ def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
     parts = [svg.caption(0, 11, "replicated log", "solid: committed · dashed: not yet", width)]
     shown = masters[:ROWS_AT_MOST]
     names, numbers, cell = 118.0, 112.0, 25.0
-    room = max(1, int((width - names - numbers - 34) // cell))
     last = max((master.last for master in shown), default=0)
+    numbers = max(numbers, svg.measure(f"{last:,} / {last:,}", 12) + 8)
+    room = max(1, int((width - names - numbers - 34) // cell))
     first = max(1, last - room + 1)
     for i, master in enumerate(shown):
         y = 26 + i * 36
@@ -176,9 +177,14 @@ def _log_row(
 ) -> str:
     word = said_of(master)
     mark = "✕" if word == "crashed" else "‖" if word == "paused" else SHOWN.get(master.role, "○")
+    tail = [entry for entry in master.tail if entry[0] >= first]
+    before = (tail[0][0] if tail else master.last + 1) - 1
+    earlier = f"+{svg.brief(before)}"
+    # A long count of earlier entries takes its room from the name.
+    named = min(names - 19, names + 9 - svg.measure(earlier, 10))
     parts = [
         svg.text(0, y + 12, mark, "m" if word == "crashed" else "t", 11),
-        svg.text(15, y + 12, master.id, "t", 12, width=names - 19),
+        svg.text(15, y + 12, master.id, "t", 12, width=named),
         svg.text(15, y + 25, word, "bad" if word == "crashed" else "m", 10.5, width=names - 19),
     ]
     if word == "crashed":
@@ -187,10 +193,8 @@ def _log_row(
         )
         return "".join(parts)
     x = names
-    tail = [entry for entry in master.tail if entry[0] >= first]
-    before = (tail[0][0] if tail else master.last + 1) - 1
     if before > 0:
-        parts.append(svg.text(x + 26, y + 18, f"+{_brief(before)}", "m", 10, "end", 30))
+        parts.append(svg.text(x + 26, y + 18, earlier, "m", 10, "end"))
     x += 31
     if not tail and last > master.last:
         behind = svg.count(last - master.last, "entry", "entries")
@@ -209,10 +213,3 @@ def _log_row(
         parts.append(box + number)
     parts.append(svg.text(width, y + 18, f"{master.commit:,} / {master.last:,}", "m", 12, "end"))
     return "".join(parts)
-
-
-def _brief(count: int) -> str:
-    for limit, unit in ((1_000_000, "M"), (1_000, "k")):
-        if count >= limit:
-            return f"{count / limit:.3g}{unit}"
-    return str(count)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from agentflow.cluster.status.message_labels import before_number
 from agentflow.notebook.html import clean as clean
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures.theme import style
@@ -45,6 +46,8 @@ def fit(text: str, width: float, size: float) -> str:
     --------
     >>> fit("a long name", 40, 10)
     'a lon…'
+    >>> fit("waited 196 ms", 66, 10)
+    'waited…'
     """
     text = clean(text[:400] if isinstance(text, str) else str(text)[:400]).replace("\n", " ")
     # Rounding: the room may have been made for exactly this text.
@@ -57,7 +60,7 @@ def fit(text: str, width: float, size: float) -> str:
         if room < 0:
             break
         kept.append(char)
-    return "".join(kept).rstrip() + "…"
+    return before_number(text, len(kept)).rstrip() + "…"
 
 
 def wrapped(text: str, width: float, size: float, most: int = 3) -> list[str]:
@@ -181,7 +184,7 @@ def brief(number: int) -> str:
     """
     if number < 10_000:
         return f"{number:,}"
-    return f"{number / 1e3:.3g}k" if number < 1_000_000 else f"{number / 1e6:.3g}M"
+    return f"{number / 1e3:.3g}k" if number < 999_500 else f"{number / 1e6:.3g}M"
 
 
 def seconds(value: float) -> str:

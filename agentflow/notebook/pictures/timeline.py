@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from agentflow.cluster.status import Candidacy, ClusterStatus, Reign
@@ -103,8 +104,8 @@ def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
     for a, b in status.vacant:
         x1, wide, words = side + a * scale, max(1.5, (b - a) * scale), f"no leader for {svg.seconds(b - a)}"
         parts.append(vacancy(x1, wide, TOP, height - TOP - 4, words, 3))
-        places = [(x1 + wide / 2, TOP - 6, "middle"), (x1 + wide, TOP - 6, "end")]
-        labels += [Label(words, places, 1, 10, wide + 90)]
+        places = [(x1 + wide / 2, TOP - 6, "middle"), (x1 + wide, TOP - 6, "end"), (x1, TOP - 6, "")]
+        labels.append(Label(words, places, 1, 10, math.inf))
     for name, y in row.items():
         parts.append(svg.text(side - 10, y + 13, name, "t", 11.5, "end", side - 14))
         parts.append(svg.line(side, y + 9, side + end * scale, y + 9, "wire"))

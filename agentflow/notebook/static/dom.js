@@ -126,7 +126,11 @@ export function ticks(end, most) {
 
 export function fit(text, most) {
   const said = String(text);
-  return said.length <= most ? said : `${said.slice(0, Math.max(1, most - 1))}…`;
+  if (said.length <= most) return said;
+  // A part of a number reads as another number, so one that would be split is left out whole.
+  const end = Math.max(1, most - 1);
+  const split = [...said.slice(0, end + 32).matchAll(/\d+(?:[.,]\d+)*/g)].find((each) => each.index < end && end < each.index + each[0].length && each[0].length <= 15);
+  return `${said.slice(0, split ? split.index : end)}…`;
 }
 
 export function term(number) {
