@@ -5,18 +5,20 @@ Law: it shows the run as it was judged, whatever became of it since.
 
 from __future__ import annotations
 
+import bisect
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from agentflow.check import Operation, TaskFact, Verdict
 from agentflow.check.messaging import MailFact
+from agentflow.cluster.status.event_order import BEGINNING
 from agentflow.core.record import Record
 from agentflow.runtime.host import Host
 from agentflow.runtime.trace import Trace
 from agentflow.views import find
 
-__all__ = ["BadMoment", "located"]
+__all__ = ["BadMoment", "located", "with_violations"]
 
 MESSAGES_BEFORE: Final = 16
 """So many messages before the bad moment are in its diagram."""
@@ -35,26 +37,25 @@ class BadMoment:
         What happened.
     now : float
         The instant.
+    past : Simulation, optional
+        Repeats the run, so that the diagram can show the values of the user's own nodes.
     """
 
-    def __init__(self, name: str, host: Host, trace: Trace, now: float) -> None:
-        self.name, self.host, self.now = name, host, now
+    def __init__(self, name: str, host: Host, trace: Trace, now: float, past: Any = None) -> None:
+        self.name, self.host, self.now, self.past = name, host, now, past
         self._trace, self._count = trace, trace.next
-        self._mark: Record | None = None
+        self._broken: Sequence[Verdict] = ()
 
     def records(self) -> Sequence[Record]:
         """Return what the trace had when the run was judged, with a mark where the promise was broken."""
-        records = [record for record in self._trace if record.seq < self._count]
-        if self._mark is not None and records:
-            records.insert(self._mark.seq + 1 - records[0].seq, self._mark)
-        return records
+        return with_violations((record for record in self._trace if record.seq < self._count), self._broken)
 
     def diagram(self, verdict: Verdict, subject: type, **look: Any) -> Any:
         """Draw the run around the moment at which a promise was broken, or as `look` says."""
         bad = verdict.first_bad
-        if isinstance(bad, Record) and bad.kind != "error" and bad.node:
-            broken = {"error": verdict.worst.promise}
-            self._mark = Record(bad.seq, bad.time, bad.node, "error", cause=bad.seq, payload=broken)
+        self._broken = verdict.violations()
+        if self.past is not None:
+            look.setdefault("state", True)
         if isinstance(bad, Record) and not {"start", "end"} & look.keys():
             before = [each.time for each in self.records() if each.seq < bad.seq and each.kind == "send"]
             times = before[-MESSAGES_BEFORE:]
@@ -65,6 +66,28 @@ class BadMoment:
         draw = find("diagram", subject)
         assert draw is not None, "every cluster has one"
         return draw(self)(**look)
+
+
+def with_violations(records: Iterable[Record], broken: Iterable[Verdict]) -> list[Record]:
+    """Return the records with a `violation` record after each event that broke a promise.
+
+    An exception in a node has a mark of its own, so it gets no second one.
+    """
+    found = list(records)
+    for verdict in broken:
+        bad = verdict.first_bad
+        if not isinstance(bad, Record) or bad.kind == "error":
+            continue
+        at, seq = bisect.bisect_right(found, bad.seq, key=lambda record: record.seq), bad.seq
+        while at < len(found) and _continues(found[at], bad):
+            at, seq = at + 1, found[at].seq
+        found.insert(at, Record(seq, bad.time, bad.node, "violation", cause=bad.seq, payload=verdict.promise))
+    return found
+
+
+def _continues(record: Record, event: Record) -> bool:
+    """Whether a record is an effect of an event at the same node, such as a message sent by its handler."""
+    return (record.time, record.node) == (event.time, event.node) and record.kind not in BEGINNING
 
 
 def located(verdict: Verdict, trace: Trace) -> Verdict:

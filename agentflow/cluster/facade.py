@@ -98,8 +98,9 @@ class Facade(Submitting, Masters, Workers, Judged, Advising):
             `width` in pixels. `by="events"` gives each event a place of its own, in their order, and `by="time"` the
             place of its time; by default events where no message takes time. `label` is what stands beside a message: a
             function of it, or the name of a field. `state` is what stands on a node's line, in a simulation: a function
-            of the node, or the name of an attribute. `conversation` is what to show of agents: its name or the id of any
-            message in it, as in `frames.mail()`; beside its messages stands what they say.
+            of the node, the name of an attribute, or True for the attributes that each event changed. `conversation` is
+            what to show of agents: its name or the id of any message in it, as in `frames.mail()`; beside its messages
+            stands what they say.
         """
         return drawn("diagram", self)(start=start, end=end, nodes=nodes, kinds=kinds, **look)
 

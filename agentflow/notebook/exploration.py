@@ -1,4 +1,4 @@
-"""How an exploration is shown: the sentence, the shortest way to what is wrong as a diagram, and its steps."""
+"""How an exploration is shown: its result in a sentence, and a counterexample as a diagram and a list of steps."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import count
 from agentflow.model_checker.exploration import Exploration
 from agentflow.notebook.html import block, escape, folded
 from agentflow.notebook.live import session
-from agentflow.notebook.pictures.plots import diagram
+from agentflow.notebook.own_nodes import violation_html, violation_of
 from agentflow.views import view
 
 __all__ = ["exploration_html"]
@@ -16,7 +16,7 @@ __all__ = ["exploration_html"]
 
 @view("exploring", Exploration)
 def exploring_line(found: Exploration) -> Callable[[str], None] | None:
-    """Return what writes a line below the cell that explores, over the last one; None if nobody watches."""
+    """Return a function that updates the progress line below the cell; None if nobody watches."""
     if not session.attended():
         return None
     display, lines = session.Display(found), count()
@@ -31,13 +31,14 @@ def exploration_text(found: Exploration) -> str:
 
 @view("html", Exploration)
 def exploration_html(found: Exploration) -> str:
-    """Draw the simulation that stands where the algorithm broke."""
+    """Show a proof with a check mark, an incomplete search without one, and a counterexample as a diagram."""
     first, *rest = found.explanation.splitlines()
-    if found:
-        return block(f"<p>✓ {escape(first)}</p>")
-    steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
     more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
+    if found:
+        return block(f"<p>{'✓' if found.is_complete else 'Incomplete:'} {escape(first)}</p>{more}")
+    steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
     return block(
-        f"<h4>✗ {escape(first)}</h4>{more}{diagram(found.sim).html()}",
-        f"{folded('in words', f'<ol>{steps}</ol>')}<p class='sub'>Its <code>sim</code> stands there and goes on.</p>",
+        f"<h4>✗ violated: {escape(first)}</h4>{more}{violation_html(found.sim, violation_of(found.sim))}",
+        folded("steps", f"<ol>{steps}</ol>"),
+        "<p class='sub'><code>.sim</code> is a simulation paused at the violation.</p>",
     )

@@ -5,11 +5,16 @@ Law: as for every display, nothing is changed, and what the nodes hold is escape
 
 from __future__ import annotations
 
+from agentflow.check import Verdict
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.status import PATIENCE_SECS, within
-from agentflow.notebook.html import clean, folded, table
+from agentflow.cluster.status.spacetime import HOPS_IN_ORDER
+from agentflow.errors import AgentflowError
+from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
-from agentflow.simulation.node_states import held_by
+from agentflow.notebook.verdicts import in_a_line
+from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
+from agentflow.simulation.simulation import Simulation
 
 NODES = 24
 
@@ -64,7 +69,8 @@ def rows(cluster: Facade) -> list[Row]:
 
 def own_text(cluster: Facade) -> str:
     """One line, then one for each node."""
-    lines = [repr(cluster)]
+    verdict = violation_of(cluster)
+    lines = [repr(cluster), *([] if verdict is None else [f"  {_headline(verdict)}"])]
     for name, state, held, decided in rows(cluster):
         said = [state, held, f"decided {decided}" if decided else ""]
         lines.append(f"  {name}: {'; '.join(filter(None, said))}")
@@ -73,6 +79,43 @@ def own_text(cluster: Facade) -> str:
 
 
 def own_html(cluster: Facade) -> str:
-    """The diagram, and what the nodes hold as a table."""
-    nodes = table("nodes", ("node", "state", "holds", "decided"), rows(cluster), NODES)
-    return f"{diagram(cluster).html()}<div class='agentflow'>{folded('as a table', nodes)}</div>"
+    """The diagram, and what the nodes hold as a table; a violated property comes first."""
+    verdict = violation_of(cluster)
+    if verdict is not None:
+        return block(f"<h4>{escape(_headline(verdict))}</h4>", violation_html(cluster, verdict))
+    return f"{diagram(cluster).html()}<div class='agentflow'>{folded('as a table', _table(cluster))}</div>"
+
+
+def violation_html(sim: Facade, verdict: Verdict | None) -> str:
+    """Draw a run with the nodes' values and the event that violated a property, and list the final values."""
+    if verdict is None:
+        picture = diagram(sim, state=True)
+    elif sum(record.kind == "send" for record in sim.records()) <= HOPS_IN_ORDER:
+        picture = verdict.diagram(start=None)
+    else:
+        picture = verdict.diagram()  # only the messages just before the violation
+    return f"{picture.html()}{_table(sim)}"
+
+
+def violation_of(cluster: Facade) -> Verdict | None:
+    """Return the verdict on a simulation that has violated a property; None otherwise, and for long runs."""
+    if not isinstance(cluster, Simulation) or cluster.is_moving or len(cluster.trace) > RECORDS:
+        return None
+    try:
+        verdict = cluster.check()
+    except (AgentflowError, NodesGone):
+        return None  # `check()` reports why there is no verdict; the picture makes no claim
+    return verdict if verdict.is_violated else None
+
+
+def _headline(verdict: Verdict) -> str:
+    worst = verdict.worst
+    return f"✗ violated: {worst.promise}: {in_a_line(worst)}"
+
+
+def _table(cluster: Facade) -> str:
+    found = rows(cluster)
+    shown = 4 if any(decided for *_, decided in found) else 3
+    return table(
+        "nodes", ("node", "state", "values", "decided")[:shown], [row[:shown] for row in found], NODES
+    )

@@ -356,7 +356,9 @@ class Base(Facade):
             self.recipe(), self._world.faults, self._made_by(), promises, question, self.script()
         )
         world = self._world
-        moment = BadMoment(f"seed {self.seed}", world.host, world.trace, self.now)
+        moment = BadMoment(
+            f"seed {self.seed}", world.host, world.trace, self.now, self if world.nodes else None
+        )
         draw = functools.partial(moment.diagram, subject=type(self))
         return dataclasses.replace(known, draw=draw)
 

@@ -5,18 +5,24 @@ Law: the run is made again, and the nodes of the simulation itself are not touch
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeAlias
+import itertools
+import types
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.cluster.base import ClusterBase
 from agentflow.cluster.status.chosen_fact import MISSING, ChosenFact
 from agentflow.cluster.status.message_labels import brief, short
 from agentflow.cluster.status.spacetime import Change
 from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.context import Context
+from agentflow.core.record import Record
 from agentflow.ids import NodeId
+from agentflow.runtime.trace import Trace
+from agentflow.simulation.determinism import compare
 from agentflow.simulation.rewind import Past
 
-__all__ = ["Held", "changes", "held_by"]
+__all__ = ["RECORDS", "Held", "NodesGone", "Recorded", "changes", "held_by"]
 
 Held: TypeAlias = dict[NodeId, dict[str, str]]
 """For each node what its attributes hold, in words."""
@@ -24,18 +30,38 @@ Held: TypeAlias = dict[NodeId, dict[str, str]]
 ATTRIBUTES: Final = 12
 """Of each node that are told."""
 
+RECORDS: Final = 20_000
+"""The longest trace that is repeated to draw values or verdicts which nobody asked for by name."""
+
 _ENDS = frozenset({"crash", "stop", "remove"})
 
 
-def changes(sim: Past, state: str | Callable[[Any], Any]) -> list[Change]:
+class NodesGone(BaseException):
+    """Raised by nodes that stand in for those of another process once it has ended: their run cannot be repeated."""
+
+
+class Recorded(NamedTuple):
+    """The result of `changes`, kept for a diagram that is drawn when the run can no longer be repeated."""
+
+    changes: Sequence[Change]
+
+
+def changes(
+    sim: Past, state: str | bool | Callable[[Any], Any], shown: Sequence[Record] | None = None
+) -> list[Change]:
     """Tell what each node held, in words, from which record on.
+
+    If the repeated run departs from the original, as it does when nodes use global variables, the values end there.
 
     Parameters
     ----------
     sim : Simulation
         The run.
-    state : str or callable
-        The name of an attribute, or of something in `self.stable`; or a function of a node.
+    state : str, callable or True
+        The name of an attribute, or of something in `self.stable`; or a function of a node. True gives the attributes
+        that each event changed, or nothing if the run has more than `RECORDS` records or its nodes are gone.
+    shown : sequence of Record, optional
+        The trace that the values are for; by default the simulation's.
 
     Raises
     ------
@@ -46,14 +72,41 @@ def changes(sim: Past, state: str | Callable[[Any], Any]) -> list[Change]:
     --------
     >>> from agentflow import Simulation
     >>> class Light:
-    ...     on = "red"
+    ...     on, watts = "red", 5
     ...     def on_local(self, msg, ctx): self.on = msg
     >>> sim = Simulation(nodes={"a": Light}, seed=1)
     >>> _ = sim.tell("a", "green")
     >>> [(change.node, change.said) for change in changes(sim, "on")]
     [('a', 'red'), ('a', 'green')]
+    >>> [change.said for change in changes(sim, True)]
+    ['on=red', 'on=green']
     """
-    what = "name an attribute of a node, or be a function of a node"
+    if state is False or (state is True and len(sim.trace) > RECORDS):
+        return []
+    if state is not True:
+        found, records = _chosen(sim, state)
+    else:
+        try:
+            found, records = _changed_attributes(sim)
+        except NodesGone:
+            return []
+    found += [Change(record.seq, record.node, "") for record in records if record.kind in _ENDS]
+    differs = compare(sim.trace.since(0) if shown is None else shown, records.since(0))
+    if differs is not None and differs.left is not None:
+        found = [change for change in found if change.seq < differs.seq]
+        found += [Change(differs.seq, node, "") for node in dict.fromkeys(each.node for each in found)]
+    last: dict[NodeId, str] = {}
+    kept = []
+    for change in sorted(found, key=lambda each: each.seq):
+        if last.get(change.node, "") != change.said:
+            last[change.node] = change.said
+            kept.append(change)
+    return kept
+
+
+def _chosen(sim: Past, state: str | Callable[[Any], Any]) -> tuple[list[Change], Trace]:
+    """Repeat the run and read one value of a node after each of its events."""
+    what = "name an attribute of a node, be a function of a node, or be True"
     fact = ChosenFact(state, "state", what, _of_node, "could be read of no node")
     found: list[Change] = []
 
@@ -62,14 +115,30 @@ def changes(sim: Past, state: str | Callable[[Any], Any]) -> list[Change]:
 
     records = sim.observed(look)
     fact.check()
-    found += [Change(record.seq, record.node, "") for record in records if record.kind in _ENDS]
-    last: dict[NodeId, str] = {}
-    kept = []
-    for change in sorted(found, key=lambda each: each.seq):
-        if last.get(change.node, "") != change.said:
-            last[change.node] = change.said
-            kept.append(change)
-    return kept
+    return found, records
+
+
+def _changed_attributes(sim: Past) -> tuple[list[Change], Trace]:
+    """Repeat the run and list the attributes that each event changed; at a node's start, those that ever change."""
+    seen: list[tuple[int, NodeId, dict[str, str]]] = []
+    records = sim.observed(lambda machine, seq: seen.append((seq, machine.ctx.id, _attributes(machine.node))))
+    first: dict[NodeId, dict[str, str]] = {}
+    varying = {
+        name for _, node, held in seen for name, _ in held.items() ^ first.setdefault(node, held).items()
+    }
+    ends = [(record.seq, record.node, None) for record in records if record.kind in _ENDS]
+    before: dict[NodeId, dict[str, str]] = {}
+    found = []
+    for seq, node, now in sorted([*seen, *ends], key=lambda each: each[0]):
+        old, new = before.get(node, {}), now or {}
+        before[node] = new
+        said = [
+            f"{name}={value}" for name, value in new.items() if name in varying and old.get(name) != value
+        ]
+        said += [f"{name} deleted" for name in old if name not in new]
+        if said and now is not None:
+            found.append(Change(seq, node, ", ".join(said)))
+    return found, records
 
 
 def _of_node(node: Any, name: str) -> Any:
@@ -98,15 +167,25 @@ def held_by(cluster: ClusterBase, names: Iterable[NodeId]) -> Held:
     for name in names:
         machine = cluster._deployment.host.machine(name)
         if isinstance(machine, CallbackMachine):
-            own = {
-                key: value
-                for key, value in {**_defaults(type(machine.node)), **vars(machine.node)}.items()
-                if key != "stable" and key[:1] != "_"
-            }
-            kept = {f"stable.{key}": value for key, value in machine.node.stable.items()}
-            every = [*own.items(), *kept.items()][:ATTRIBUTES]
-            found[name] = {brief(str(key)): short(value) for key, value in every}
+            found[name] = dict(itertools.islice(_attributes(machine.node).items(), ATTRIBUTES))
     return found
+
+
+def _attributes(node: Any) -> dict[str, str]:
+    """Return the public attributes of a node, in words, and then the items of `self.stable`."""
+    slots = {
+        name: getattr(node, name)
+        for kind in type(node).__mro__
+        for name, member in vars(kind).items()
+        if isinstance(member, types.MemberDescriptorType) and hasattr(node, name)
+    }
+    own = {
+        key: value
+        for key, value in {**_defaults(type(node)), **slots, **getattr(node, "__dict__", {})}.items()
+        if key != "stable" and key[:1] != "_" and not isinstance(value, Context)
+    }
+    kept = {f"stable.{key}": value for key, value in getattr(node, "stable", {}).items()}
+    return {brief(str(key)): short(value) for key, value in (own | kept).items()}
 
 
 def _defaults(kind: type) -> dict[str, Any]:

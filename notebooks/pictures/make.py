@@ -69,7 +69,7 @@ def film():
 
 def counterexample():
     """The shortest way to two decisions, where acceptors forget their promises in a crash."""
-    return algorithms.paxos.without("durable promises").explore(seconds=600).sim.diagram()
+    return algorithms.paxos.without("durable promises").explore(seconds=600).sim.check().diagram(start=None)
 
 
 PICTURES = {"cluster.svg": cluster, "space-time.svg": spacetime, "film.svg": film, "counterexample.svg": counterexample}

@@ -1,5 +1,7 @@
 """The player in a real JupyterLab: a story, an election that fills the picture, and keys that disturb nobody."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -73,3 +75,29 @@ def test_the_names_and_discs_of_many_masters_do_not_cover_each_other(sheet):
         )
         assert covered == 0, part
     assert view.locator(".af-logs").bounding_box()["height"] < 400
+
+
+CUT_IN_TWO = """
+import agentflow as af
+sim = af.Simulation(masters=5, seed=4).run_for(4)
+sim.partition({"master-1", "master-5"}, {"master-2", "master-3", "master-4"})
+sim.run_for(3)
+"""
+
+
+def test_two_leaders_are_both_filled_and_the_saved_picture_is_that_of_its_cell(sheet):
+    book = sheet(CUT_IN_TWO)
+    assert book.run()
+    view = book.at("af-player")
+    expect(view.locator(".af-ring2")).to_have_count(2)
+    expect(view.get_by_test_id("af-tick")).to_have_attribute(
+        "title", "master-1 and master-5 are cut off at 4 s"
+    )
+    before = book.save().cells[0].outputs[0].data["text/html"]
+    assert re.findall("<td>([a-z ]*leader)", before) == ["leader", "outdated leader"]
+    assert book.execute("sim.heal(); sim.run_for(9);") == ""
+    expect(view.locator(".af-ring2")).to_have_count(1)
+    view.evaluate("root => { root.picture = 'a later picture'; }")
+    assert book.save().cells[0].outputs[0].data["text/html"] == before
+    view.get_by_test_id("af-tick").first.click()
+    expect(view.get_by_test_id("af-now")).to_have_text("4 s")

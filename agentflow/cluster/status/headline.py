@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from agentflow.cluster.explaining.findings import listed
 from agentflow.cluster.status.milestones import WORDS, sentence
-from agentflow.cluster.status.spacetime import SpaceTime, Stretch
+from agentflow.cluster.status.spacetime import Incident, SpaceTime, Stretch
 from agentflow.ids import NodeId
 
 
@@ -30,7 +30,13 @@ def headline(story: SpaceTime) -> str:
         if mark.kind in WORDS and mark.node
     ]
     told += cuts_told(story)
+    told += [(mark.time, _violation(story, mark)) for mark in story.marks if mark.kind == "violation"]
     return " · ".join(said for _, said in sorted(told, key=lambda each: each[0]))
+
+
+def _violation(story: SpaceTime, mark: Incident) -> str:
+    when = f"event {mark.time:.0f}" if story.clock else f"{mark.time:.6g} s"
+    return f"{mark.said}, at {when}" + (f" on {mark.node}" if mark.node else "")
 
 
 def cuts_told(story: SpaceTime) -> list[tuple[float, str]]:

@@ -52,21 +52,26 @@ class NodeLines:
             said = went(record)
             if self.marks and (self.marks[-1].kind, self.marks[-1].node) == ("error", node):
                 said = f"raised {self.marks.pop().said}"  # one mark for the error and its end
-            self.marks.append(Incident(node, record.time, kind, said))
+            self._mark(record, said)
         elif kind in ("restart", "resume"):
             # A crash ends a reign; who was only paused still believes in it.
             begins_anew = kind == "restart" and node in self.roles
             self._become(node, record.time, "up", "follower" if begins_anew else None)
-            self.marks.append(Incident(node, record.time, kind, went(record)))
+            self._mark(record, went(record))
         elif kind == "error":
-            self.marks.append(Incident(node, record.time, kind, _error(fact)))
+            self._mark(record, _error(fact))
+        elif kind == "violation":
+            self._mark(record, f"violated: {fact}")
         elif kind == "fault":
             self._fault(record)
         elif kind in RANKS and (said := self._own.said(record)):
             before = self.marks[-1] if self.marks else None
             if kind == "timer" and before and before.node == node and before.said.startswith("timeout"):
                 self.marks.pop()  # it rings because somebody let it
-            self.marks.append(Incident(node, record.time, kind, said))
+            self._mark(record, said)
+
+    def _mark(self, record: Record, said: str) -> None:
+        self.marks.append(Incident(record.node, record.time, record.kind, said, record.seq))
 
     def _become(
         self, node: NodeId, at: float, state: str, role: str | None = None, term: int | None = None
@@ -92,7 +97,7 @@ class NodeLines:
 
     def _fault(self, record: Record) -> None:
         if record.type != "network":
-            self.marks.append(Incident(record.node, record.time, "fault", _fault_words(record)))
+            self._mark(record, _fault_words(record))
             return
         after = dict(record.payload or {})
         # Who does not know what they were like before says nothing but what is cut.

@@ -289,6 +289,7 @@ class _Ways:
                 "",
                 str(record.type),
                 said,
+                record.seq,
             )
         elif record.kind in ("deliver", "drop"):
             self._end(record)
@@ -301,12 +302,13 @@ class _Ways:
             del self.found[record.message]
             return
         lost = str(record.payload) if record.kind == "drop" else ""
+        ended = msgspec.structs.replace(hop, ended=record.time, lost=lost, ended_seq=record.seq)
         if hop.ended is None:
-            self.found[record.message] = msgspec.structs.replace(hop, ended=record.time, lost=lost)
+            self.found[record.message] = ended
         elif record.kind == "deliver":
             # A second copy has a way of its own; negative numbers are not given to messages.
             number = -len(self.found) - 1
-            self.found[number] = msgspec.structs.replace(hop, number=number, ended=record.time, lost="")
+            self.found[number] = msgspec.structs.replace(ended, number=number)
 
 
 __all__ = ["Change", "Cut", "Hop", "Incident", "Phase", "SpaceTime", "Stretch", "spacetime"]

@@ -12,7 +12,10 @@ from agentflow.ids import NodeId
 
 
 class Hop(msgspec.Struct, frozen=True):
-    """One message on its way; `ended` is None while it is still under way."""
+    """One message on its way; `ended` is None while it is still under way.
+
+    `sent_seq` and `ended_seq` are the numbers of its records, which order it among the events of the same instant.
+    """
 
     number: int
     source: NodeId
@@ -22,6 +25,8 @@ class Hop(msgspec.Struct, frozen=True):
     lost: str
     type: str
     saying: Saying
+    sent_seq: int = -1
+    ended_seq: int = -1
 
 
 class Stretch(msgspec.Struct, frozen=True):
@@ -36,12 +41,16 @@ class Stretch(msgspec.Struct, frozen=True):
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """Something that happened at an instant; `node` is empty if it happened to the network."""
+    """Something that happened at an instant; `node` is empty if it happened to the network.
+
+    `seq` is the number of its record.
+    """
 
     node: NodeId
     time: float
     kind: str
     said: str
+    seq: int = -1
 
 
 class Cut(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ from agentflow.core.context import Context
 from agentflow.core.machine import Answer, Note, Send
 from agentflow.executors.pickling import pack
 from agentflow.labs.exercises.values import dumps_here, loads_here
+from agentflow.simulation.node_states import NodesGone
 
 __all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess"]
 
@@ -69,7 +70,7 @@ class Limits(msgspec.Struct, frozen=True):
     kilobytes: int = 1000
 
 
-class Stopped(BaseException):  # no node and no judge may catch it
+class Stopped(NodesGone):  # no node and no judge may catch it
     """The student's process has ended, or was ended, in the middle of a test."""
 
 

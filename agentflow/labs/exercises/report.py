@@ -11,6 +11,8 @@ import pandas as pd
 
 from agentflow.labs.exercises.nbgrader_score import score_for
 from agentflow.labs.exercises.trying import Outcome
+from agentflow.simulation.node_states import Recorded, changes
+from agentflow.simulation.rewind import Past
 
 __all__ = ["Report"]
 
@@ -27,8 +29,9 @@ class Report(pd.DataFrame):
         The result of each test, with the simulation if it failed.
     """
 
-    _metadata = ["outcomes"]  # noqa: RUF012 - pandas reads it
+    _metadata = ["outcomes", "_recorded"]  # noqa: RUF012 - pandas reads it
     outcomes: list[Outcome]
+    _recorded: list[Recorded]
 
     @classmethod
     def of(cls, outcomes: Sequence[Outcome]) -> Report:
@@ -43,6 +46,10 @@ class Report(pd.DataFrame):
             }
         )
         made.outcomes = list(outcomes)
+        # Read now, while the student's process is still there to repeat the runs.
+        made._recorded = [
+            Recorded(changes(each.sim, True) if isinstance(each.sim, Past) else ()) for each in outcomes
+        ]
         return made
 
     @property
@@ -64,7 +71,8 @@ class Report(pd.DataFrame):
 
     def _repr_html_(self) -> str:
         rows = "".join(_row(each) for each in self.outcomes)
-        failed = "".join(filter(None, (_shown(each) for each in self.outcomes if not each.passed)))
+        drawn = zip(self.outcomes, self._recorded, strict=True)
+        failed = "".join(_shown(each, values) for each, values in drawn if not each.passed)
         failed = failed.replace("<details>", "<details open>", 1)  # Only the first failure starts expanded.
         return (
             f"<p><b>{self.score:g} of {self.possible:g} points</b></p>"
@@ -83,8 +91,8 @@ def _row(outcome: Outcome) -> str:
     )
 
 
-def _shown(outcome: Outcome) -> str:
-    parts = [_picture(outcome.sim)]
+def _shown(outcome: Outcome, values: Recorded) -> str:
+    parts = [_picture(outcome.sim, values)]
     for title, text in (("In full", outcome.details), ("Printed", outcome.printed[-4000:])):
         if text and text.strip() not in outcome.hint:
             parts.append(f"<p>{title}:</p><pre>{html.escape(text)}</pre>")
@@ -93,14 +101,14 @@ def _shown(outcome: Outcome) -> str:
     return f"<details><summary>{html.escape(outcome.test)}</summary>{''.join(parts)}</details>"
 
 
-def _picture(sim: Any) -> str:
-    """Draw the last messages of a run."""
+def _picture(sim: Any, values: Recorded) -> str:
+    """Draw the last events of a run in their order, with the values of the nodes."""
     if sim is None:
         return ""
     try:
         sent = [record.time for record in sim.trace if record.kind == "send"]
         start = sent[-ARROWS] if len(sent) > ARROWS else None
-        picture: str = sim.diagram(start=start).html()
+        picture: str = sim.diagram(start=start, by="events", state=values).html()
         return picture
     except Exception as error:  # the table says what failed, with or without a picture
         return f"<p>(no picture: {html.escape(str(error))})</p>"

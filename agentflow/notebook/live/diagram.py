@@ -7,6 +7,7 @@ way is drawn to where it will arrive, as long as nobody interferes.
 from __future__ import annotations
 
 import bisect
+import math
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -14,7 +15,10 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.check import Verdict
+from agentflow.cluster.bad_moment import with_violations
 from agentflow.cluster.status.message_labels import saying
+from agentflow.cluster.status.node_lines import NodeLines
 from agentflow.cluster.status.spacetime import SpaceTime, spacetime
 from agentflow.core.raft.events import RoleChanged
 from agentflow.core.record import Record
@@ -55,6 +59,8 @@ class Happenings:
         self._upto = 0
         self.instants: list[float] = []
         self.rare: list[Record] = []
+        self.faults = NodeLines(math.inf, None)
+        """Crashes, pauses, restarts and cuts of the network."""
         self._telling: set[int] = set()
         self._asking: dict[str, None] = {}
         self._others: dict[str, None] = {}
@@ -67,6 +73,8 @@ class Happenings:
         for record in trace.since(self._upto):
             if record.kind not in COMMON:
                 self.rare.append(record)
+            if record.kind in TELLING:
+                self.faults.take(record)
             if self._tells(record):
                 self.instants.append(record.time)
         self._upto = trace.next
@@ -126,7 +134,9 @@ class Diagram:
         """Draw again even if nothing has changed."""
         self._drawn = ()
 
-    def draw(self, sim: Any, at: float, *, grows: bool) -> dict[str, Any] | None:
+    def draw(
+        self, sim: Any, at: float, broken: Sequence[Verdict] = (), *, grows: bool
+    ) -> dict[str, Any] | None:
         """Return the diagram around an instant, or None if it is as it was.
 
         Parameters
@@ -135,6 +145,8 @@ class Diagram:
             What is shown.
         at : float
             Where the cursor is.
+        broken : sequence of Verdict
+            The violations to mark.
         grows : bool
             Whether time is moving at its end.
         """
@@ -149,6 +161,7 @@ class Diagram:
         key = (
             len(happened.instants),
             len(happened.rare),
+            len(broken),
             self.width,
             happened.beats,
             tuple(sim.masters),
@@ -161,7 +174,7 @@ class Diagram:
         if grows and self._drawn and clock < self._drawn_at + pause:
             return None
         self._drawn, self._drawn_at = key, clock
-        story = self._story(sim, arrivals, band.start, band.end)
+        story = self._story(sim, arrivals, broken, band.start, band.end)
         return {
             "svg": strip_svg(story, band, self.width) if instants else "",
             "side": SIDE,
@@ -172,7 +185,9 @@ class Diagram:
             ),
         }
 
-    def _story(self, sim: Any, arrivals: dict[int, float], start: float, end: float) -> SpaceTime:
+    def _story(
+        self, sim: Any, arrivals: dict[int, float], broken: Sequence[Verdict], start: float, end: float
+    ) -> SpaceTime:
         """Tell the window's time; what is under way ends when it will arrive."""
         records = sim.trace.since(0)
         first = bisect.bisect_left(records, start, key=lambda record: record.time)
@@ -181,7 +196,7 @@ class Diagram:
         there = {record.node for record in self.happenings.rare if record.time <= end}
         kept = [*(record for record in self.happenings.rare if record.seq < seq), *records[first:]]
         story = spacetime(
-            kept,
+            with_violations(kept, broken),
             max(sim.now, end),
             start=start,
             end=end,

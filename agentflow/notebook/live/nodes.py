@@ -23,6 +23,7 @@ from agentflow.notebook.live import player_actions
 from agentflow.notebook.live.diagram import MARGIN, rows_of
 from agentflow.notebook.live.player import OWN_NODES, PlayerScene, event_before, pending_rows, state_of
 from agentflow.notebook.live.scene import Action, Reading, number, short, word
+from agentflow.notebook.live.slider_marks import slider_marks
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.plots import story_of
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
@@ -59,10 +60,11 @@ class NodesScene(PlayerScene):
 
     def told(self, sim: Any) -> SpaceTime:
         """Return all events so far, each with a place of its own."""
-        key = (sim.trace, sim.trace.next, self.diagram.happenings.beats)
+        broken = self._promises.broken
+        key = (sim.trace, sim.trace.next, len(broken), self.diagram.happenings.beats)
         if self._read is None or self._read[0] != key:
             kinds = "all" if key[-1] else None
-            self._read = (key, story_of(sim, by="events", kinds=kinds, most=sys.maxsize))
+            self._read = (key, story_of(sim, broken=broken, by="events", kinds=kinds, most=sys.maxsize))
         return self._read[1]
 
     def number(self, sim: Any) -> int:
@@ -128,6 +130,7 @@ class NodesScene(PlayerScene):
 
     def draw(self, sim: Any) -> dict[str, Any] | None:
         """Return the diagram around the cursor, if it has changed."""
+        self._promises.look(sim)
         if not self.is_ordered(sim):
             self._strip = ()
             return super().draw(sim)
@@ -187,9 +190,17 @@ class NodesScene(PlayerScene):
             **laid_out(shown, names),
         }
 
+    def marks(self, sim: Any) -> list[list[Any]]:
+        """Return the marks of the slider, which counts events here."""
+        story = self.told(sim)
+        return [
+            [round(min(1.0, at / max(1, len(story.clock))), 4), tone, f"{said} at event {at:.0f}", at]
+            for at, tone, said in slider_marks(story.marks, story.cuts)
+        ]
+
     def _event_of(self, story: SpaceTime, promise: str) -> int | None:
         """Return the event that broke a promise, if one did."""
-        seq = self._promises.first.get(promise)
+        seq = next((each.first_bad.seq for each in self._promises.broken if each.promise == promise), None)
         return None if seq is None else bisect.bisect_right(story.events, seq)
 
     def _nodes(

@@ -16,6 +16,7 @@ from agentflow.cluster.base import CLIENT
 from agentflow.cluster.status import MasterStatus
 from agentflow.cluster.status.message_labels import name_of, saying
 from agentflow.cluster.status.record_words import fields_of, in_few_words
+from agentflow.cluster.status.spacetime import Incident
 from agentflow.core.record import Record
 from agentflow.notebook.live import player_actions
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row
@@ -23,6 +24,7 @@ from agentflow.notebook.live.diagram import Diagram, usual_secs
 from agentflow.notebook.live.play_head import PlayHead
 from agentflow.notebook.live.promises import Promises
 from agentflow.notebook.live.scene import Action, Reading, short
+from agentflow.notebook.live.slider_marks import slider_marks
 from agentflow.notebook.live.tail import BROAD, Tail
 from agentflow.simulation.story import Step, still_true
 from agentflow.transport.network import NO_NEIGHBOUR
@@ -65,7 +67,9 @@ class PlayerScene(ClusterScene):
 
     def draw(self, sim: Any) -> dict[str, Any] | None:
         """Return the diagram around the cursor, if it has changed."""
-        return self.diagram.draw(sim, self.instant(sim), grows=self.head.playing and self.point() is None)
+        self._promises.look(sim)
+        grows = self.head.playing and self.point() is None
+        return self.diagram.draw(sim, self.instant(sim), self._promises.broken, grows=grows)
 
     def resend_fixed(self) -> None:
         """Make the next call of `fixed` return the diagram."""
@@ -125,6 +129,7 @@ class PlayerScene(ClusterScene):
             "now": round(at, 6),
             "end": round(sim.now, 6),
             "share": round(self.diagram.happenings.share_at(at, sim.now), 4),
+            "marks": self.marks(sim),
             "past": self.head.cursor is not None,
             "playing": self.head.playing,
             "pace": self.head.pace,
@@ -141,6 +146,19 @@ class PlayerScene(ClusterScene):
             "clients": clients_of(shown),
             **({"own": [], "more_own": 0} if shown.masters else self._own(shown, tail, at)),
         }
+
+    def marks(self, sim: Any) -> list[list[Any]]:
+        """Return the marks of the slider as [share, tone, words, where a click goes]."""
+        happened = self.diagram.happenings
+        happened.look(sim.trace)
+        violations = [
+            Incident("", each.first_bad.time, "violation", f"violated: {each.promise}")
+            for each in self._promises.broken
+        ]
+        return [
+            [round(happened.share_at(at, sim.now), 4), tone, f"{said} at {at:.6g} s", at]
+            for at, tone, said in slider_marks([*happened.faults.marks, *violations], happened.faults.cuts)
+        ]
 
     def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
         """Tell how long the network has been cut like this; a look at the past remembers nothing of other looks."""

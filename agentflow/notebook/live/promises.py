@@ -23,24 +23,25 @@ class Promises:
 
     def __init__(self) -> None:
         self.verdicts: list[list[Any]] = []
-        self.first: dict[str, int] = {}
-        """The number of the record at which a promise was broken."""
+        self.broken: list[Verdict] = []
+        """The violated promises whose first bad event is a record of the trace."""
         self._judged = (-1, -1)
         self._due = 0.0
 
     def look(self, sim: Any) -> None:
         """Ask the judges if something has happened and their share allows it."""
         now, key = time.monotonic(), (id(sim.trace), sim.trace.next)
+        if key[0] != self._judged[0]:
+            self.broken, self._due = [], 0.0  # after a rewind, the old verdicts are about other records
         if key == self._judged or now < self._due:
             return
         began = time.perf_counter()
         try:
             single = sim.check().promises()
-            self.first = {
-                part.promise: part.first_bad.seq for part in single if isinstance(part.first_bad, Record)
-            }
+            self.broken = [part for part in single if part.is_violated and isinstance(part.first_bad, Record)]
             self.verdicts = rows_of(single)
         except AgentflowError as error:
+            self.broken = []
             self.verdicts = [["judges", "unknown", str(error)[:300], None]]
         self._judged = key
         self._due = now + (time.perf_counter() - began) / SHARE

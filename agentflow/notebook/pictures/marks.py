@@ -15,6 +15,7 @@ TONES: Final = {
     "stop": "bad",
     "remove": "bad",
     "error": "bad",
+    "violation": "bad",
     "restart": "good",
     "resume": "good",
     "pause": "warn",
@@ -39,6 +40,8 @@ def vacancy(x: float, wide: float, top: float, height: float, said: str, thick: 
 def mark(kind: str, x: float, y: float) -> str:
     """Draw what happened at a point: a cross for an end, a ring for a return, bars for a pause, a wedge for a fault.
 
+    A cross in a red disc is the event that violated a property.
+
     What a node of one's own says: a diamond for a decision, a clock for a timer, a sheet for a line of its log, and
     heads from outside and back for what its user tells it and is answered.
 
@@ -50,6 +53,11 @@ def mark(kind: str, x: float, y: float) -> str:
     back = svg.circle(x, y, 7, "bg")
     if kind in ("restart", "resume"):
         return back + svg.circle(x, y, 4.5, "l-completed none", 2)
+    if kind == "violation":
+        return svg.circle(x, y, 7.5, "bad") + "".join(
+            svg.rect(x - 5, y - 0.9, 10, 1.8, "bg", 0, f" transform='rotate({angle} {n(x)} {n(y)})'")
+            for angle in (45, -45)
+        )
     if kind == "pause":
         return back + svg.rect(x - 3.8, y - 5, 2.6, 10, "warn") + svg.rect(x + 1.2, y - 5, 2.6, 10, "warn")
     if kind == "fault":

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from agentflow.check import Verdict
+from agentflow.cluster.bad_moment import BadMoment, with_violations
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
 from agentflow.cluster.status import ClusterStatus, RunStatus, published, published_run
@@ -21,7 +23,7 @@ from agentflow.cluster.tables.rows import log_rows
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig, NoSuchNode, NoSuchTask
 from agentflow.notebook.html import PHONE
-from agentflow.notebook.pictures import details, logs, matplotlib_axis
+from agentflow.notebook.pictures import details, logs, matplotlib_axis, svg
 from agentflow.notebook.pictures import film as films
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import panel as panels
@@ -30,7 +32,7 @@ from agentflow.notebook.pictures import spacetime as diagrams
 from agentflow.notebook.pictures.film_picture import Film
 from agentflow.notebook.pictures.message_words import Labels
 from agentflow.notebook.pictures.picture import Picture, sized
-from agentflow.simulation.node_states import changes
+from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.rewind import Past
 
 HOPS_IN_FILM: Final = 240
@@ -192,7 +194,7 @@ def diagram(
     width: float = diagrams.WIDE,
     by: str | None = None,
     label: str | Callable[[Any], Any] | None = None,
-    state: str | Callable[[Any], Any] | None = None,
+    state: str | bool | Callable[[Any], Any] | Recorded | None = None,
     conversation: str | None = None,
 ) -> Picture:
     """The space-time diagram of anything that has a trace: a cluster, a simulation, a bus of agents."""
@@ -208,20 +210,25 @@ def drawn_story(
     home: Any,
     by: str | None = None,
     label: str | Callable[[Any], Any] | None = None,
-    state: str | Callable[[Any], Any] | None = None,
+    state: str | bool | Callable[[Any], Any] | Recorded | None = None,
     **wishes: Any,
 ) -> SpaceTime:
     """What a diagram tells; events have a place each where that is asked for, or where no message took time."""
     if by not in (None, "time", "events"):
         raise InvalidConfig(f"by must be 'time' or 'events', not {by!r}", field="by")
     words = None if label is None else Labels(label)
-    if state is not None:
-        if not isinstance(home, Past):
+    if isinstance(state, Recorded):
+        wishes["changes"] = state.changes
+    elif state is not None:
+        past = home.past if isinstance(home, BadMoment) else home
+        if not isinstance(past, Past):
             raise InvalidConfig(
                 "state= reads the past of nodes, which only a simulation can make again; ctx.log(...) writes it down",
                 field="state",
             )
-        wishes["changes"] = changes(home, state)
+        wishes["changes"] = changes(
+            past, state, [each for each in home.records() if each.kind != "violation"]
+        )
     most = HOPS_IN_ORDER if by == "events" else HOPS_AT_MOST
     story = story_of(home, by=by or "time", label=words, most=most, **wishes)
     if by is None and story.stands_still:
@@ -268,14 +275,16 @@ def _check(width: float) -> None:
         raise InvalidConfig(f"width must be {PIXELS[0]} to {PIXELS[1]} pixels, not {width!r}", field="width")
 
 
-def story_of(home: Any, **wishes: Any) -> SpaceTime:
-    """What a diagram tells of whatever has a trace."""
+def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> SpaceTime:
+    """What a diagram tells of whatever has a trace; the events that violated the `broken` promises are marked."""
     seed = getattr(home, "seed", None)
     title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
     wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "first_wires", None)
-    return spacetime(home.records(), home.now, title, wires=wires, **wishes)
+    return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **wishes)
 
 
 def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = details.WIDE) -> Picture:
     """Draw who holds which lock."""
-    return sized(partial(details.locks_svg, found, title), f"{title}: {len(found)} leases", width)
+    return sized(
+        partial(details.locks_svg, found, title), f"{title}: {svg.count(len(found), 'lease')}", width
+    )

@@ -7,7 +7,7 @@ place is still in the tooltip.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from agentflow.cluster.status.message_labels import message_name
@@ -15,6 +15,7 @@ from agentflow.cluster.status.spacetime import Cut, Hop, Incident, Phase, SpaceT
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Box, Label, beside, placed
 from agentflow.notebook.pictures.marks import TONES, mark
+from agentflow.notebook.pictures.same_instant import shifts
 from agentflow.notebook.pictures.spacetime_legend import tip
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import TERMS, term_class
@@ -27,6 +28,9 @@ LINE: Final = 2.0
 TICKS_PX: Final = 16.0
 HEADS_PX: Final = 14.0
 SMALL: Final = 9.5
+BESIDE_PX: Final = 120.0
+"""The longest value that is written beside its bar when it does not fit inside."""
+
 TURN: Final = 5.0
 """How sharply the way of a message to oneself turns."""
 
@@ -40,7 +44,7 @@ class BandDrawing:
     def __init__(
         self, story: SpaceTime, rows: Sequence[str], band: Band, side: float, *, steady: bool = False
     ) -> None:
-        self.story, self.rows, self.band, self.side = story, rows, band, side
+        self.story, self.rows, self.band, self.side, self.steady = story, rows, band, side, steady
         tall = 54.0 if len(rows) <= 5 else 44.0 if len(rows) <= 9 else 34.0
         self.cuts = [c for c in story.cuts if c.start <= band.end and (c.end is None or c.end >= band.start)]
         self.vacant = [gap for gap in story.vacant if gap[0] < band.end and gap[1] > band.start]
@@ -70,7 +74,8 @@ class BandDrawing:
         self.looks: list[str] = []
         self.said: list[str] = []
         """Words that have their place: what nodes hold."""
-        self.spots = list(self._spots())
+        self.shifts = shifts(story, band)
+        self.spots = [self.x(m.time) + self.shifts.get(("mark", i), 0.0) for i, m in enumerate(story.marks)]
         """Where the marks of the story stand."""
 
     def x(self, time: float) -> float:
@@ -154,7 +159,9 @@ class BandDrawing:
         parts = []
         for begin, end in self.vacant:
             x1, x2 = self.x(begin), self.x(end)
-            words = f"no leader for {self._long(begin, end)}"
+            # The player's window may end before the next election does.
+            is_open = self.steady and end >= self.story.end
+            words = "no leader" if is_open else f"no leader for {self._long(begin, end)}"
             parts.append(svg.hint(words, svg.rect(x1, self.top - 1.5, x2 - x1, 3, "bad", 1.5)))
             if begin >= self.band.start or x2 - x1 > 60:
                 self._head(x1 - 2, words, "bad")
@@ -199,12 +206,9 @@ class BandDrawing:
         places = [(x + 2, y, ""), (x - 2, y, "end")]
         self._say(Label(words, places, weight, 10, 400, least=110), cls)
 
-    def _spots(self) -> Iterator[float]:
-        """Beside one another where a node has several at an instant."""
-        here: dict[tuple[str, float], int] = {}
-        for each in self.story.marks:
-            before = here[each.node, each.time] = here.get((each.node, each.time), -1) + 1
-            yield self.x(each.time) + 13 * before
+    def _rows(self, y: float) -> tuple[float, float]:
+        """Return the base lines of labels above and below a node's line, clear of the bars of its values."""
+        return y - BAR - (5.5 if self.phases else 4), y + BAR + 11
 
     def _near(self, node: str) -> list[float]:
         """Where the marks of a node stand."""
@@ -214,13 +218,16 @@ class BandDrawing:
         if not self.band.holds(each.time) or (each.node and each.node not in self.at):
             return []
         if not each.node:
-            return [self._wall(each.time, each.said, "warn", "wire none dot")]
+            return [self._wall(each.time, each.said, TONES.get(each.kind, "warn"), "wire none dot")]
         y = self.at[each.node]
         self.boxes.append((x - 5, y - 6, x + 5, y + 6))
-        rows = (y - BAR - 4, y + BAR + 11)
+        rows = self._rows(y)
         places = [place for at in rows for place in ((x - 4, at, ""), (x + 4, at, "end"), (x + 12, at, ""))]
         places += [(x + 8, y + 3.5, ""), (x - 8, y + 3.5, "end")]
-        self._say(Label(each.said, places, 1, 10, crossings=4), f"{TONES.get(each.kind, 'warn')} halo")
+        if each.kind == "violation":
+            self._say(Label(each.said, places, 0.1, 10, 320, crossings=20, least=60), "bad b halo")
+        else:
+            self._say(Label(each.said, places, 1, 10, crossings=4), f"{TONES.get(each.kind, 'warn')} halo")
         when = self.story.when(each.time)
         return [svg.hint(f"{each.node}: {each.said} at {when:.3f} s", mark(each.kind, x, y))]
 
@@ -263,11 +270,13 @@ class BandDrawing:
         mine = self._near(phase.node)
         left = max([x1 + 5, *(x + 10 for x in mine if abs(x - x1) < 30)])
         right = min([x2 - 4, *(x - 9 for x in mine if x > left)])
-        if svg.measure(phase.said, 10) <= right - left:
-            self.said.append(svg.text(left, y + 3.5, phase.said, "t", 10))
+        wide = svg.measure(phase.said, 10)
+        # Long values are cut inside their bar: beside it, they would seem to belong to another.
+        if wide <= right - left or (wide > BESIDE_PX and right - left > 30):
+            self.said.append(svg.text(left, y + 3.5, phase.said, "t", 10, width=right - left))
         elif self.band.holds(phase.start):
-            places = [(x, at, a) for at in (y - BAR - 4, y + BAR + 11) for x, a in ((x1, ""), (x2, "end"))]
-            self._say(Label(phase.said, places, 2, 10, crossings=3), "t halo")
+            places = [(x, at, a) for at in self._rows(y) for x, a in ((x1, ""), (x2, "end"))]
+            self._say(Label(phase.said, places, 0.9, 10, BESIDE_PX, crossings=8), "t halo")
         return svg.hint(f"{phase.node}: {phase.said} from {self.story.when(phase.start):.3f} s", shape)
 
     def _bar(self, stretch: Stretch, x1: float, x2: float, y: float, lined: str) -> str:
@@ -287,7 +296,7 @@ class BandDrawing:
         if words:
             return shape + svg.text(x1 + left, y + 3.5, words, f"k{colour} b" if leads else "t", 10)
         if self.band.holds(stretch.start) or leads:
-            places = [(x, at, a) for at in (y - BAR - 4, y + BAR + 11) for x, a in ((x1, ""), (x2, "end"))]
+            places = [(x, at, a) for at in self._rows(y) for x, a in ((x1, ""), (x2, "end"))]
             self._say(Label(wordings[0], places, 2 if leads else 3, 10, crossings=3), "t halo")
         return shape
 
@@ -322,6 +331,10 @@ class BandDrawing:
             return None
         band, sent, ended = self.band, hop.sent, hop.ended
         y1, y2 = self.at[hop.source], self.at[hop.destination]
+        leaves, arrives = (
+            self.shifts.get(("sent", hop.number), 0.0),
+            self.shifts.get(("ended", hop.number), 0.0),
+        )
         down = (y2 > y1) - (y2 < y1)
         y1 += down * self._edge(hop.source, sent)
         y2 -= down * self._edge(hop.destination, self.story.end if ended is None else ended)
@@ -332,8 +345,8 @@ class BandDrawing:
                 return None
             # Lost on the wire it never comes near; refused at its end it almost arrives.
             share = 0.6 if ended is None else 0.82 if hop.lost in ("down", "no such node") else 0.5
-            x1 = self.x(sent)
-            x2 = min(x1 + 40, self.right) if ended is None else min(max(self.x(ended), x1 + 12), self.right)
+            x1 = self.x(sent) + leaves
+            x2 = max(x1, min(x1 + 40 if ended is None else max(self.x(ended), x1 + 12), self.right))
             return (x1, y1, x1 + (x2 - x1) * share, y1 + (y2 - y1) * share), True
         if ended < band.start or sent > band.end or (sent == band.end and ended > sent):
             return None
@@ -341,7 +354,8 @@ class BandDrawing:
         a, b = max(sent, band.start), min(ended, band.end)
         from_, to = ((a - sent) / span, (b - sent) / span) if span > 0 else (0.0, 1.0)
         whole = sent >= band.start and ended <= band.end
-        return (self.x(a), y1 + (y2 - y1) * from_, self.x(b), y1 + (y2 - y1) * to), whole
+        x1 = self.x(a) + leaves
+        return (x1, y1 + (y2 - y1) * from_, max(x1, self.x(b) + arrives), y1 + (y2 - y1) * to), whole
 
     def _edge(self, node: str, time: float) -> float:
         """How far from the middle of its line a node's bar reaches at an instant."""

@@ -33,6 +33,7 @@ _MARKS: Final = {
     "timer": "timer rings",
     "log": "log",
     "decide": "decides",
+    "violation": "violation",
 }
 
 

@@ -1,10 +1,10 @@
 // The panel of a cluster.
 
-import { h, patch, bar, button, caption, count, fit, seconds } from "./dom.js";
+import { h, patch, button, caption, count, fit, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { line } from "./line.js";
 import { broken, promises, verdicts } from "./verdicts.js";
-import { alerts, elections, fly, controls, header, logs, ring } from "./nodes.js";
+import { alerts, elections, fly, controls, header, logs, ring, runs } from "./nodes.js";
 
 const SPEEDS = [0, 0.01, 0.05, 0.2, 1];
 // The button beside a worker, by its state; a worker that is starting has none.
@@ -81,17 +81,6 @@ function workerRow(each, ui, act) {
     h("span", { class: `af-meter af-${kind}`, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
     h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : `${each.busy}/${each.room}${each.said || ` ${word}`}`),
     each.node && ui.act && does ? button(does, { key: "b", class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }) : null);
-}
-
-function runs({ data, page }) {
-  if (!data.runs.length) {
-    const known = !data.masters.length || data.masters.some((each) => each.state !== "down");
-    return h("div", { key: "runs", class: "af-part" }, caption("runs", known ? "none yet: cluster.submit(flow)" : "not known while no master is up"));
-  }
-  return h("div", { key: "runs", class: "af-part" }, data.runs.map((run) => h("div", { key: run.id, class: "af-run" },
-    caption("run", page.link ? h("a", { href: page.link("run", run.id) }, `${run.id} ${run.name}`) : `${run.id} ${run.name}`),
-    bar(run.counts, seconds((run.ended === null ? data.now : run.ended) - run.began)))),
-    data.more_runs ? h("div", { key: "more", class: "af-soft" }, `and ${count(data.more_runs)} earlier`) : null);
 }
 
 function slider(label, value, most, step, shown, act) {

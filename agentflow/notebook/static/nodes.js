@@ -1,6 +1,6 @@
 // The masters: the ring with its messages, the logs, elections over time. Shared by the panel and the player.
 
-import { h, patch, button, caption, count, fit, seconds, still, term } from "./dom.js";
+import { h, patch, bar, button, caption, count, fit, seconds, still, term } from "./dom.js";
 
 const MANY = 15;
 const LOGS = 9;
@@ -51,9 +51,9 @@ function outside(master, [x, y], size, middle) {
   return { x: x + ux * (size + 8), y: y + uy * (size + 13) + 4, anchor, said: fit(master.id, 11) };
 }
 
-/** The masters whose names have room around the ring: first the leader, and those that are chosen or away. */
+/** The masters whose names have room around the ring: first the leaders, and those that are chosen or away. */
 function named(data, at, size, middle, picked) {
-  const rank = (each) => (each.id === data.leader ? 0 : picked.has(each.id) ? 1 : each.state !== "up" ? 2 : 3);
+  const rank = (each) => (roleWord(each) === "leader" ? 0 : picked.has(each.id) ? 1 : each.state !== "up" ? 2 : 3);
   const taken = [];
   return new Set([...data.masters].sort((a, b) => rank(a) - rank(b)).filter((each) => {
     const { x, y, anchor, said } = outside(each, at[each.id], size, middle);
@@ -65,11 +65,12 @@ function named(data, at, size, middle, picked) {
   }).map((each) => each.id));
 }
 
-function disc(master, at, leader, picked, size, pick, middle, isNamed) {
+function disc(master, at, picked, size, pick, middle, isNamed) {
   const [x, y] = at;
   const word = roleWord(master);
   const colour = term(master.term);
-  const leads = master.id === leader && word === "leader";
+  // A leader that is cut off keeps its role until it hears of a later term, so there can be several.
+  const leads = word === "leader";
   const dim = word === "crashed" || word === "paused";
   const stands = word.includes("candidate");
   const arm = Math.min(7, size * 0.6);
@@ -172,7 +173,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
     h("rect", { key: "back", x: 0, y: 0, width, height, class: "af-back" }),
     h("g", { key: "links" }, links),
     h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.sky = node; } }),
-    data.masters.map((each) => disc(each, at[each.id], data.leader, ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
+    data.masters.map((each) => disc(each, at[each.id], ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
     data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `network cut for ${seconds(longest)}`) : null,
     ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
@@ -231,7 +232,7 @@ export function fly(state, ui) {
 }
 
 function brief(number) {
-  if (number >= 1e6) return `${(number / 1e6).toPrecision(3)}M`;
+  if (number >= 999500) return `${(number / 1e6).toPrecision(3)}M`;
   if (number >= 1e3) return `${(number / 1e3).toPrecision(3)}k`;
   return String(number);
 }
@@ -266,6 +267,18 @@ export function logs({ data, root }) {
         h("div", { class: "af-numbers", role: "cell", title: "commit / last index" }, word === "crashed" ? "–" : `${count(each.commit)} / ${count(each.last)}`,
           data.peers && data.peers[each.id] ? h("small", { title: `what ${data.leader} knows of this log: it matches its own up to ${data.peers[each.id][0]}, and ${data.peers[each.id][1]} is sent next` }, `match ${count(data.peers[each.id][0])} · next ${count(data.peers[each.id][1])}`) : null));
     })));
+}
+
+/** The latest runs, each with its progress. */
+export function runs({ data, page }) {
+  if (!data.runs.length) {
+    const known = !data.masters.length || data.masters.some((each) => each.state !== "down");
+    return h("div", { key: "runs", class: "af-part" }, caption("runs", known ? "none yet: cluster.submit(flow)" : "not known while no master is up"));
+  }
+  return h("div", { key: "runs", class: "af-part" }, data.runs.map((run) => h("div", { key: run.id, class: "af-run" },
+    caption("run", page.link ? h("a", { href: page.link("run", run.id) }, `${run.id} ${run.name}`) : `${run.id} ${run.name}`),
+    bar(run.counts, seconds((run.ended === null ? data.now : run.ended) - run.began)))),
+    data.more_runs ? h("div", { key: "more", class: "af-soft" }, `and ${count(data.more_runs)} earlier`) : null);
 }
 
 const REIGN_PX = 74;

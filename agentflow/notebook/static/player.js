@@ -3,7 +3,7 @@
 import { h, patch, button, caption, count, fit, many } from "./dom.js";
 import { listen } from "./keys.js";
 import { foot, view } from "./kernel.js";
-import { alerts, elections, controls, logs, messageMark, ring } from "./nodes.js";
+import { alerts, elections, controls, logs, messageMark, ring, runs } from "./nodes.js";
 import { holdings, telling } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
 import { broken, promises, verdicts } from "./verdicts.js";
@@ -102,6 +102,14 @@ function story(data, act) {
     button(last ? "end of the story" : "next ▶", { "data-testid": "af-next", disabled: last, onClick: () => act("next") }, "the next step of the story (key N)"));
 }
 
+/** Faults, repairs and violations below the slider; a click goes there. */
+function marks(data, act) {
+  return (data.marks || []).map(([share, tone, said, at]) => h("button", {
+    key: `m${at}`, type: "button", class: `af-tick af-tick-${tone}`, style: `left:calc(8px + (100% - 16px) * ${share})`, title: said, "aria-label": `go to: ${said}`, "data-testid": "af-tick",
+    onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }),
+  }, { violation: "✗", good: "△" }[tone] || "▲"));
+}
+
 function deck(state, act) {
   const { data } = state;
   const masters = data.masters.length > 0;
@@ -112,11 +120,11 @@ function deck(state, act) {
     h("label", { class: "af-slider" }, "pace", h("select", { "aria-label": "pace", "data-testid": "af-pace", title: "auto: slow motion while messages fly, quickly over quiet time", onChange: (e) => act("pace", { value: e.target.value === "auto" ? "auto" : Number(e.target.value) }) },
       h("option", { key: "auto", value: "auto", selected: data.pace === null }, "auto"),
       [...new Set([...PACES, ...(data.pace === null ? [] : [data.pace])])].sort((a, b) => a - b).map((each) => h("option", { key: each, value: String(each), selected: each === data.pace }, `×${each}`)))),
-    h("input", { key: "scrub", type: "range", class: "af-scrub", min: 0, max: 1000, step: 1, value: Math.round(1000 * data.share), "aria-label": "go to an instant", "aria-valuetext": instant(data.now), "data-testid": "af-scrub",
+    h("div", { key: "track", class: "af-track" }, h("input", { key: "scrub", type: "range", class: "af-scrub", min: 0, max: 1000, step: 1, value: Math.round(1000 * data.share), "aria-label": "go to an instant", "aria-valuetext": instant(data.now), "data-testid": "af-scrub",
       onInput: (e) => {
         state.ui.scrub = Number(e.target.value) / 1000;
         if (!state.ui.scrubbing) state.ui.scrubbing = setTimeout(() => { state.ui.scrubbing = 0; act("scrub", { value: state.ui.scrub }); }, 90);
-      } }),
+      } }), marks(data, act)),
     h("span", { class: "af-soft", "data-testid": "af-where" }, data.events !== undefined ? `event ${count(data.number)} of ${count(data.events)}` : data.past ? `looking back ${instant(data.end - data.now)}` : `end: ${instant(data.end)}`),
     data.past ? button("to the end", { key: "end", "data-testid": "af-end", onClick: () => act("scrub", { value: 1 }) }) : null,
     masters && !data.leader && !data.past ? button("until a leader", { key: "lead", "data-testid": "af-until", onClick: () => act("until_leader") }, "let time pass until there is one") : null,
@@ -172,7 +180,7 @@ function draw(state) {
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "mend the network"),
           data.nodes ? [...ui.picked].slice(0, 1).map((node) => telling(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "let its timer run out now")),
           button("script", { onClick: () => act("script") }, "everything done by hand, as Python")) : null),
-      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.nodes ? holdings(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
+      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? runs(state) : null, data.nodes ? holdings(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "repeats this run anywhere"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),
@@ -192,8 +200,8 @@ export default {
       draw: (state) => {
         if (!state.ui) listen(state.root, KEYS);
         state.ui = ui;
-        state.hint = state.data.past ? "You look at the past. What you do here goes back first, and continues from this moment."
-          : `keys: P play · , back · . step${state.data.masters.length ? " · W write" : ""} · S kill or restart. Click the diagram to go to a moment.`;
+        state.hint = state.data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
+          : `Keys: [P] play, [,] step back, [.] step forward${state.data.masters.length ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
         state.answered = (said) => {
           // What only looks leaves no line, and the hint can be read again.
           if (!said.line && !said.error) state.last = null;

@@ -9,20 +9,20 @@ export function verdicts(rows, ui, paint, until = "so far") {
   const unknown = rows.filter((each) => each[1] === "unknown");
   const good = rows.length - bad.length - unknown.length;
   return h("span", { key: "verdicts", class: "af-verdicts" },
-    bad.map(([promise, , why]) => h("span", { key: promise, class: "af-bad", title: why }, `✗ ${promise}`)),
+    bad.map(([promise, , why]) => h("span", { key: promise, class: "af-bad", title: why }, `✗ violated: ${promise}`)),
     unknown.length ? h("span", { key: "u", title: unknown.map((each) => each[0]).join(", ") }, `? ${many(unknown.length, "promise")} open`) : null,
-    h("button", { key: "good", type: "button", class: `af-mini ${bad.length ? "" : "af-good"}`, "aria-expanded": String(Boolean(ui.promises)), "data-testid": "af-verdict", onClick: () => { ui.promises = !ui.promises; paint(); } }, `✓ ${many(good, "promise")} kept ${until}`));
+    h("button", { key: "good", type: "button", class: `af-mini ${bad.length ? "" : "af-good"}`, "aria-expanded": String(Boolean(ui.promises)), "data-testid": "af-verdict", onClick: () => { ui.promises = !ui.promises; paint(); } }, bad.length ? `${many(good, "other promise")} kept` : `✓ ${many(good, "promise")} kept ${until}`));
 }
 
 /** The list, once it is unfolded. */
 export function promises(rows, ui) {
   return ui.promises && rows ? h("div", { key: "promises", class: "af-part af-pad af-promises" }, rows.map(([promise, outcome, why], i) =>
-    h("span", { key: i, class: outcome === "violated" ? "af-bad" : outcome === "ok" ? "af-good" : "af-soft", title: why }, `${outcome === "ok" ? "✓" : outcome === "violated" ? "✗" : "?"} ${promise}`))) : null;
+    h("span", { key: i, class: outcome === "violated" ? "af-bad" : outcome === "ok" ? "af-good" : "af-soft", title: why }, `${outcome === "ok" ? "✓" : outcome === "violated" ? "✗ violated:" : "?"} ${promise}`))) : null;
 }
 
 /** What each broken promise means, and `way(at)`: the way to the first bad event. */
 export function broken(rows, way) {
   const bad = (rows || []).filter((each) => each[1] === "violated").slice(0, 3);
   return bad.length ? h("div", { key: "broken", class: "af-alerts", role: "alert", "data-testid": "af-broken" }, bad.map(([promise, , why, at]) =>
-    h("div", { key: promise, class: "af-row" }, h("span", null, h("b", null, `✗ ${promise}: `), why), way(at)))) : null;
+    h("div", { key: promise, class: "af-row" }, h("span", { style: "white-space:pre-wrap" }, h("b", null, `✗ violated: ${promise}: `), why), way(at)))) : null;
 }
