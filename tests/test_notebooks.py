@@ -31,6 +31,7 @@ def test_a_notebook_runs_from_top_to_bottom_and_tells_what_its_text_speaks_of(pa
     ]
     for words in TOLD[path.stem]:
         assert re.search(words, "\n".join([said, *shown])), words
+    check_claims(path, fresh)
     assert not refreshing.stale(nbformat.read(path, as_version=4), fresh), refreshing.ADVICE
 
 
@@ -102,6 +103,97 @@ TOLD = {
 }
 """What the texts speak of, as the cells print it: a lesson whose numbers have changed is no lesson."""
 
+CLAIMS = {
+    "00_quickstart": {
+        "af.Cluster(masters=3": r"3 of 3 masters up, 4 workers, 0 tasks waiting, 0 runs",
+        "cluster.submit(flow)": r"(\d+) tasks\|done in .*✓ \1 done.*no leader for \d",
+        "plot.elections()": r"no leader for [\d.]+ m?s",
+        "cluster.check()": "Verdict ok",
+    },
+    "01_elections": {
+        "sim.diagram(start=0.9": "nobody wins term 1, for which master-1 and master-2 stood",
+        "leads at {sim.now": "master-3 leads at",
+        "def elect": r"0\.0001 +2\.\d+ .*0\.5000 +1\.00 +1 ",
+        "def fail_over": r"mean +[12]\.\d+.*min +1\.[5-9].*max +3\.",
+        "sim.partition({old, friend}": r"master-2: leader term 2.*master-5: outdated leader term 1.*●.*●",
+        "later = sim.branch()": "Verdict ok.*master-5 wins term 1.*master-2 wins term 2",
+        "def leads": r"3 +leads +leads +– +\n4 +leads +leads +–.*5( +leads){3} +–.*6( +leads){3} +–",
+        "def alone": r"master-1 +pre-candidate +1 +candidate +[3-9]",
+        "in (with_rule, without)": r"master-3 +leader +1 +follower +[3-9]",
+    },
+    "02_log_replication": {
+        "lonely = sim.request": r"leader +2 .*leader +1 ",
+        "second = sim.leader": r"(master-.\|1\|1\|2\|2\|3\|?){3}",
+        "def conversation": r"MsgAppResp[^\n]*True.*MsgAppResp[^\n]*False",
+        "def deliver_old": r"master-1\|1\|1\|3(\|master-[234]\|1\|1){3}\|master-5\|1\|2",
+        "progress.match": "'master-2': 0, 'master-3': 2, 'master-4': 2, 'master-5': 0",
+        'while sim.leader != "master-5"': r"(master-.\|1\|2\|4\|4\|?){5}",
+        "def lease_experiment": r"1\.00 +TimedOut +ok.*0\.95 +TimedOut +ok.*0\.30 +1 +violated",
+    },
+    "03_workflows_and_queue": {
+        "def dine": r"\n1 +195\.0 +195\..*\n2 +125\.0 +135\..*\n3 +125\.0 +125\..*\n5 +125\.0 +125\.",
+        "def makespan": r"\n2 +17\.0 +18\.0\n3 +12\.0 +12\.0\n4 +15\.0 +12\.0",
+        '"new alarm"': r"74\.0[^\n]*alarm\n75\.0 +1000 +1000 +newsletter",
+        "def prospects": r"\n4 +[\d.]+ +29\d\..*\n8 +[\d.]+ +21\d\.",
+        # Longer than with eight slots, shorter than with four.
+        "undisturbed = ": r"it took 2[2-8]\d\.\d s, \d\d\.\d s longer .*LOST +[1-4]",
+    },
+    "04_agents": {
+        "sim.run_to(deadline)": r"bob painted the fence.*3\.0\d+ +dan +10",
+        "def nobody_there": "killed_at_work +PeerDown +unknown.*answer_lost +RequestTimeout +unknown",
+        "def flood": r"task_request +\[0, 1, 2, 3\].*notification +\[0, 7, 8, 9\].*heartbeat +\[0, 1, 2, 9\]",
+        "dead_letters()": "stale +unreachable",
+    },
+    "05_locks": {
+        "long = cluster.submit": r"\A(?!.*kitchen)locks: ",
+        'wake_alice("fenced")': "Alice sleeps, with token 3\nBob has written, with token 4",
+        "af.FencedResource": "seen token 4 and refuses token 3",
+    },
+    "06_analytics": {
+        # Later cells kill a master and close the cluster.
+        "af.Cluster(masters=3": r"^analysis: .* 3 of 3 masters up.* 0 runs",
+        "stdlib_module_names": r"\A(?!.*\n(typing|sys|os) )module",
+    },
+    "07_your_own_algorithm": {
+        "found = af.explore": r"value=coffee.*value=tea",
+        "second = found": r"value=tea, version=1.*value=coffee, version=1.*violated: copies agree",
+    },
+    "08_time_and_snapshots": {
+        "class Letters": r"b +a +1\.5 +1\.0\d+ +-0\.4",
+        "class Busy": r"\A(?!.* 30\b).*total",
+    },
+    "09_agreement": {
+        "paxos.simulation": r"\|decides y",
+    },
+    "10_why_raft_has_this_rule": {},
+}
+"""What the text says of single cells: a part of the cell's code, and a pattern for its output and its picture's words."""
+
+
+def check_claims(path, notebook):
+    code = [cell for cell in notebook.cells if cell.cell_type == "code"]
+    for source, pattern in CLAIMS[path.stem].items():
+        cell = next(cell for cell in code if source in cell.source)
+        said = [each.get("text", "") + each.get("data", {}).get("text/plain", "") for each in cell.outputs]
+        drawn = ["|".join(re.findall(r"<text[^>]*>([^<]*)", svg)) for svg in refreshing.pictures([cell])]
+        shown = "\n".join([*said, *drawn[-1:]])
+        assert re.search(pattern, shown, re.DOTALL), f"{source}: {shown}"
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore")
+def test_a_saved_picture_of_a_simulation_shows_the_state_at_its_own_cell(tmp_path):
+    sources = [
+        "import agentflow as af\nsim = af.Simulation(masters=3, seed=1).run_for(10)\nsim",
+        "sim.watch()",
+        "af.dashboard(sim)",
+        "display(sim)\nsim.kill('master-1')",
+        "sim",
+    ]
+    notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(each) for each in sources])
+    shown = refreshing.outputs(asyncio.run(refreshing.run(notebook, tmp_path)).cells)
+    assert ["master-1: down" in each.data["text/plain"] for each in shown] == [False] * 4 + [True]
+
 
 def run(path, folder):
     """Run a notebook in a folder, and return it with its outputs."""
@@ -140,6 +232,7 @@ def test_a_notebook_is_committed_as_it_is_after_a_run_and_nothing_in_it_needs_a_
     code = [cell for cell in notebook.cells if cell.cell_type == "code"]
     assert [cell.execution_count for cell in code] == [*range(1, len(code) + 1)], refreshing.ADVICE
     assert refreshing.pictures(code)
+    check_claims(path, notebook)
     kinds = {kind for output in refreshing.outputs(code) for kind in output.get("data", ())}
     assert kinds <= {"text/plain", "text/html"}, "no widget, and no picture twice"
     shown = json.dumps(refreshing.outputs(code))

@@ -93,8 +93,8 @@ def changes(
     found += [Change(record.seq, record.node, "") for record in records if record.kind in _ENDS]
     differs = compare(sim.trace.since(0) if shown is None else shown, records.since(0))
     if differs is not None and differs.left is not None:
-        found = [change for change in found if change.seq < differs.seq]
-        found += [Change(differs.seq, node, "") for node in dict.fromkeys(each.node for each in found)]
+        found = [change for change in found if change.seq < differs.left.seq]
+        found += [Change(differs.left.seq, node, "") for node in dict.fromkeys(each.node for each in found)]
     last: dict[NodeId, str] = {}
     kept = []
     for change in sorted(found, key=lambda each: each.seq):
