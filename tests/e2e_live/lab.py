@@ -28,6 +28,7 @@ FLAGS = [
     "--disable-component-update",
     "--disable-sync",
 ]
+EXTENSION = Path(__file__).resolve().parents[2] / "agentflow" / "notebook" / "labextension"
 SETTINGS = {
     "apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False},
     # Two savings at once would end in a question whether to overwrite.
@@ -89,6 +90,10 @@ class Lab:
             f"JUPYTER{name}_DIR": str(self.folder / name.strip("_").lower())
             for name in ("_CONFIG", "_DATA", "_RUNTIME", "LAB_WORKSPACES")
         }
+        if python == sys.executable:
+            # An editable install copies the extension once; the tests are of the checkout's.
+            shutil.copytree(EXTENSION, self.folder / "first" / "labextensions" / "agentflow-cluster")
+            own["JUPYTER_PATH"] = str(self.folder / "first")
         options = {
             "ServerApp.ip": "127.0.0.1",
             "ServerApp.port": free,
