@@ -25,6 +25,6 @@ The modules beside them:
 - `stable` finds what changed in a node's `self.stable`, and `value_copies` copies values for that.
 - `snapshots` records a value that may change, and `references` tells whether anybody else could change it.
 - `policy` holds the numbers by which tasks wait and workers are chosen.
-- `callback_errors` reports an exception in a user's callback.
+- `callback_errors` reports an exception in a user's callback; `callback_guard` is where a driver can stop one.
 - `record` is one line of the trace.
 """

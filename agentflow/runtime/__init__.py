@@ -14,6 +14,9 @@ The other modules: `trace` records everything once; `nemesis` plans faults from 
 `ports` lists what the host needs from outside; `stable` stores the `self.stable` of nodes with callbacks; `standstill`
 notices messages that cause one another without end, and `flood` those that multiply; `loops`, `wakeup` and `wait`
 connect threads and event loops; `busy_polling` keeps a loop awake between messages that come quickly.
+
+`callback_guard` stops a user's callback that does not return: the `watchdog` thread samples it, and `slow_call` decides.
+`class_warnings` finds callbacks that are misspelt or wait, in the code that `node_code` reads.
 """
 
 from agentflow.moved import former_names
