@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import hashlib
 import json
 import os
 import subprocess
@@ -28,7 +29,7 @@ import agentflow
 from agentflow.core.context import Context
 from agentflow.core.machine import Answer, Note, Send
 from agentflow.executors.pickling import pack
-from agentflow.labs.exercises.values import dumps_here, loads_here
+from agentflow.labs.exercises.values import dumps_here, holds_things, loads_here
 from agentflow.simulation.node_states import NodesGone
 
 __all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess"]
@@ -152,21 +153,21 @@ class StudentProcess:
 
     def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Place, Any]:
         """Begin a life of a node; return where it is and what it did."""
-        place = self._place()
-        chance = ctx.random.getstate()
-        return place, self._ask("begin", place.number, ctx.id, ctx.peers, life, ctx.now, chance, stable)
+        self._last += 1
+        event = dumps_here((ctx.id, ctx.peers, life, ctx.now, ctx.random.getstate(), stable))
+        return _Place(self._last, self._forgotten, None, event), self._ask("advance", self._last, [event])
 
     def call(
         self, place: _Place, kind: str, args: tuple[Any, ...], ctx: Context | None
     ) -> tuple[_Place, Any]:
         """Call a callback of a node; return where it is then and what it did."""
-        known = None if ctx is None else (ctx.now, ctx.peers, ctx._timers)
-        after = self._place() if place.is_shared else place
-        return after, self._ask("call", place.number, after.number, kind, args, known)
-
-    def _place(self) -> _Place:
-        self._last += 1
-        return _Place(self._last, self._forgotten)
+        event = dumps_here((kind, args, None if ctx is None else (ctx.now, ctx.peers, ctx._timers)))
+        number, place.number = place.number, None
+        events = [event]
+        if number is None:  # a copy has taken the node further
+            number = self._last = self._last + 1
+            events = [*place.history(), event]
+        return _Place(number, self._forgotten, place, event), self._ask("advance", number, events)
 
     # --- the conversation ---------------------------------------------------------------------------------
 
@@ -254,20 +255,33 @@ _ONE_THREAD: Final = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "
 
 
 class _Place:
-    """One state of a node over there.
+    """One state of a node in the student's process, and the events that led to it.
 
-    A node and its copies share a place until one of them goes on, and that one moves to another. So a copy costs nothing,
-    and `explore` makes many.
+    A node and its copies share a place, so a copy costs nothing, and `explore` makes many. The first one to go on takes
+    the student's object along. Each other one gets a new object that goes through the same events: unlike a deep copy, that
+    is exact for closures too.
     """
 
-    def __init__(self, number: int, forgotten: list[int]) -> None:
-        self.number = number
-        self.is_shared = False
-        self._forgotten = forgotten
+    def __init__(self, number: int, forgotten: list[int], before: _Place | None, event: bytes) -> None:
+        self.number: int | None = number
+        """The number of the student's object, as long as that is in this state."""
+        self.is_shared: bool = before is not None and before.is_shared
+        """Whether the node was ever copied."""
+        self._forgotten, self._before, self._event = forgotten, before, event
+
+    def history(self) -> list[bytes]:
+        """Return all events of the node's life, the oldest first."""
+        events = []
+        place: _Place | None = self
+        while place is not None:
+            events.append(place._event)
+            place = place._before
+        return events[::-1]
 
     def __del__(self) -> None:
         # Told with the next question, for this may come at any moment.
-        self._forgotten.append(self.number)
+        if self.number is not None:
+            self._forgotten.append(self.number)
 
 
 class _Far:
@@ -355,3 +369,6 @@ class _FarNode(_Far):
             for name in [name for name in mine if name not in attributes]:
                 del mine[name]
             mine.update(attributes)
+            if self._place is not None and self._place.is_shared and holds_things(attributes):
+                # What a closure holds is not visible here, so only equal histories prove equal states.
+                mine["_history"] = hashlib.blake2b(b"".join(self._place.history())).digest()

@@ -5,7 +5,6 @@ Law: this process never learns a test, a seed or how the run continues. The grad
 
 from __future__ import annotations
 
-import copy
 import os
 import random
 import sys
@@ -67,7 +66,18 @@ class Nodes:
 
     # --- what happens to a node ---------------------------------------------------------------------------
 
-    def begin(
+    def advance(self, number: int, events: list[bytes]) -> Any:
+        """Pass pickled events to a node, of which the first starts it if it is new; return what the last one caused."""
+        done = None
+        for event in events:
+            handle: Callable[..., Any] = self._call if number in self.machines else self._begin
+            random.seed(event)  # so a node that uses the module in place of ctx.random can be repeated too
+            done = handle(number, *loads_there(event))
+            if number not in self.machines:  # it raised
+                break
+        return done
+
+    def _begin(
         self,
         number: int,
         name: str,
@@ -88,21 +98,18 @@ class Nodes:
         self.machines[number] = machine
         return self._done(number)
 
-    def call(
+    def _call(
         self,
         number: int,
-        after: int,
         kind: str,
         args: tuple[Any, ...],
         known: tuple[float, tuple[str, ...], dict[str, float]] | None,
     ) -> Any:
-        """Call a callback of a node, or of a copy that gets the number `after`.
+        """Call a callback of a node.
 
         `known` holds the time, the peers and the timers. It is None for a crash.
         """
         machine = self.machines[number]
-        if after != number:
-            machine = self.machines[after] = copy.deepcopy(machine)
         if known is not None:
             machine.ctx.now, machine.ctx.peers, machine.ctx._timers = known
         now = machine.ctx.now
@@ -115,7 +122,7 @@ class Nodes:
                 machine._call("on_timer", machine._named("on_timer", f"timer {args[0]!r}"), args[0])
             else:
                 machine.on_crash()
-        return self._done(after)
+        return self._done(number)
 
     def forget(self, numbers: list[int]) -> None:
         """Free nodes that the grader has no reference to."""

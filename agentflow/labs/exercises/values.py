@@ -19,9 +19,10 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from enum import Enum
 from typing import Any, Final
 
+from agentflow.core.context import Context
 from agentflow.core.stable import Remembered
 
-__all__ = ["Shadow", "Thing", "dumps_here", "dumps_there", "loads_here", "loads_there"]
+__all__ = ["Shadow", "Thing", "dumps_here", "dumps_there", "holds_things", "loads_here", "loads_there"]
 
 _KNOWN: Final = {
     (kind.__module__, kind.__qualname__): kind
@@ -66,13 +67,18 @@ class _There(pickle.Pickler):
             return type(value), (value.value,)
         if type(value) is Remembered:
             return dict, (dict(value),)
+        if isinstance(value, Context):  # a node may keep its ctx, which is large and is not the grader's
+            return _shadow, (_number(Context), "ctx", "thing", ())
         if not isinstance(value, _CODE) or (_place(value) in _KNOWN and isinstance(value, type)):
             return NotImplemented
-        number = _numbers.get(id(value))
-        if number is None:
-            number = _numbers[id(value)] = len(_things)
-            _things.append(value)
-        return _shadow, (number, getattr(value, "__name__", "thing"), *_form(value))
+        return _shadow, (_number(value), getattr(value, "__name__", "thing"), *_form(value))
+
+
+def _number(value: Any) -> int:
+    if id(value) not in _numbers:
+        _numbers[id(value)] = len(_things)
+        _things.append(value)
+    return _numbers[id(value)]
 
 
 def _place(value: Any) -> tuple[Any, Any]:
@@ -202,8 +208,11 @@ class _Reader(pickle.Unpickler):
 
 
 class _Writer(pickle.Pickler):
+    has_things = False
+
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Thing):
+            self.has_things = True
             return _original, (value.number,)
         if isinstance(value, type) and "_number_there" in vars(value):
             return _original, (vars(value)["_number_there"],)
@@ -217,6 +226,13 @@ def dumps_here(value: Any) -> bytes:
     buffer = io.BytesIO()
     _Writer(buffer, protocol=5).dump(value)
     return buffer.getvalue()
+
+
+def holds_things(value: Any) -> bool:
+    """Return whether a value holds a `Thing`, whose state is known only in the student's process."""
+    writer = _Writer(io.BytesIO(), protocol=5)
+    writer.dump(value)
+    return writer.has_things
 
 
 def loads_here(data: bytes) -> Any:

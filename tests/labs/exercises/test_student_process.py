@@ -202,3 +202,33 @@ def test_a_run_is_the_same_as_with_the_class_itself(shared):
     assert len(there.trace) > 50
     there.rewind(to=3.0)
     assert there.node("b").drawn == here.rewind(to=3.0).node("b").drawn
+
+
+class CountsInAClosure:
+    def on_start(self, ctx):
+        heard = []
+
+        def hear(text):
+            heard.append(text)
+            if len(heard) == 3:
+                ctx.decide("".join(heard))
+
+        self.hear = hear
+
+    def on_local(self, msg, ctx):
+        ctx.send("a", msg)
+
+    def on_message(self, msg, source, ctx):
+        self.hear(msg)
+
+
+@pytest.mark.parametrize(("word", "is_possible"), [("zyx", True), ("yxz", True), ("xxy", False)])
+def test_explore_tells_states_apart_that_differ_only_in_a_closure(word, is_possible, shared):
+    def spelled(state):
+        return word in state.decided.get("a", ())
+
+    process = shared.open()
+    process.take(CountsInAClosure)
+    do = [("b", letter) for letter in "xyz"]
+    found = af.explore(dict.fromkeys("ab", process.node), do, never=spelled, decisions=())
+    assert bool(found) != is_possible
