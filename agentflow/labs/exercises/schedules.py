@@ -11,11 +11,13 @@ import random
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from agentflow.check.properties import Property
 from agentflow.core.record import Record
+from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation
 from agentflow.simulation.states import waits_of
 
-__all__ = ["Counterexample", "Schedule", "slow_links"]
+__all__ = ["Counterexample", "Schedule", "every_order", "slow_links"]
 
 TICK: Final = 0.0002
 """Seconds between two deliveries: enough to order them in a picture, and too few for a timer to expire."""
@@ -57,14 +59,19 @@ class Schedule:
         self.sim.tell(name, message)
         return self._tick()
 
+    def deliver_copy(self, message: Record) -> list[Record]:
+        """Deliver a copy of a message, which itself stays under way."""
+        self.sim.duplicate(message)
+        self.sim.deliver(message)
+        return self._tick()
+
     def deliver(self, messages: Iterable[Record], *, twice: bool = False) -> list[Record]:
         """Deliver those of the messages that are still under way, in this order."""
         caused = []
         for each in messages:
             if self._held.pop(each.message, None) is not None:
                 if twice:
-                    self.sim.duplicate(each)
-                    self.sim.deliver(each)
+                    caused += self.deliver_copy(each)
                 self.sim.deliver(each)
                 caused += self._tick()
         return caused
@@ -113,3 +120,17 @@ def slow_links(sim: Simulation, names: Sequence[str], chance: random.Random, ste
         yield
         sim.run_for(chance.uniform(0, 0.06))
     sim.release()
+
+
+def every_order(
+    node: Any, names: Iterable[str], seed: int, do: Sequence[tuple[str, Any]], holds: Property, **bounds: Any
+) -> None:
+    """Explore the orders of events within bounds; raise `Counterexample` for one that breaks a property.
+
+    Only what happens again in a simulation counts: the search repeats a node's events, and a node that reads the real
+    time then behaves differently.
+    """
+    found = explore(dict.fromkeys(names, node), do, [holds], seed=seed, **bounds)
+    if not found and not found.sim.check(holds):
+        steps = "; ".join(map(str, found.steps))
+        raise Counterexample(f"{found.explanation.splitlines()[0]}, after these steps: {steps}", found.sim)

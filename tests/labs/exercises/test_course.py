@@ -16,6 +16,15 @@ WRONG = [
     for wrong, hint in runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")["WRONG"].items()
 ]
 
+QUICK = {"WithKeptContext", "ForwardsTheBest", "WithClosures", "SendsItsHistory"}
+RIGHT = [
+    pytest.param(
+        name, right, id=f"{name}-{right.__name__}", marks=() if right.__name__ in QUICK else pytest.mark.long
+    )
+    for name in NAMES
+    for right in runpy.run_path(SOLUTIONS / f"{name}_styles.py", run_name="__main__")["RIGHT"]
+]
+
 
 @pytest.fixture(scope="module")
 def outcomes():
@@ -39,6 +48,11 @@ def outcomes():
 def test_a_solution_earns_all_points(name, outcomes):
     solution = runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")[get(name).class_name]
     assert {each.test: each.hint for each in outcomes(name, solution) if not each.passed} == {}
+
+
+@pytest.mark.parametrize(("name", "right"), RIGHT)
+def test_a_solution_in_another_style_earns_all_points(name, right, outcomes):
+    assert {each.test: each.hint for each in outcomes(name, right) if not each.passed} == {}
 
 
 @pytest.mark.parametrize(("name", "wrong", "hint"), WRONG)

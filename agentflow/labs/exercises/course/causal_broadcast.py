@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
+from agentflow.check.properties import always
+from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.schedules import Counterexample, Schedule, every_order
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -38,7 +42,7 @@ def _chat(node: Any, seed: int, **network: Any) -> Simulation:
 
 
 def _complete(sim: Simulation, texts: list[str]) -> None:
-    for name in "abc":
+    for name in sim.state:
         delivered = sim.node(name).delivered
         for text in texts:
             times = delivered.count(text)
@@ -66,7 +70,16 @@ def _one_speaks(node: Any, seed: int) -> Simulation:
         said = [text for text in sim.node(name).delivered if text in texts]
         assert said == sorted(said), f"{name} delivers {said[0]!r} first; a said the lines in order"
     _complete(sim, texts)
+    if seed == 0:
+        every_order(node, "abc", seed, [("a", "one"), ("a", "two")], in_order_and_once, duplicate=1, depth=8)
     return sim
+
+
+@always
+def in_order_and_once(state: State) -> None:
+    """Every node has a beginning of what a said."""
+    for name, node in state.items():
+        assert node.delivered == ["one", "two"][: len(node.delivered)], f"{name} delivers {node.delivered}"
 
 
 def _answer(node: Any, seed: int) -> Simulation:
@@ -77,13 +90,60 @@ def _answer(node: Any, seed: int) -> Simulation:
     assert "why?" in sim.node("b").delivered, "b never delivers 'why?'"
     sim.tell("b", "because!")
     sim.run_for(1)
-    assert "because!" not in sim.node("c").delivered, (
+    assert sim.node("c").delivered[:1] != ["because!"], (
         "c delivers the answer 'because!' of b, and the question 'why?' of a is still under way"
     )
     sim.release()
     sim.run_for(1)
     _complete(sim, ["why?", "because!"])
+    for names, twice in (("abc", 0.0), ("abc", 0.3), ("abcd", 0.0), ("abcd", 0.3)):
+        _conversation(node, seed, names, twice)
     return sim
+
+
+def _conversation(node: Any, seed: int, names: str, twice: float) -> None:
+    """Let all speak at random, and check each delivery; one link at a time is very slow, and copies come late."""
+    schedule, chance = Schedule(node, seed, names), random.Random(f"{seed}/{names}/{twice}")
+    sim = schedule.sim
+    causes: dict[str, list[str]] = {}
+    for step in range(150):
+        if step % 30 == 0:
+            slow = tuple(chance.sample(names, 2))
+        ready = [each for each in schedule.held() if (each.source, each.destination) != slow]
+        if not ready or chance.random() < 0.1:
+            name = chance.choice([*names, slow[0]])
+            text = f"{name} says {chance.randrange(100)}.{len(causes)}"
+            causes[text] = list(sim.node(name).delivered)
+            schedule.tell(name, text)
+        else:
+            message = chance.choice(ready)
+            name = message.destination
+            if chance.random() < twice:
+                schedule.deliver_copy(message)
+            else:
+                schedule.deliver([message])
+        _in_causal_order(sim, name, causes)
+    for message in reversed(schedule.held()):
+        schedule.deliver([message])
+        _in_causal_order(sim, message.destination, causes)
+    sim.release()
+    sim.run_for(2)
+    for name in names:
+        _in_causal_order(sim, name, causes)
+    _complete(sim, list(causes))
+
+
+def _in_causal_order(sim: Simulation, name: str, causes: dict[str, list[str]]) -> None:
+    seen: set[str] = set()
+    for text in sim.node(name).delivered:
+        if text not in causes:
+            raise Counterexample(f"{name} delivers {text!r}, which nobody said", sim)
+        if missing := [each for each in causes[text] if each not in seen]:
+            raise Counterexample(
+                f"{name} delivers {text!r} before {missing[0]!r}, which the sender had delivered when it spoke",
+                sim,
+            )
+        seen.add(text)
 
 
 EXERCISE = Exercise(

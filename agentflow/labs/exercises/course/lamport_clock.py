@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.schedules import Schedule
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -73,23 +74,33 @@ def _early_sender(node: Any, seed: int) -> None:
 
 
 def _many_events(node: Any, seed: int) -> None:
-    sim, chance = _three(node, seed), random.Random(seed)
-    sent = []
-    for _ in range(25):
-        who = chance.choice("abc")
-        to = chance.choice([None, *(each for each in "abc" if each != who)])
-        before = sim.node(who).time if sim.now else 0
-        time = sim.ask(who, to)
+    """Check the clock after each event, while messages overtake each other."""
+    schedule, chance = Schedule(node, seed, "abc"), random.Random(seed)
+    sim = schedule.sim
+    sent_at: dict[int, int] = {}
+    for _ in range(80):
+        held = schedule.held()
+        arrives = chance.choice(held) if held and chance.random() < 0.4 else None
+        who = chance.choice("aaabbc") if arrives is None else arrives.destination
+        before = sim.node(who).time
+        if arrives is None:
+            to = chance.choice([None, *(each for each in "abc" if each != who)])
+            sent = schedule.tell(who, to)
+            assert to in (None, *(each.destination for each in sent)), f"{who} sends no message to {to}"
+        else:
+            sent = schedule.deliver([arrives])
+        time = sim.node(who).time
+        assert isinstance(time, int), f"the time of {who} is {time!r}, which is not a whole number"
         assert time > before, f"an event of {who} has the time {time}, after one at {before}"
-        if to is not None:
-            sent.append((to, time))
-        sim.run_for(chance.choice([0, 0.03]))
-    sim.run_for(1)
-    for to, time in sent:
-        last = sim.node(to).time
-        assert last > time, (
-            f"the last event of {to} has the time {last}, after the arrival of what was sent at {time}"
-        )
+        if arrives is None:
+            request = sim.requests[-1]
+            assert request.done, f"{who} does not reply to its user"
+            assert request.result == time, f"{who} replies {request.result!r} to an event at time {time}"
+        else:
+            assert time > sent_at[arrives.message], (
+                f"{arrives.source} sent a message at time {sent_at[arrives.message]}, but {who} received it at time {time}"
+            )
+        sent_at.update((each.message, time) for each in sent)
 
 
 EXERCISE = Exercise(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 from agentflow.check.properties import always
 from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.model_checker.exploration import Exploration
-from agentflow.model_checker.explore import explore
+from agentflow.labs.exercises.schedules import every_order, slow_links
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -45,8 +45,12 @@ def one_inside(state: State) -> None:
     assert len(inside) < 2, f"{' and '.join(inside)} are inside at once"
 
 
+def _nodes(node: Any, seed: int) -> Simulation:
+    return Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
+
+
 def _visits(node: Any, seed: int, *visitors: str, rounds: int = 1) -> Simulation:
-    sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
+    sim = _nodes(node, seed)
     for number in range(rounds):
         waiting = list(visitors)
         for each in waiting:
@@ -83,17 +87,40 @@ def _two(node: Any, seed: int) -> Simulation:
 
 
 def _all(node: Any, seed: int) -> Simulation:
-    return _visits(node, seed, "c", "a", "b", rounds=2)
+    sim = _visits(node, seed, "c", "a", "b", rounds=2)
+    return _at_any_time(node, seed) if sim.check(one_inside) else sim
 
 
-def _every_order(node: Any, seed: int) -> Exploration:
-    return explore(
-        dict.fromkeys("abc", node),
-        do=[("a", "enter"), ("b", "enter")],
-        properties=[one_inside],
-        states=3000,
-        seed=seed,
-    )
+def _at_any_time(node: Any, seed: int) -> Simulation:
+    """Let users come and go at random moments, while links stall."""
+    sim, chance = _nodes(node, seed).run_for(0), random.Random(seed)
+    wanting: list[str] = []
+
+    def leave(name: str) -> None:
+        wanting.remove(name)
+        sim.tell(name, "leave")
+        assert not sim.node(name).inside, f"{name} is still inside after its user said 'leave'"
+
+    for _ in slow_links(sim, "abc", chance, steps=400):
+        name = chance.choice("abc")
+        if name not in wanting:
+            assert not sim.node(name).inside, f"{name} is inside, though its user does not want to enter"
+            if chance.random() < 0.25:
+                wanting.append(name)
+                sim.tell(name, "enter")
+        elif sim.node(name).inside:
+            if chance.random() < 0.03:
+                sim.run_for(20)  # nobody may lose patience and enter
+            leave(name)
+    while wanting:
+        if not sim.run_until(lambda s: any(s.node(each).inside for each in wanting), limit=10):
+            _complain(wanting, has_been=True)
+        leave(next(each for each in wanting if sim.node(each).inside))
+    return sim
+
+
+def _every_order(node: Any, seed: int) -> None:
+    every_order(node, "abc", seed, [("a", "enter"), ("b", "enter")], one_inside, fifo=True, depth=14)
 
 
 EXERCISE = Exercise(

@@ -76,7 +76,8 @@ def _one_proposer(node: Any, seed: int) -> Simulation:
 
 
 def _several_proposers(node: Any, seed: int) -> Simulation:
-    play(PROMISES, node, seed)
+    if seed < 2:  # other seeds would only rename the nodes
+        play(PROMISES, node, seed)
     sim = _nodes(node, seed, loss=0.1, duplicate=0.1)
     for name, value in zip("abc", "xyz", strict=True):
         sim.tell(name, value)

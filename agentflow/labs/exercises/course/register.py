@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import random
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from agentflow.check import Operation, check_linearizable
+from agentflow.core.record import Record
 from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.schedules import TICK, Counterexample, Schedule
+from agentflow.simulation.by_hand import Request
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -17,8 +23,8 @@ Three nodes keep one value together. It has to look like one variable: a read re
 asked, and still does when one of the nodes is down. There is no leader.
 
 Write `Register`. The user of a node says `{"type": "write", "value": 7}` or `{"type": "read"}`, one at a time. The node talks to
-the others and replies: to a read the value (`None` before the first write), to a write anything. Messages arrive; a node that is
-down does not answer.
+the others and replies: to a read the value (`None` before the first write), to a write anything. Messages arrive, in any order; a
+node that is down does not answer.
 """
 
 SKELETON = '''
@@ -34,6 +40,9 @@ class Register:
     def on_message(self, msg, source, ctx):
         raise NotImplementedError("when has a majority answered, and what follows then?")
 '''
+
+ROUND_TRIPS: Final = 5
+"""Enough for most operations to finish."""
 
 
 def _register(node: Any, seed: int, **network: Any) -> Simulation:
@@ -105,7 +114,83 @@ def _all_at_once(node: Any, seed: int) -> Simulation:
         sim.run_for(chance.uniform(0.001, 0.05))
     verdict = check_linearizable(seen, "register")
     assert verdict, f"no order explains what the users saw: {verdict.explanation}"
+    for number in range(2):
+        _Pairs(node, seed, random.Random(f"{seed}/{number}")).play()
     return sim
+
+
+class _Pairs:
+    """Lets operations advance between two nodes at a time, so that the third one lags behind."""
+
+    def __init__(self, node: Any, seed: int, chance: random.Random) -> None:
+        self._schedule, self._chance = Schedule(node, seed, "abc"), chance
+        self._open: dict[str, tuple[Request, Operation]] = {}
+        self._seen: list[Operation] = []
+        self._late: dict[str, list[Record]] = {}
+        self._values = iter(chance.sample(range(1, 100), 99))
+
+    def play(self) -> None:
+        """Interrupt writes at random points, and read in between; raise if the results are not linearizable."""
+        chance = self._chance
+        for _ in range(8):
+            writers = chance.sample("abc", chance.choice([1, 1, 2]))
+            for name in writers:
+                self._begin(name, "write")
+                self._advance(name, chance.choice([1, 1, 2, ROUND_TRIPS]))
+            for _ in range(chance.randint(2, 4)):
+                name = chance.choice([each for each in "abc" if each not in self._open] or writers)
+                self._begin(name, "read")
+                self._advance(name, chance.choice([1, *4 * [ROUND_TRIPS]]))
+            for name in list(self._open):
+                if chance.random() < 0.7:
+                    self._advance(name, ROUND_TRIPS)
+        unanswered = [operation for _, operation in self._open.values()]
+        verdict = check_linearizable([*self._seen, *unanswered], "register")
+        if not verdict:
+            raise Counterexample(
+                f"no order explains what the users saw: {verdict.explanation}", self._schedule.sim
+            )
+
+    def _begin(self, name: str, function: str) -> None:
+        if name not in self._open:
+            sim = self._schedule.sim
+            value = next(self._values) if function == "write" else None
+            operation = Operation(name, function, value, None, sim.now, math.inf)
+            self._schedule.tell(name, {"type": function} | ({"value": value} if value else {}))
+            self._open[name] = sim.requests[-1], operation
+            self._note_answers()
+
+    def _advance(self, name: str, round_trips: int) -> None:
+        """Exchange messages between a node and one other at a time; older ones arrive now, or stay under way."""
+        schedule, chance = self._schedule, self._chance
+        for _ in range(round_trips):
+            if name not in self._open:
+                return
+            other, third = chance.sample([each for each in "abc" if each != name], 2)
+            self._deliver(self._deliver(schedule.held(name, name)))
+            if chance.random() < 0.5:  # answers to earlier requests
+                self._deliver(self._late.pop(name, []))
+            if chance.random() < 0.2:  # requests of any age
+                held = schedule.held(name, other)
+                self._deliver(chance.sample(held, min(len(held), 2)))
+            if chance.random() < 0.3:
+                answers = self._deliver(schedule.held(name, third)[-1:])
+                self._late.setdefault(name, []).extend(answers)
+            self._deliver(self._deliver(schedule.held(name, other)[-1:]))
+
+    def _deliver(self, messages: list[Record]) -> list[Record]:
+        sent = self._schedule.deliver(messages)
+        self._note_answers()
+        return sent
+
+    def _note_answers(self) -> None:
+        for name, (request, operation) in list(self._open.items()):
+            if request.done:
+                del self._open[name]
+                result = request.result if operation.function == "read" else None
+                # Strictly before the next operation begins.
+                returned = self._schedule.sim.now - TICK / 2
+                self._seen.append(msgspec.structs.replace(operation, result=result, returned=returned))
 
 
 EXERCISE = Exercise(

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
+from agentflow.check.properties import always
+from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.schedules import every_order
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -36,10 +40,27 @@ class RingElection:
 RING = "bdace"
 
 
+@always
+def greatest_wins(state: State) -> None:
+    """No other name is ever decided."""
+    for name, values in state.decided.items():
+        assert set(values) == {max(RING)}, f"{name} decides {min(values)!r}"
+
+
+def _ring(node: Any, seed: int) -> Simulation:
+    return Simulation(seed=seed, nodes=dict.fromkeys(RING, node), network=Network(latency_ms=(1, 50)))
+
+
 def _election(node: Any, seed: int, *beginners: str) -> Simulation:
-    sim = Simulation(seed=seed, nodes=dict.fromkeys(RING, node), network=Network(latency_ms=(1, 50)))
+    sim = _ring(node, seed)
     for each in beginners:
         sim.tell(each, "elect")
+    return _elected(sim)
+
+
+def _elected(sim: Simulation) -> Simulation:
+    """Let the election end, and check its messages and its result."""
+    quiet = sim.now + 5
     sim.run_for(10)
     order = sorted(RING)
     for record in sim.trace:
@@ -48,7 +69,7 @@ def _election(node: Any, seed: int, *beginners: str) -> Simulation:
             assert record.destination == after, (
                 f"{record.source} sent a message to {record.destination}, but the next in the ring is {after}"
             )
-    late = [record for record in sim.trace if record.kind == "send" and record.time > 5]
+    late = [record for record in sim.trace if record.kind == "send" and record.time > quiet]
     assert not late, "messages still go round after 5 s; who ends them?"
     decided = {name: values[0] for name, values in sim.state.decided.items()}
     assert decided, "nobody was elected; what does a node do when its own name comes back?"
@@ -66,7 +87,24 @@ def _one_begins(node: Any, seed: int) -> Simulation:
 
 
 def _all_begin(node: Any, seed: int) -> Simulation:
-    return _election(node, seed, *RING)
+    chance, order = random.Random(seed), sorted(RING)
+    sim = _election(node, seed, *RING)
+    for _ in range(8):
+        if not sim.check():
+            break
+        # Some nodes begin, one after another, and one link may stall for longer than any timeout.
+        sim, slow = _ring(node, seed), chance.randrange(len(RING))
+        sim.hold(order[slow - 1], order[slow])
+        for each in chance.sample(RING, chance.randint(1, len(RING))):
+            sim.tell(each, "elect")
+            sim.run_for(chance.choice([0, 0.03, 0.3]))
+            if chance.random() < 0.3:
+                sim.release()
+        sim.run_for(chance.choice([0, 30])).release()
+        _elected(sim)
+    if seed == 0 and sim.check():
+        every_order(node, RING, seed, [("b", "elect"), ("d", "elect")], greatest_wins, fifo=True, depth=20)
+    return sim
 
 
 EXERCISE = Exercise(

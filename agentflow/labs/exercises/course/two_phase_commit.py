@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import random
-from typing import Any
+from typing import Any, Final
 
 from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
@@ -84,7 +86,10 @@ def _one_is_cut_off(node: Any, seed: int) -> Simulation:
     sim.partition({"c"}, {"a", "b"})
     sim.run_for(20)
     sim.heal()
-    return _all_decide(sim.run_for(30))
+    _all_decide(sim.run_for(30))
+    if sim.check():
+        _troubles(node, seed, crashing="bc")
+    return sim
 
 
 def _coordinator_crashes(node: Any, seed: int) -> Simulation:
@@ -96,7 +101,84 @@ def _coordinator_crashes(node: Any, seed: int) -> Simulation:
     sim.run_for(1)
     sim.heal()
     sim.restart("a")
-    return _all_decide(sim.run_for(30))
+    _all_decide(sim.run_for(30))
+    if sim.check():
+        _troubles(node, seed, crashing="a")
+    return sim
+
+
+def _troubles(node: Any, seed: int, crashing: str) -> None:
+    """Play each kind of vote with a random cut, and with a crash while it lasts."""
+    chance = random.Random(f"{seed}/{crashing}")
+    for kind in ("yes", "yes", "yes", "no", "no", "silent", "late", "late", "last"):
+        odd, cut, victim = chance.choice("abc"), chance.choice("bc"), chance.choice(crashing)
+        if kind != "yes" and chance.random() < 0.6:
+            odd = chance.choice([cut, victim])
+        sim = _journey(node, seed, *("yes" if name != odd else _VOTES[kind] for name in "abc"))
+        # Either all messages of a node are lost, or only those to it.
+        is_deaf = chance.random() < 0.4
+        if is_deaf:
+            sim.hold(destination=cut)
+        else:
+            sim.run_for(chance.choice([0, 0, chance.uniform(0, 0.1)])).partition({cut}, set("abc") - {cut})
+        crash = chance.choice([chance.uniform(0, 0.1), 1, 3, 4.5, 6])
+        _crash(sim, victim, at=max(crash, sim.now), times=chance.choice([1, 1, 2]))
+        if kind in ("late", "last"):
+            sim.run_to(max(sim.now, 6.5) if kind == "late" else sim.now + 0.2)
+            if chance.random() < 0.7:
+                _mend(sim, cut)
+            sim.tell(odd, "yes")
+        sim.run_for(chance.choice([0.2, 3, 25]))
+        _mend(sim, cut)
+        sim.run_for(30)
+        story = (
+            f"{odd} {_WORDS[kind]}; {f'messages to {cut} are lost' if is_deaf else f'{cut} is cut off'} for a while; "
+            f"{victim} restarts at {crash:.2g} s"
+        )
+        _judge(sim, story, may_commit=kind not in ("no", "silent"))
+
+
+_VOTES: Final = {"yes": "yes", "no": "no", "silent": "", "late": "", "last": ""}
+_WORDS: Final = {
+    "yes": "says yes, like the others",
+    "no": "says no",
+    "silent": "says nothing",
+    "late": "says yes after more than 5 s",
+    "last": "says yes only after the restart",
+}
+
+
+def _crash(sim: Simulation, name: str, *, at: float, times: int) -> None:
+    sim.run_to(at)
+    for _ in range(times):
+        sim.kill(name)
+        sim.run_for(0.1).restart(name)
+        sim.run_for(0.1)
+
+
+def _mend(sim: Simulation, cut: str) -> None:
+    """End the cut; what was held on the way to a node is lost."""
+    for arrives, message in sim._world.driver.pending():
+        if arrives == math.inf and message.source != cut:
+            sim.drop(message)
+    sim.release()
+    sim.heal()
+
+
+def _judge(sim: Simulation, story: str, *, may_commit: bool) -> None:
+    decided = sim.state.decided
+    outcomes = {value: name for name, values in decided.items() for value in values}
+    if len(outcomes) > 1:
+        wrong = " and ".join(f"{name} decides {value!r}" for value, name in outcomes.items())
+    elif "commit" in outcomes and not may_commit:
+        wrong = f"{outcomes['commit']} decides 'commit' without a yes of everybody"
+    elif late := [name for name in "abc" if name not in decided]:
+        wrong = f"{late[0]} has decided nothing 30 s after it can reach the coordinator again"
+    else:
+        verdict = sim.check()
+        wrong = "" if verdict else verdict.explanation.partition("\n")[0]
+    if wrong:
+        raise Counterexample(f"{wrong} ({story})", sim)
 
 
 EXERCISE = Exercise(
@@ -117,7 +199,7 @@ EXERCISE = Exercise(
             _one_is_cut_off,
             points=2,
             seeds=range(6),
-            hint="Who has said yes can no longer decide alone: it asks until it is told.",
+            hint="Who has said yes can no longer decide alone: it asks until it is told, also after a crash.",
         ),
         Test(
             "the coordinator crashes",
