@@ -100,4 +100,4 @@ def test_two_leaders_are_both_filled_and_the_saved_picture_is_that_of_its_cell(s
     view.evaluate("root => { root.picture = 'a later picture'; }")
     assert book.save().cells[0].outputs[0].data["text/html"] == before
     view.get_by_test_id("af-tick").first.click()
-    expect(view.get_by_test_id("af-now")).to_have_text("4 s")
+    expect(view.get_by_test_id("af-now")).to_have_text("4.000 s")
