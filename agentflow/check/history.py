@@ -1,17 +1,17 @@
-"""What clients saw: operations that overlap in time, some of them without an end.
+"""The history of a run: the operations of clients, which may overlap in time or never return.
 
 Law: an operation's interval begins when the client asked and ends when it knew. One whose outcome is not
 known never ends: it may take effect at any later moment, or never. One that was definitely refused did
 nothing and is left out.
 
-Records of four kinds tell of operations (`History.from_records`); their payload is any object with these
+Four kinds of record describe operations (`History.from_records`); their payload is any object with these
 attributes, or a mapping with these keys, or one of the structs below:
 
 ========  ==========================================  =================================================
 kind      payload                                     meaning
 ========  ==========================================  =================================================
 `invoke`  `op, function, argument, key, process`      the client `process` (default: the record's node)
-                                                      asked; `op` numbers its questions
+                                                      invoked it; `op` is its number
 `return`  `op, result, process`                       it has its answer
 `fail`    `op, error, process`                        `Refused`: nothing took place
 `info`    `op, error, process`                        `Unknown`: it may have happened, or may yet
@@ -36,10 +36,10 @@ from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
 
 FOREVER = float("inf")
-"""When an operation returns whose outcome is not known."""
+"""The return time of an operation whose outcome is unknown."""
 
 _TOLD = frozenset({"invoke", "return", "fail", "info"})
-"""The kinds of record that tell of operations."""
+"""The kinds of record that describe operations."""
 
 
 class Invoked(msgspec.Struct, frozen=True, gc=False):
@@ -77,22 +77,22 @@ class Uncertain(msgspec.Struct, frozen=True, gc=False):
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """One question of one client, and what it was told.
+    """One call by one client, and its result.
 
     Parameters
     ----------
     process : Any
-        Who asked.
+        The client.
     function : str
-        What was asked: `read`, `write`, `append`, ...
+        The function called: `read`, `write`, `append`, ...
     argument : Any
-        With what.
+        Its argument; a pair for `cas`.
     result : Any
         What was answered; meaningless while pending.
     invoked, returned : float
         When, on any scale that orders the whole history: seconds, or positions in a trace. Intervals that
-        share an instant overlap. `returned` is infinite where the outcome is not known; so is a blank one read:
-        None, NaN, NaT or an empty text.
+        share an instant overlap. `returned` is infinite where the outcome is not known; None, NaN, NaT and an
+        empty text mean the same.
     key : Any
         The object it was about.
 
@@ -141,7 +141,7 @@ class Operation(msgspec.Struct, frozen=True):
 
 
 def brief(value: Any, limit: int = 40) -> str:
-    """Write a value in at most about `limit` characters, keeping both ends.
+    """Return the repr of a value in at most about `limit` characters, keeping both ends.
 
     Examples
     --------
@@ -165,7 +165,7 @@ class History:
         says how each operation ended, and a `cas` may have `from` and `to`, or `old` and `new`. Jepsen's events, with
         `process`, `type`, `f` and `value`, are accepted too.
     whole : bool
-        Whether it has everything from the beginning; if not, the first values of the objects are not known.
+        Whether it has all operations from the beginning; if not, the initial values of the objects are unknown.
 
     Raises
     ------
@@ -214,27 +214,27 @@ class History:
         op: Hashable = None,
         at: float | None = None,
     ) -> None:
-        """Say that `process` asks something.
+        """Record that `process` invokes an operation.
 
         Parameters
         ----------
         process : hashable
-            Who.
+            The client.
         function : str
-            What, in the words of the model.
+            A function of the model.
         argument : Any
-            With what.
+            Its argument.
         key : Any
-            About which object.
+            The object that it operates on.
         op : hashable
-            Number of the question, for a process that asks several at once.
+            Identifies the operation, for a process that has several in progress.
         at : float, optional
-            When; by default after everything reported so far.
+            The time; by default after everything recorded so far.
 
         Raises
         ------
         Refused
-            If that process already has an open question of that number, or time went back.
+            If that process already has an open operation with that `op`, or `at` is before the last event.
         """
         if (process, op) in self._open:
             raise Refused(
@@ -247,18 +247,18 @@ class History:
     def returns(
         self, process: Hashable, result: Any = None, *, op: Hashable = None, at: float | None = None
     ) -> None:
-        """Note that `process` has its answer."""
+        """Record that the open operation of `process` returned."""
         index, operation = self._question(process, op)
         self._operations[index] = msgspec.structs.replace(operation, result=result, returned=self._at(at))
         del self._open[process, op]
 
     def fails(self, process: Hashable, *, op: Hashable = None) -> None:
-        """Note that the open question of `process` was refused: nothing took place."""
+        """Record that the open operation of `process` failed without taking effect."""
         self._operations[self._question(process, op)[0]] = None
         del self._open[process, op]
 
     def unknown(self, process: Hashable, *, op: Hashable = None) -> None:
-        """Note that `process` gave up: its operation may have happened, or may yet."""
+        """Record that `process` gave up: its operation may have happened, or may yet."""
         self._question(process, op)
         del self._open[process, op]
 
@@ -281,7 +281,7 @@ class History:
 
     @classmethod
     def from_records(cls, records: Iterable[Record], *, whole: bool | None = None) -> History:
-        """Read the operations that a trace tells of; time is the position in the trace.
+        """Read the operations of a trace; time is the position in the trace.
 
         Positions are used because many things happen at one instant of virtual time, and the trace
         knows their order.
@@ -289,10 +289,10 @@ class History:
         Parameters
         ----------
         records : iterable of Record
-            A trace; kinds other than `invoke`, `return`, `fail` and `info` are passed over.
+            A trace; kinds other than `invoke`, `return`, `fail` and `info` are ignored.
         whole : bool, optional
             Whether these are all records of operations from the beginning on. By default, whether the first
-            record has the number 0: a bounded trace that has run full lacks its oldest ones.
+            record has the number 0: a bounded trace that is full has dropped its oldest records.
 
         Examples
         --------
@@ -314,7 +314,7 @@ class History:
         return history
 
     def feed(self, record: Record) -> None:
-        """Take one record of a trace; see `from_records`."""
+        """Add one record of a trace; see `from_records`."""
         kind, payload = record.kind, record.payload
         if kind not in _TOLD or payload is None:
             return
@@ -326,12 +326,12 @@ class History:
         is_open = (process, op) in self._open
         if kind == "invoke":
             if is_open:
-                # A client that crashed has forgotten its question and may use the number again.
+                # A client that crashed has forgotten its operation and may use the number again.
                 self.unknown(process, op=op)
             function, argument = field_of(payload, "function"), field_of(payload, "argument")
             self.invoke(process, function, argument, key=field_of(payload, "key"), op=op, at=record.seq)
         elif not is_open:
-            # Its question lies before the first record of a trimmed trace.
+            # Its invocation is before the first record of a trimmed trace.
             return
         elif kind == "return":
             self.returns(process, field_of(payload, "result"), op=op, at=record.seq)

@@ -5,16 +5,26 @@ Law: an error is definite only if it says so, by its class, its Maelstrom code o
 
 from __future__ import annotations
 
+import builtins
 import re
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow import errors, numeric
 from agentflow.check.history_fields import words_of
 from agentflow.errors import Refused, Unknown
 
-__all__ = ["ERROR_FIELDS", "FLAG_FIELDS", "STATUS_FIELDS", "Failure", "failure_of", "is_success", "unwrapped"]
+__all__ = [
+    "ERROR_FIELDS",
+    "FLAG_FIELDS",
+    "STATUS_FIELDS",
+    "Failure",
+    "error_class",
+    "failure_of",
+    "is_success",
+    "unwrapped",
+]
 
 
 class Failure(Enum):
@@ -90,19 +100,35 @@ def failure_of(answer: Any) -> Failure | None:
     """
     if answer is None or (isinstance(answer, int | float) and not isinstance(answer, Enum)):
         return None
-    if isinstance(answer, str | Enum):
-        return _failure_in(words_of(answer))
-    if isinstance(answer, BaseException) or (isinstance(answer, type) and issubclass(answer, BaseException)):
-        kind = answer if isinstance(answer, type) else type(answer)
+    if kind := error_class(answer):
         if issubclass(kind, Refused | Unknown):
             return Failure.DEFINITE if issubclass(kind, Refused) else Failure.INDEFINITE
-        return _most_specific([kind.__name__, *getattr(answer, "__dict__", {}).values()], Failure.UNCLEAR)
+        return _most_specific(
+            [kind.__name__, str(answer).removeprefix(f"{kind.__name__}: ")], Failure.UNCLEAR
+        )
+    if isinstance(answer, str | Enum):
+        return _failure_in(words_of(answer))
     if isinstance(answer, tuple | list) and not hasattr(answer, "_fields"):
         if len(answer) > 1 and answer[0] is False:
             return _most_specific(list(answer[1:]), Failure.NEGATIVE)
         first = failure_of(answer[0]) if answer and isinstance(answer[0], str | Enum) else None
         return first and _most_specific(list(answer), first)
     return _failure_of_record(_record(answer))
+
+
+def error_class(answer: Any) -> type[BaseException] | None:
+    """Return the class of an answer that is an exception, or the text that a trace keeps of one.
+
+    Examples
+    --------
+    >>> error_class("KeyError: 'x'"), error_class("note: 'x'")
+    (<class 'KeyError'>, None)
+    """
+    kind: Any = answer if isinstance(answer, type) else type(answer)
+    if isinstance(answer, str):
+        name, colon, _ = answer[:100].partition(": ")
+        kind = colon and (vars(errors).get(name) or vars(builtins).get(name))
+    return kind if isinstance(kind, type) and issubclass(kind, BaseException) else None
 
 
 def _failure_in(words: str) -> Failure | None:
@@ -113,17 +139,17 @@ def _failure_in(words: str) -> Failure | None:
 
 def _failure_of_record(fields: dict[str, Any]) -> Failure | None:
     statuses = [fields[name] for name in ("", *STATUS_FIELDS) if _failure_in(words_of(fields.get(name)))]
-    errors = [fields[name] for name in ERROR_FIELDS if _is_error_text(fields.get(name))]
+    reported = [fields[name] for name in ERROR_FIELDS if _is_error_text(fields.get(name))]
     is_negative = any(fields.get(name) is False for name in (*FLAG_FIELDS, *STATUS_FIELDS))
     if (numeric.whole(fields.get("status")) or 0) >= 400:  # of HTTP
-        errors.append("error")
-    if not (statuses or errors or is_negative):
+        reported.append("error")
+    if not (statuses or reported or is_negative):
         return None
     code = numeric.whole(fields.get("code"))
     if code in _MAELSTROM and words_of(fields.get("type") or fields.get("")) == "error":
         return _MAELSTROM[code]
-    details = [*statuses, *errors, *(fields.get(name) for name in _DETAIL_FIELDS)]
-    return _most_specific(details, Failure.UNCLEAR if errors else Failure.NEGATIVE)
+    details = [*statuses, *reported, *(fields.get(name) for name in _DETAIL_FIELDS)]
+    return _most_specific(details, Failure.UNCLEAR if reported else Failure.NEGATIVE)
 
 
 def _is_error_text(value: Any) -> bool:

@@ -5,6 +5,7 @@ Law: events are ordered by `index`, else by `time`, else as given. An `invoke` w
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from agentflow.check.history_answers import ERROR_FIELDS
 from agentflow.check.history_fields import fields_of, words_of
 from agentflow.check.models import KeyValue
 from agentflow.errors import InvalidConfig
-from agentflow.user_files.header import Layout
+from agentflow.user_files.header import SEPARATORS, Layout
 
 __all__ = ["EVENT_LAYOUT", "are_event_columns", "paired"]
 
@@ -40,8 +41,13 @@ EVENT_LAYOUT: Final = Layout(
 
 def are_event_columns(names: Iterable[Any]) -> bool:
     """Whether the headings of a table, or the keys of its dicts, are those of events."""
-    names = list(names)
-    return bool(EVENT_LAYOUT.score(names)) and "invoked" not in map(words_of, names)
+    # A table that was read with the wrong separator has all its headings in one.
+    parts = [
+        part for name in names if isinstance(name, str) for part in re.split(f"[{SEPARATORS}]", name[:500])
+    ]
+    return bool(EVENT_LAYOUT.score(parts)) and {"invoked", "returned", "result"}.isdisjoint(
+        map(words_of, parts)
+    )
 
 
 def paired(events: Sequence[tuple[str, Mapping[Any, Any]]]) -> list[tuple[str, dict[str, Any]]]:

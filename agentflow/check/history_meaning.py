@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from agentflow import numeric
 from agentflow.check.history import FOREVER, History, Operation, brief
-from agentflow.check.history_answers import Failure, failure_of, is_success, unwrapped
+from agentflow.check.history_answers import Failure, error_class, failure_of, is_success, unwrapped
 from agentflow.check.history_fields import words_of
 from agentflow.check.models import ANY, KeyValue, Model, is_key_value, reads_of
 from agentflow.errors import InvalidConfig, Refused
@@ -171,7 +171,7 @@ def _is_models_own(result: Any, failure: Failure, answer: Any) -> bool:
     if numeric.own(result) is False or (type(answer) is type(result) and answer == result):
         return True
     # A model that reports errors may word them by state, as in "error: only 5 left".
-    is_of_network = failure is Failure.INDEFINITE or isinstance(result, Refused)
+    is_of_network = failure is Failure.INDEFINITE or issubclass(error_class(result) or Exception, Refused)
     return not is_of_network and failure_of(answer) is not None
 
 

@@ -5,6 +5,7 @@ Law: no value is filled in. A request that lacks one, or that could be read in t
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import Any, Final, NamedTuple
@@ -44,6 +45,8 @@ _FUNCTION_FIELDS: Final = (
 _KEY_FIELDS: Final = ("key", "k")
 _VALUE_FIELDS: Final = ("value", "argument", "val", "v")
 _KNOWN_FIELDS: Final = (*_FUNCTION_FIELDS, *_KEY_FIELDS, *sorted(CAS_FIELDS), *_VALUE_FIELDS)
+
+_REQUEST_ID: Final = re.compile(r"((msg|message|request|req|client) )?id|client|seq")
 
 _ADVICE: Final = "give history(request) a function that returns such a thing, or None for what is no question"
 
@@ -87,14 +90,14 @@ def questions_of(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> li
     """
     requests = [_taken_apart(message, node) for node, message in messages]
     known = [_built_in(each) for each in requests]
-    has_keys = any(each is not None and each.key is not None for each in known)
+    keys = [each.key for each in known if each is not None and each.key is not None]
     questions = []
     for request, question in zip(requests, known, strict=True):
         if question is None:
             caveats.object_to(_not_understood(request.message, request.node, _lack(request)), "request")
-        questions.append(question or _own(request, has_keys=has_keys))
+        questions.append(question or _own(request, keys))
     _check_keys(requests, questions)
-    if not has_keys:
+    if not keys:
         _check_other_fields([each for each, question in zip(requests, known, strict=True) if question])
     return questions
 
@@ -156,19 +159,23 @@ def _built_in(request: _Request) -> Question | None:
     return Question(function, key, tuple(value[0]) if count == 2 else value[0])
 
 
-def _own(request: _Request, *, has_keys: bool) -> Question:
-    """Read a request to a user's model. Its first value is a key if the other requests have keys."""
+def _own(request: _Request, keys: Sequence[Any]) -> Question:
+    """Read a request to a user's model. Its first value is a key if it is a name, and the others have such keys."""
     function, values = _function(request), request.values
     if request.fields is None:
-        key, values = (values[0], values[1:]) if has_keys and values else (None, values)
+        has_key = bool(keys and values) and isinstance(values[0], str) and isinstance(keys[0], str)
+        key, values = (values[0], values[1:]) if has_key else (None, values)
         return Question(function, key, _argument(values))
     key = _argument(one_of(request.fields, _KEY_FIELDS))
+    others = [name for name in request.fields if name not in (*_KEY_FIELDS, *_VALUE_FIELDS)]
+    if (value := one_of(request.fields, _VALUE_FIELDS)) and all(map(_REQUEST_ID.fullmatch, others)):
+        return Question(function, key, value[0])
     names = request.message if isinstance(request.message, Mapping) else {}
     spelt = {words_of(name): name for name in names}
     rest = {
         spelt.get(name, name.replace(" ", "_")): value
         for name, value in request.fields.items()
-        if name not in (*_KEY_FIELDS, "msg id")
+        if name not in (*_KEY_FIELDS, "msg id", "request id")
     }
     return Question(function, key, rest if len(rest) > 1 else _argument(list(rest.values())))
 

@@ -1,4 +1,4 @@
-"""Whether one order of everything explains what every client saw.
+"""Decide whether one order of all operations explains the result that each client saw.
 
 Law: `ok` comes with such an order, `violated` with a part of the history that has none, and `unknown` when
 the budget is used up first. No history makes it hang.
@@ -133,7 +133,7 @@ def _refuse_unclear(operations: list[Operation]) -> NoReturn:
 
 
 class _Turns:
-    """One search a key, taking turns with ever longer portions."""
+    """Runs one search per key, round-robin, with a growing number of steps per turn."""
 
     first_portion = 1_000
     largest_portion = 64_000
@@ -185,7 +185,7 @@ class _Turns:
             self.bad = key, self._parts[key]
 
     def _bound_memory(self) -> None:
-        """Give up the searches that remember most, so that the others can go on."""
+        """Abandon the searches that use the most memory, so that the others can continue."""
         searches = [(key, each) for key, each in self.waiting if isinstance(each, OrderSearch)]
         searches.sort(key=lambda pair: pair[1].size_bytes)
         while searches and sum(each.size_bytes for _, each in searches) > self._memory:

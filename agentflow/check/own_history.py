@@ -28,7 +28,7 @@ def own_history(
     request: Translation = None,
     answer: Translation = None,
 ) -> History:
-    """Read from a trace what users of nodes and clients of keys asked, and what they were answered.
+    """Return the operations of the nodes' users and of key-value clients in a trace.
 
     Parameters
     ----------

@@ -196,6 +196,11 @@ def test_rows_with_a_gap_are_refused(rows, words):
         check_linearizable(rows)
 
 
+def test_events_that_were_read_with_the_wrong_separator_are_split_again():
+    text = "process;type;f;value\n0;invoke;read;\n0;ok;read;1"
+    assert check_linearizable(pd.read_csv(io.StringIO(text))).first_bad.result == 1
+
+
 def test_columns_that_cannot_change_the_verdict_are_ignored():
     table = pd.DataFrame([WRITE, READ]).assign(
         Notes=["retry later", None], host=["h1", "h2"], latency_ms=[3, 4], run="monday", key="x", Key="x"
@@ -350,6 +355,7 @@ def test_a_translation_of_answers_can_classify_an_error_but_does_not_hide_it():
         ([{"type": "cas", "old": 1, "expected": 3, "new": 2}], "both 'expected' and 'old'"),
         ([{"type": "read", "key": "x", "Key": "y"}], "'Key' twice"),
         ([("write", "x", 1), "read"], "has a key and 'read' to a has none"),
+        ([("get", 0), ("push", 3)], "has a key and .*push.* has none"),
         ([("add", 1)], "no function 'add', which needs a model of your own"),
     ],
 )
@@ -384,7 +390,7 @@ class Withdraw:
 
 
 def test_a_model_gets_its_own_functions_with_their_arguments():
-    exchanges = [(("deposit", 5), "ok"), (Withdraw(3), "paid")]
+    exchanges = [({"type": "deposit", "value": 5, "id": 9}, "ok"), (Withdraw(3), "paid")]
     exchanges.append(({"type": "PAY", "amount": 1, "bank_fee": 1, "msg_id": 7}, "paid"))
     assert judged(*exchanges, ("read", 10), model=Account)
     assert judged(*exchanges, ("read", 11), model=Account).is_violated
@@ -431,3 +437,23 @@ def test_a_simulation_and_a_search_judge_by_a_model_of_ones_own():
     assert not found
     assert check_linearizable(found.sim.history(), Account).is_violated
     assert af.explore({"a": Branch}, [do[0], ("a", "read")], [af.linearizable(Account)])
+
+
+@pytest.mark.parametrize(
+    ("error", "may_have_happened"), [(af.Unknown("lost"), True), (af.errors.NotLeader("timeout"), False)]
+)
+def test_an_exception_as_an_answer_means_the_same_in_a_trace_and_in_a_search(error, may_have_happened):
+    class Node:
+        value = None
+
+        def on_local(self, msg, ctx):
+            self.value = self.value if msg == "read" else msg[1]
+            ctx.reply(self.value if msg == "read" else error)
+
+    do = [("a", ("write", 1)), ("a", "read")]
+    sim = af.Simulation(nodes={"a": Node})
+    for node, message in do:
+        sim.tell(node, message)
+        sim.run_for(1)
+    assert bool(check_linearizable(sim.history())) == may_have_happened
+    assert bool(af.explore({"a": Node}, do, [af.linearizable()])) == may_have_happened
