@@ -162,8 +162,11 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
     else:
         sim.hold("b", "a")
     _lock(sim, "c", "and its holder has given it back or is cut off", within=20)
-    sim.release("a", "b")
     end = "b has given the lock back" if unlocks else "the lease is over"
+    if unlocks and seed % 2:
+        sim.tell("b", "lock")
+        end += " and asked again"
+    sim.release("a", "b")
     _judge(sim.run_for(1), f"an answer of the server reaches b after {end}")
 
 

@@ -8,13 +8,14 @@ class LockService:
         self.server = min([ctx.id, *ctx.peers])
         self.holds = self.wants = False
         self.holder, self.until = None, 0.0
+        self.freed = -1.0  # answers to what was asked before this are void
 
     def on_local(self, msg, ctx):
         self.wants = msg == "lock"
         if self.wants:
             self.ask(ctx)
         else:
-            self.holds = False
+            self.holds, self.freed = False, ctx.now
             ctx.cancel_timer("end")
             ctx.send(self.server, {"type": "FREE"})
 
@@ -36,7 +37,7 @@ class LockService:
 
     def on_YOURS(self, msg, source, ctx):
         left = msg["asked"] + LEASE - ctx.now
-        if self.wants and left > 0:
+        if msg["asked"] > self.freed and left > 0:
             self.holds = True
             ctx.set_timer("end", left)
 
@@ -87,7 +88,15 @@ class NeverRenews(LockService):
             self.wants = False
 
 
+class TrustsAnOldAnswer(LockService):
+    def on_local(self, msg, ctx):
+        super().on_local(msg, ctx)
+        if self.wants:
+            self.freed = -1.0
+
+
 WRONG = {
+    TrustsAnOldAnswer: "after b has given the lock back and asked again",
     LendsForEver: "The server lends the lock for a time only",
     NeverGivesUp: "hold the lock at once",
     AsksOnce: "was a message lost?",
