@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from typing import Any
 
@@ -88,20 +89,34 @@ def _two(node: Any, seed: int) -> Simulation:
 
 def _all(node: Any, seed: int) -> Simulation:
     sim = _visits(node, seed, "c", "a", "b", rounds=2)
-    return _at_any_time(node, seed) if sim.check(one_inside) else sim
+    for scenario in (_one_link_stalls, _at_any_time):
+        if sim.check(one_inside):
+            sim = scenario(node, seed)
+    return sim
+
+
+def _one_link_stalls(node: Any, seed: int) -> Simulation:
+    """Let all ask one after another while one link stalls; three seeds in a row cover every order and link."""
+    sim, chance = _nodes(node, seed), random.Random(seed)
+    cases = itertools.product(itertools.permutations("abc"), itertools.permutations("abc", 2))
+    for order, link in list(cases)[seed % 3 :: 3]:
+        for name in chance.choice("abc") * chance.choice([0, 0, 2]):  # its clock runs ahead
+            sim.tell(name, "enter")
+            _serve(sim, [name])
+        sim.run_for(0.2).hold(*link)
+        for name in order:
+            sim.tell(name, "enter")
+            sim.run_for(0.2)
+        sim.release()
+        _serve(sim, list(order))
+    return sim
 
 
 def _at_any_time(node: Any, seed: int) -> Simulation:
     """Let users come and go at random moments, while links stall."""
     sim, chance = _nodes(node, seed).run_for(0), random.Random(seed)
     wanting: list[str] = []
-
-    def leave(name: str) -> None:
-        wanting.remove(name)
-        sim.tell(name, "leave")
-        assert not sim.node(name).inside, f"{name} is still inside after its user said 'leave'"
-
-    for _ in slow_links(sim, "abc", chance, steps=400):
+    for _ in slow_links(sim, "abc", chance, steps=250):
         name = chance.choice("abc")
         if name not in wanting:
             assert not sim.node(name).inside, f"{name} is inside, though its user does not want to enter"
@@ -109,14 +124,26 @@ def _at_any_time(node: Any, seed: int) -> Simulation:
                 wanting.append(name)
                 sim.tell(name, "enter")
         elif sim.node(name).inside:
-            if chance.random() < 0.03:
+            if chance.random() < 0.05:
                 sim.run_for(20)  # nobody may lose patience and enter
-            leave(name)
+            _leave(sim, name, wanting)
+    _serve(sim, wanting)
+    return sim
+
+
+def _serve(sim: Simulation, wanting: list[str]) -> None:
+    """Let each node that wants to enter do so, and leave a little later."""
     while wanting:
         if not sim.run_until(lambda s: any(s.node(each).inside for each in wanting), limit=10):
             _complain(wanting, has_been=True)
-        leave(next(each for each in wanting if sim.node(each).inside))
-    return sim
+        name = next(each for each in wanting if sim.node(each).inside)
+        _leave(sim.run_for(0.2), name, wanting)
+
+
+def _leave(sim: Simulation, name: str, wanting: list[str]) -> None:
+    wanting.remove(name)
+    sim.tell(name, "leave")
+    assert not sim.node(name).inside, f"{name} is still inside after its user said 'leave'"
 
 
 def _every_order(node: Any, seed: int) -> None:

@@ -68,11 +68,16 @@ def _all_know(sim: Simulation, names: str = "abc", within: float = 60) -> Simula
 
 def _one_proposer(node: Any, seed: int) -> Simulation:
     sim = _nodes(node, seed)
-    if seed % 2:  # the first attempt is lost
-        sim.partition({"a"}, {"b", "c"})
+    if seed % 2 == 0:
+        sim.tell("a", "x")
+        return _all_know(sim, within=10)
+    # An earlier proposer crashes at once, and the first attempt of the next one is lost.
+    sim.tell("c", "y")
+    sim.kill("c")
+    sim.run_for(0.1).partition({"a"}, {"b"})
     sim.tell("a", "x")
     sim.run_for(0.1).heal()
-    return _all_know(sim, within=60 if seed % 2 else 10)
+    return _all_know(sim, "ab")
 
 
 def _several_proposers(node: Any, seed: int) -> Simulation:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 from typing import Any, Final
@@ -114,69 +115,73 @@ def _all_at_once(node: Any, seed: int) -> Simulation:
         sim.run_for(chance.uniform(0.001, 0.05))
     verdict = check_linearizable(seen, "register")
     assert verdict, f"no order explains what the users saw: {verdict.explanation}"
-    for number in range(2):
-        _Pairs(node, seed, random.Random(f"{seed}/{number}")).play()
+    for play in (_half_written, _late_acknowledgement, _late_version, _two_at_once, _at_random):
+        pairs = _Pairs(node, seed)
+        play(pairs, *list(itertools.permutations("abc"))[seed % 6])
+        pairs.judge()
     return sim
 
 
 class _Pairs:
     """Lets operations advance between two nodes at a time, so that the third one lags behind."""
 
-    def __init__(self, node: Any, seed: int, chance: random.Random) -> None:
-        self._schedule, self._chance = Schedule(node, seed, "abc"), chance
-        self._open: dict[str, tuple[Request, Operation]] = {}
+    def __init__(self, node: Any, seed: int) -> None:
+        self._schedule = Schedule(node, seed, "abc")
+        self.chance = random.Random(seed)
+        self.open: dict[str, tuple[Request, Operation]] = {}
         self._seen: list[Operation] = []
         self._late: dict[str, list[Record]] = {}
-        self._values = iter(chance.sample(range(1, 100), 99))
+        self._values = iter(self.chance.sample(range(1, 100), 99))
 
-    def play(self) -> None:
-        """Interrupt writes at random points, and read in between; raise if the results are not linearizable."""
-        chance = self._chance
-        for _ in range(8):
-            writers = chance.sample("abc", chance.choice([1, 1, 2]))
-            for name in writers:
-                self._begin(name, "write")
-                self._advance(name, chance.choice([1, 1, 2, ROUND_TRIPS]))
-            for _ in range(chance.randint(2, 4)):
-                name = chance.choice([each for each in "abc" if each not in self._open] or writers)
-                self._begin(name, "read")
-                self._advance(name, chance.choice([1, *4 * [ROUND_TRIPS]]))
-            for name in list(self._open):
-                if chance.random() < 0.7:
-                    self._advance(name, ROUND_TRIPS)
-        unanswered = [operation for _, operation in self._open.values()]
-        verdict = check_linearizable([*self._seen, *unanswered], "register")
-        if not verdict:
-            raise Counterexample(
-                f"no order explains what the users saw: {verdict.explanation}", self._schedule.sim
-            )
-
-    def _begin(self, name: str, function: str) -> None:
-        if name not in self._open:
+    def begin(self, name: str, function: str) -> None:
+        """Let the user of a node read or write, unless it still waits for an answer."""
+        if name not in self.open:
             sim = self._schedule.sim
             value = next(self._values) if function == "write" else None
             operation = Operation(name, function, value, None, sim.now, math.inf)
             self._schedule.tell(name, {"type": function} | ({"value": value} if value else {}))
-            self._open[name] = sim.requests[-1], operation
+            self.open[name] = sim.requests[-1], operation
             self._note_answers()
 
-    def _advance(self, name: str, round_trips: int) -> None:
-        """Exchange messages between a node and one other at a time; older ones arrive now, or stay under way."""
-        schedule, chance = self._schedule, self._chance
+    def advance(self, name: str, other: str, round_trips: int = ROUND_TRIPS, *, third: str = "") -> None:
+        """Exchange the latest messages of two nodes; a third one may get them too, but its answers are late."""
         for _ in range(round_trips):
-            if name not in self._open:
-                return
-            other, third = chance.sample([each for each in "abc" if each != name], 2)
-            self._deliver(self._deliver(schedule.held(name, name)))
-            if chance.random() < 0.5:  # answers to earlier requests
-                self._deliver(self._late.pop(name, []))
-            if chance.random() < 0.2:  # requests of any age
-                held = schedule.held(name, other)
-                self._deliver(chance.sample(held, min(len(held), 2)))
-            if chance.random() < 0.3:
-                answers = self._deliver(schedule.held(name, third)[-1:])
-                self._late.setdefault(name, []).extend(answers)
-            self._deliver(self._deliver(schedule.held(name, other)[-1:]))
+            if name in self.open:
+                self.hear_itself(name)
+                if third:
+                    self._late.setdefault(name, []).extend(self.reach(name, third))
+                self._deliver([each for each in self.reach(name, other) if each.destination == name])
+
+    def run(self, name: str, function: str, other: str, *, third: str = "") -> None:
+        """Run a whole operation between two nodes."""
+        self.begin(name, function)
+        self.advance(name, other, third=third)
+
+    def hear_itself(self, name: str) -> None:
+        """Deliver what a node has sent to itself, and its answers."""
+        sent = self._deliver(self._schedule.held(name, name))
+        self._deliver([each for each in sent if each.destination == name])
+
+    def reach(self, name: str, other: str) -> list[Record]:
+        """Deliver the latest message of a link; return the answers."""
+        return self._deliver(self._schedule.held(name, other)[-1:])
+
+    def catch_up(self, name: str) -> None:
+        """Deliver the late answers to a node."""
+        self._deliver(self._late.pop(name, []))
+
+    def deliver_any(self) -> None:
+        """Deliver a few messages of any age."""
+        held = self._schedule.held()
+        self._deliver(self.chance.sample(held, min(len(held), 2)))
+
+    def judge(self) -> None:
+        """Raise `Counterexample` unless the results are linearizable."""
+        unanswered = [operation for _, operation in self.open.values()]
+        verdict = check_linearizable([*self._seen, *unanswered], "register")
+        if not verdict:
+            words = f"no order explains what the users saw when messages were late: {verdict.explanation}"
+            raise Counterexample(words, self._schedule.sim)
 
     def _deliver(self, messages: list[Record]) -> list[Record]:
         sent = self._schedule.deliver(messages)
@@ -184,13 +189,87 @@ class _Pairs:
         return sent
 
     def _note_answers(self) -> None:
-        for name, (request, operation) in list(self._open.items()):
+        for name, (request, operation) in list(self.open.items()):
             if request.done:
-                del self._open[name]
+                del self.open[name]
                 result = request.result if operation.function == "read" else None
-                # Strictly before the next operation begins.
-                returned = self._schedule.sim.now - TICK / 2
+                returned = self._schedule.sim.now - TICK / 2  # strictly before the next operation begins
                 self._seen.append(msgspec.structs.replace(operation, result=result, returned=returned))
+
+
+def _half_written(pairs: _Pairs, a: str, b: str, c: str) -> None:
+    """Stop a write when one node has the value; a read finds it there, and the next one looks elsewhere."""
+    pairs.begin(a, "write")
+    pairs.advance(a, b, 1)
+    if pairs.chance.random() < 0.5:
+        pairs.reach(a, b)
+        pairs.run(b, "read", c)
+        pairs.run(c, "read", a)
+    else:
+        pairs.hear_itself(a)
+        pairs.run(b, "read", a)
+        pairs.run(c, "read", b)
+
+
+def _late_acknowledgement(pairs: _Pairs, a: str, b: str, c: str) -> None:
+    """Offer a writer answers to its earlier requests in place of an acknowledgement."""
+    pairs.run(a, "write", b, third=c)
+    pairs.begin(a, "write")
+    pairs.advance(a, b, 1, third=c)
+    pairs.hear_itself(a)
+    pairs.catch_up(a)
+    pairs.run(b, "read", c)
+
+
+def _late_version(pairs: _Pairs, a: str, b: str, c: str) -> None:
+    """Offer a reader, and then a writer, answers from before the latest writes."""
+    for function in ("read", "write"):
+        pairs.run(a, "read", b, third=c)
+        pairs.run(b, "write", c)
+        pairs.run(b, "write", c)
+        pairs.begin(a, function)
+        pairs.hear_itself(a)
+        pairs.catch_up(a)
+        pairs.advance(a, c)
+        pairs.run(c, "read", b)
+
+
+def _two_at_once(pairs: _Pairs, a: str, b: str, c: str) -> None:
+    """Let two writers start from the same version; then read from each pair of nodes."""
+    for name in (a, b):
+        pairs.begin(name, "write")
+        pairs.advance(name, c, 1)
+    for name in (a, b):
+        pairs.advance(name, c)
+    for name, other in ((a, c), (b, c), (c, a), (a, b), (b, a), (c, b)):
+        pairs.run(name, "read", other)
+
+
+def _at_random(pairs: _Pairs, *names: str) -> None:
+    """Interrupt writes at random points, and read in between."""
+    chance = pairs.chance
+
+    def advance(name: str, round_trips: int) -> None:
+        for _ in range(round_trips):
+            if name in pairs.open:
+                other, third = chance.sample([each for each in names if each != name], 2)
+                if chance.random() < 0.5:
+                    pairs.catch_up(name)
+                if chance.random() < 0.3:
+                    pairs.deliver_any()
+                pairs.advance(name, other, 1, third=third if chance.random() < 0.3 else "")
+
+    for _ in range(6):
+        writers = chance.sample(names, chance.choice([1, 2]))
+        for name in writers:
+            pairs.begin(name, "write")
+            advance(name, chance.choice([1, 1, 2, ROUND_TRIPS]))
+        for _ in range(3):
+            name = chance.choice([each for each in names if each not in pairs.open] or writers)
+            pairs.begin(name, "read")
+            advance(name, chance.choice([1, *4 * [ROUND_TRIPS]]))
+        for name in list(pairs.open):
+            advance(name, chance.choice([0, ROUND_TRIPS, ROUND_TRIPS]))
 
 
 EXERCISE = Exercise(
