@@ -131,3 +131,14 @@ def _forgetful(found):
                         "        getattr(super(), 'on_recover', self.on_start)(ctx)\n"
                         "        self.stable = kept\n",
                     )
+
+
+def edited(source, class_name, *edits):
+    """Return the source up to the end of a class, with replacements of texts that occur exactly once in that class."""
+    found = next(each for each in ast.parse(source).body if getattr(each, "name", "") == class_name)
+    lines = source.splitlines(keepends=True)
+    text = "".join(lines[found.lineno - 1 : found.end_lineno])
+    for old, new in zip(edits[::2], edits[1::2], strict=True):
+        assert text.count(old) == 1, f"{old!r} occurs {text.count(old)} times in {class_name}"
+        text = text.replace(old, new)
+    return "".join(lines[: found.lineno - 1]) + text
