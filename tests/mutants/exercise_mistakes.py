@@ -1,6 +1,6 @@
-"""The classic mistakes in each exercise, as edits of a right solution.
+"""The classic mistakes in each exercise, and the generated mutants that are none.
 
-An entry names the class that it edits, and then pairs of a text and its replacement.
+An entry of `CLASSIC` names the class that it edits, and then pairs of a text and its replacement.
 """
 
 CLASSIC = {
@@ -163,6 +163,16 @@ CLASSIC = {
             "self.chosen = None\n",
             "self.chosen = None\n        self.stable['round'] = 0 * self.stable['round']\n",
         ),
+        "tries again with the same number": (
+            "AllLearn",
+            'max(self.highest, self.stable["used"])',
+            "self.highest",
+        ),
+        "forgets its numbers in a crash": (
+            "AllLearn",
+            "        self.ctx, self.names =",
+            '        self.stable["used"] *= 0\n        self.ctx, self.names =',
+        ),
         "a learner counts by value": ("AllLearn", "setdefault(msg.ballot,", "setdefault(msg.value,"),
         "reports the promised number as the accepted one": (
             "AllLearn",
@@ -211,3 +221,187 @@ CLASSIC = {
         ),
     },
 }
+
+HARMLESS = {
+    "lamport_clock": {
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: 0 -> -1",
+            "on_start: 0 -> 1",
+        ],
+        "the numbers only have to grow": ["on_local: 1 -> 2", "on_message: 1 -> 2"],
+    },
+    "ring_election": {
+        "more candidates go round, and the greatest name still wins": [
+            "on_local: not self.takes_part -> True",
+            "on_local: self.takes_part = True -> pass",
+            "on_local: True -> False",
+            "on_CANDIDATE: self.takes_part = True -> pass",
+            "on_CANDIDATE: True -> False",
+            "on_CANDIDATE: not self.takes_part -> True",
+        ],
+        "the result is the same for all values that occur": [
+            "on_CANDIDATE: msg['name'] > ctx.id -> msg['name'] >= ctx.id",
+            "on_LEADER: msg['name'] != ctx.id -> msg['name'] > ctx.id",
+        ],
+    },
+    "mutual_exclusion": {
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: 0 -> -1",
+            "on_start: 0 -> 1",
+            "on_start: self.missing = set() -> pass",
+        ],
+        "the result is the same for all values that occur": [
+            "on_local: msg == 'enter' -> msg <= 'enter'",
+            "comes_first: self.wish < wish -> self.wish <= wish",
+        ],
+        "one increment is enough: a new request is later than each one that was heard": [
+            "on_local: self.time += 1 -> pass",
+            "on_local: 1 -> 0",
+            "on_local: 1 -> 2",
+            "on_ASK: max(self.time, msg['wish'][0]) + 1 -> max(self.time, msg['wish'][0])",
+            "on_ASK: 1 -> 0",
+            "on_ASK: 1 -> 2",
+        ],
+        "a node that is inside has the earliest request": [
+            "comes_first: self.inside or (self.wish is not None and self.wish < wish) -> self.wish is not None and self.wish < wish"
+        ],
+    },
+    "causal_broadcast": {
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: 0 -> -1",
+            "on_start: 0 -> 1",
+        ],
+        "the numbers only have to grow": ["deliver: 1 -> 2"],
+        "a copy in the buffer is recognized as old later": [
+            "on_SAY: (source, msg) not in self.early -> True",
+            "look: self.early.remove((source, msg)) -> pass",
+            "look: self.early.remove((source, msg)) -> pass (2)",
+        ],
+    },
+    "two_phase_commit": {
+        "any node can coordinate": ["on_start: min([ctx.id, *ctx.peers]) -> max([ctx.id, *ctx.peers])"],
+        "the coordinator repeats its vote as the others do, and who has none says no": [
+            "on_start: ctx.id == self.coordinator -> False",
+            "on_timer: name == 'votes' -> False",
+        ],
+        "the result is the same for all values that occur": [
+            "on_start: ctx.id == self.coordinator -> ctx.id <= self.coordinator",
+            "on_VOTE: len(votes) == len(ctx.peers) + 1 -> len(votes) >= len(ctx.peers) + 1",
+            "on_timer: name == 'votes' -> name >= 'votes'",
+        ],
+        "another timeout": ["on_start: 5 -> 4", "on_start: 5 -> 6", "wait: 2 -> 1", "wait: 2 -> 3"],
+        "a forgotten yes can only lead to abort before anybody has committed": [
+            "on_local: self.stable['vote'] = vote -> pass",
+            "wait: self.stable['vote'] or 'no' -> 'no'",
+            "stable['vote'] is reset at recovery",
+            "stable['votes'] is reset at recovery",
+        ],
+        "the timeout aborts instead": ["on_VOTE: self.end('abort', ctx) -> pass"],
+        "a participant may decide the same outcome again": [
+            "on_OUTCOME: not self.stable['outcome'] -> True",
+            "on_OUTCOME: self.stable['outcome'] = msg['outcome'] -> pass",
+        ],
+    },
+    "paxos": {
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: 0 -> -1",
+            "on_start: 0 -> 1",
+            "on_start: 0 -> -1 (2)",
+            "on_start: 0 -> 1 (2)",
+            "on_start: self.promises, self.acceptances = ({}, set()) -> self.promises = {}",
+            "on_start: self.promises, self.acceptances = ({}, set()) -> self.acceptances = set()",
+            "on_start: self.promises, self.acceptances = ({}, set()) -> pass",
+        ],
+        "an acceptor promises a number only once, so one attempt at most gets a majority for it": [
+            "propose: (max(self.number, self.stable['promised'])[0] + 1, ctx.id) -> (max(self.number, self.stable['promised'])[0] + 1, '')",
+            "propose: max(self.number, self.stable['promised']) -> min(self.number, self.stable['promised'])",
+            "propose: max(self.number, self.stable['promised']) -> self.number",
+            "propose: max(self.number, self.stable['promised']) -> self.stable['promised']",
+            "propose: 1 -> 2",
+        ],
+        "another timeout": [
+            "propose: 0.5 + ctx.random.random() -> 0.5",
+            "on_CHOSEN: 1 -> 0",
+            "on_CHOSEN: 1 -> 2",
+            "on_timer: 5 -> 4",
+            "on_timer: 5 -> 6",
+        ],
+        "a promise may be repeated, as a number has one attempt": [
+            "on_PREPARE: msg['number'] > self.stable['promised'] -> msg['number'] >= self.stable['promised']"
+        ],
+        "the result is the same for all values that occur": [
+            "on_PROMISE: msg['number'] != self.number -> msg['number'] < self.number",
+            "on_ACCEPTED: msg['number'] == self.number -> msg['number'] >= self.number",
+            "on_timer: name == 'tell' -> name >= 'tell'",
+        ],
+        "an acceptor may refuse any proposal": [
+            "on_ACCEPT: msg['number'] >= self.stable['promised'] -> msg['number'] == self.stable['promised']"
+        ],
+        "the chosen value may be proposed and announced again": [
+            "on_ACCEPTED: len(self.acceptances) == self.majority -> len(self.acceptances) >= self.majority",
+            "on_CHOSEN: self.chosen is None -> True",
+            "on_timer: self.chosen is None -> True",
+        ],
+        "safe; only a node that missed the announcement and proposes nothing stays undecided": [
+            "on_CHOSEN: ctx.set_timer('tell', 1) -> pass",
+            "on_timer: name == 'tell' -> False",
+            "on_timer: ctx.broadcast({'type': 'CHOSEN', 'value': self.chosen}) -> pass",
+            "on_timer: ctx.broadcast({'type': 'CHOSEN', 'value': self.chosen}) -> ctx.send(ctx.peers[0], {'type': 'CHOSEN', 'value': self.chosen})",
+            "on_timer: ctx.set_timer('tell', 5) -> pass",
+        ],
+    },
+    "register": {
+        "with three nodes, the first answer of another node still completes the majority": [
+            "on_start: len(ctx.peers) + 1 -> len(ctx.peers)",
+            "on_start: 1 -> 0",
+            "on_start: 2 -> 3",
+            "on_ANSWER: len(self.answers) == self.majority -> True",
+            "on_ANSWER: len(self.answers) == self.majority -> len(self.answers) >= self.majority",
+            "on_ANSWER: len(self.answers) == self.majority -> len(self.answers) <= self.majority",
+        ],
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: 0 -> -1",
+            "on_start: 0 -> 1",
+            "on_start: 0 -> -1 (2)",
+            "on_start: 0 -> 1 (2)",
+            "on_start: self.task = None -> pass",
+        ],
+        "the numbers only have to grow": ["ask: 1 -> 2", "store: 1 -> 2"],
+        "the result is the same for all values that occur": [
+            "keep: version > self.version -> version >= self.version",
+            "on_ANSWER: msg['round'] != self.round -> msg['round'] < self.round",
+            "store: self.task['type'] == 'write' -> self.task['type'] >= 'write'",
+        ],
+        "the next request starts a new round anyway": [
+            "on_ANSWER: self.round += 1 -> pass",
+            "on_ANSWER: 1 -> 0",
+            "on_ANSWER: 1 -> 2",
+        ],
+    },
+    "lock_service": {
+        "the first value is arbitrary, or is replaced before it is read": [
+            "on_start: self.holder, self.until = (None, 0.0) -> self.holder = None"
+        ],
+        "the result is the same for all values that occur": [
+            "on_local: msg == 'lock' -> msg <= 'lock'",
+            "on_timer: name == 'end' -> name >= 'end'",
+        ],
+        "the timer only gives up the lock": ["on_local: ctx.cancel_timer('end') -> pass"],
+        "the lease runs out instead": [
+            "on_local: ctx.send(self.server, {'type': 'FREE'}) -> pass",
+            "on_FREE: self.holder == source -> False",
+            "on_FREE: self.holder = None -> pass",
+        ],
+        "another timeout": ["ask: 1 -> 2"],
+        "the client's lease still ends before the server's": [
+            "on_ASK: LEASE -> LEASE * 1.1",
+            "on_YOURS: LEASE -> LEASE * 0.9",
+            "on_YOURS: 0 -> 1",
+        ],
+        "it differs only at the instant at which both leases end": [
+            "is_over: now > self.until -> now >= self.until",
+            "on_YOURS: left > 0 -> left >= 0",
+        ],
+    },
+}
+"""The generated mutants of each reference solution that keep all points, by the reason why they are safe."""

@@ -166,9 +166,15 @@ def simulated(nodes, requests, faults, seed):
     sim = af.Simulation(seed=seed, nodes=nodes, network=network)
     for name, request in requests:
         sim.tell(name, request)
+        if chance.random() < 0.3:
+            sim.release()
+        if chance.random() < 0.5:
+            sim.hold(*chance.sample(sorted({name, "a", "b"}), 2))
         sim.run_for(chance.uniform(0, pace))
         if "crash" in faults and chance.random() < 0.5:
             victim = chance.choice(list(nodes))
             sim.kill(victim)
             sim.restart(victim)
-    return sim.run_for(12)
+    sim.run_for(chance.uniform(0, 8)).release()
+    sim.hold(chance.choice(list(nodes)))
+    return sim.run_for(8)

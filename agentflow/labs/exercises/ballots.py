@@ -7,6 +7,7 @@ response to the answers is its proposal.
 
 from __future__ import annotations
 
+import functools
 import random
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -361,10 +362,26 @@ def _promise_reaches_a_restarted_proposer(run: Ballots) -> None:
     run.accept(run.answer(late, "a"), "ab")
 
 
+def _two_values_with_one_number(run: Ballots, *, restarts: bool = False) -> None:
+    """Let a proposer try again when its own acceptor has promised more, and so does not report its first value."""
+    if not restarts:
+        run.accept(run.prepare("dce"), "d")
+    first = run.prepare("abc")
+    run.outbid("e")
+    run.send(run.request, "a")
+    if restarts:
+        run.restart("a")
+    run.accept(run.prepare("abcd", anew=restarts), "bcd")
+    run.accept(first, "bc")
+    run.ballot("ebc")
+
+
 PROMISES: Final[Sequence[Script]] = (
     (3, _overtaken_proposal),
     (3, _proposal_after_the_choice),
     (5, _acceptance_without_a_promise),
     (5, _proposer_restarts),
+    (5, _two_values_with_one_number),
+    (5, functools.partial(_two_values_with_one_number, restarts=True)),
     (3, _promise_reaches_a_restarted_proposer),
 )

@@ -155,11 +155,12 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
     sim.hold("a", "b")
     if not sim.run_for(0).node("b").holds:
         sim.tell("b", "lock")
-    sim.run_until(_is_answer_held, limit=10)
     if unlocks:
+        sim.run_until(lambda s: s.state.messages, limit=10)  # a renewal has just begun
         sim.tell("b", "unlock")
-        sim.run_for(0.1)
+        sim.run_for(0.2)
     else:
+        sim.run_until(_is_answer_held, limit=10)
         sim.hold("b", "a")
     _lock(sim, "c", "and its holder has given it back or is cut off", within=20)
     end = "b has given the lock back" if unlocks else "the lease is over"
