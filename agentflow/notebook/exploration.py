@@ -37,8 +37,10 @@ def exploration_html(found: Exploration) -> str:
     if found:
         return block(f"<p>{'✓' if found.is_complete else 'Incomplete:'} {escape(first)}</p>{more}")
     steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
+    verdict = violation_of(found.sim)
+    has_raised = verdict is not None and getattr(verdict.first_bad, "kind", "") == "error"
     return block(
-        f"<h4>✗ violated: {escape(first)}</h4>{more}{violation_html(found.sim, violation_of(found.sim))}",
+        f"<h4>✗ {'' if has_raised else 'violated: '}{escape(first)}</h4>{more}{violation_html(found.sim, verdict)}",
         folded("steps", f"<ol>{steps}</ol>"),
         "<p class='sub'><code>.sim</code> is a simulation paused at the violation.</p>",
     )
