@@ -161,11 +161,21 @@ CLAIMS = {
     "08_time_and_snapshots": {
         "class Letters": r"b +a +1\.5 +1\.0\d+ +-0\.4",
         "class Busy": r"\A(?!.* 30\b).*total",
+        'without("fifo channels")': "29 coins of 30.*a is told 'b'.*b receives {'type': 'MARKER'} from a",
     },
     "09_agreement": {
         "paxos.simulation": r"\|decides y",
+        "in algorithms.paxos.rules": r"disagree(\s+[a-z ]+ \d\d){6}",
+        'without("durable promises")': r"b is told 'y'.*b crashes.*b receives {'type': 'ACCEPT', 'ballot': \(1,",
     },
-    "10_why_raft_has_this_rule": {},
+    "10_why_raft_has_this_rule": {
+        'without("a majority elects"': r"\|leader 1\|leader 1\|",
+        'without("the vote is durable"': "c was killed · c restarted",
+        'without("a leader knows enough"': "leader 1: empty",
+        'without("leaders of the past': r"\|x/1\|y/2\|y/2\|x/1\|",
+        "Random(6)": r"\|leader 2\|leader 2\|",
+        "Random(2)": r"\|leader 1\|candidate 1\|leader 1\|",
+    },
 }
 """What the text says of single cells: a part of the cell's code, and a pattern for its output and its picture's words."""
 
