@@ -330,8 +330,6 @@ HARMLESS = {
             "on_PREPARE: msg['number'] > self.stable['promised'] -> msg['number'] >= self.stable['promised']"
         ],
         "the result is the same for all values that occur": [
-            "on_PROMISE: msg['number'] != self.number -> msg['number'] < self.number",
-            "on_ACCEPTED: msg['number'] == self.number -> msg['number'] >= self.number",
             "on_timer: name == 'tell' -> name >= 'tell'",
         ],
         "an acceptor may refuse any proposal": [

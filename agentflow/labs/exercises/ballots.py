@@ -362,6 +362,22 @@ def _promise_reaches_a_restarted_proposer(run: Ballots) -> None:
     run.accept(run.answer(late, "a"), "ab")
 
 
+def _promises_from_before_a_crash(run: Ballots) -> None:
+    late = run.send(run.propose("a"), "abcd")
+    run.restart("a")
+    run.accept(run.answer(late, "a"), "e")
+    run.ballot("edc")
+
+
+def _acceptances_from_before_a_crash(run: Ballots) -> None:
+    late = run.send(run.prepare("abc"), "ab")
+    run.accept(run.prepare("ecd"), "e")
+    late += run.send(run.prepare("abc"), "ac")
+    run.restart("a")
+    run.send(run.answer(late, "a"), "a")
+    run.ballot("ebd")
+
+
 def _two_values_with_one_number(run: Ballots, *, restarts: bool = False) -> None:
     """Let a proposer try again when its own acceptor has promised more, and so does not report its first value."""
     if not restarts:
@@ -381,6 +397,8 @@ PROMISES: Final[Sequence[Script]] = (
     (3, _proposal_after_the_choice),
     (5, _acceptance_without_a_promise),
     (5, _proposer_restarts),
+    (5, _promises_from_before_a_crash),
+    (5, _acceptances_from_before_a_crash),
     (5, _two_values_with_one_number),
     (5, functools.partial(_two_values_with_one_number, restarts=True)),
     (3, _promise_reaches_a_restarted_proposer),
