@@ -75,6 +75,11 @@ def test_a_mistake_is_told_apart_by_its_hint(name, wrong, hint, outcomes):
     assert made[-1].points == 0
 
 
+def test_a_large_hidden_seed_does_not_make_the_lock_wait_longer():
+    solution = class_of(source_of("lock_service", "LockService"), "LockService")
+    assert get("lock_service").replay(solution, "a client that is cut off gives up in time", 7001).now < 60
+
+
 def source_of(name, class_name):
     is_reference = class_name == get(name).class_name
     return (SOLUTIONS / f"{name}{'' if is_reference else '_styles'}.py").read_text()

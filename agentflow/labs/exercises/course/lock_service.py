@@ -102,7 +102,7 @@ def _crash(node: Any, seed: int) -> Simulation:
 def _cut_off(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed)
     _lock(sim, "b", "and nobody else wants it")
-    sim.run_for(seed)
+    sim.run_for(seed % 10)
     sim.partition({"b"}, {"a", "c"})
     _lock(sim, "c", "and its holder is cut off", within=20)
     if sim.run_for(5).check(one_holder):
