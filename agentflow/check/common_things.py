@@ -1,33 +1,70 @@
-"""Finds what all nodes of a class could share, because they live in one process: a list that the class has, a global dict.
+"""Finds state that nodes share because they run in one process: class attributes, defaults, closures and globals.
 
-Law: nodes share nothing but messages.
+Law: nodes share nothing but messages. Everything that their code can reach without an instance is watched.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
-import copy
+import enum
+import functools
+import operator
+import pickle
+import sys
+import types
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Self
+from typing import Any, Final, NamedTuple, Self
 
 from agentflow.check.verdict import Verdict, violated
-from agentflow.tracebacks import level_of_caller
+from agentflow.core.context import ATOMS
+from agentflow.global_names import assigned_globals, global_names
+from agentflow.tracebacks import is_library, level_of_caller
 
-__all__ = ["SHARING", "CommonThings", "judge_sharing", "warn_of_sharing"]
+__all__ = ["SHARING", "CommonThings", "judge_sharing", "sharing_message", "warn_of_sharing"]
 
 SHARING = "nodes share only messages"
 
+_MISSING: Final = object()
+_WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "args", "keywords")
+"""Where methods, properties, partials and caches keep the function that they wrap."""
+
+_WRAPPERS: Final = (
+    *(types.MethodType, staticmethod, classmethod, property),
+    *(functools.partial, functools.partialmethod, functools.cached_property, type(functools.cache(len))),
+)
+
+
+class _Watched(NamedTuple):
+    """One mutable object, and what it referred to at first."""
+
+    name: str
+    read: Callable[[], list[Any]]
+    first: list[Any]
+    write: Callable[[list[Any]], None] | None
+
+    def has_changed(self) -> bool:
+        now = self.read()
+        if self.write is None:
+            return now != self.first
+        return len(now) != len(self.first) or not all(map(operator.is_, now, self.first))
+
 
 class CommonThings:
-    """The lists, dicts and sets that a class has, or that its functions have as defaults or name.
+    """The mutable state that all nodes made by one class or function can reach.
 
     Parameters
     ----------
     make : callable
-        The class.
+        The class, or a function that makes a node.
     has_globals : bool
-        Whether the global ones that its functions name count too.
+        Whether to watch the global variables and closures of its functions too.
+
+    Attributes
+    ----------
+    objects : dict
+        Every shared object, by its `id`.
 
     Examples
     --------
@@ -44,29 +81,129 @@ class CommonThings:
 
     def __init__(self, make: Callable[[], Any], *, has_globals: bool = True) -> None:
         self.make = make
-        self._first: list[tuple[str, Any, Any]] = []
-        for name, value in _named(make, has_globals):
-            if type(value) in (dict, list, set) and not name.startswith("__"):
-                with contextlib.suppress(Exception):  # what cannot be copied is not looked after
-                    self._first.append((name, value, copy.deepcopy(value)))
+        self.objects: dict[int, Any] = {}
+        self._watched: list[_Watched] = []
+        self._modules = {each.__module__ for each in getattr(make, "__mro__", ())} - sys.stdlib_module_names
+        left = collections.deque[tuple[str, Any]]([("", make)])
+        while left:
+            name, value = left.popleft()
+            if type(value) in ATOMS or value is _MISSING or id(value) in self.objects:
+                continue
+            self.objects[id(value)] = value
+            left.extend(self._watch(name, value))
+            if has_globals and isinstance(value, types.FunctionType):
+                left.extend(self._watch_variables(value))
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         return self  # a copied world has the same classes
 
+    @property
+    def size(self) -> int:
+        """How many references or bytes `changed` compares."""
+        return sum(len(each.first if each.write else each.first[0]) for each in self._watched)
+
     def changed(self) -> str:
-        """Return the name of one that was changed."""
-        return next((name for name, value, first in self._first if not _is_same(value, first)), "")
+        """Return the name of something that was changed; an empty string if nothing was."""
+        changes = (each for each in self._watched if each.has_changed())
+        return next((each.name or _changed_attribute(each) for each in changes), "")
 
     def restore(self) -> None:
-        """Let all be as they were at first."""
-        for _, value, first in self._first:
-            if not _is_same(value, first):
-                value.clear()
-                (value.extend if isinstance(value, list) else value.update)(copy.deepcopy(first))
+        """Undo the changes, except those inside objects of libraries."""
+        for each in self._watched:
+            if each.write is not None and each.has_changed():
+                each.write(each.first)
+
+    def _add(
+        self, name: str, read: Callable[[], list[Any]], write: Callable[[list[Any]], None] | None
+    ) -> list[Any]:
+        self._watched.append(_Watched(name, read, read(), write))
+        return self._watched[-1].first
+
+    def _watch(self, name: str, value: Any) -> Iterator[tuple[str, Any]]:
+        """Watch one object, and yield what it refers to with the name that the user knows it by."""
+        parts: list[Any] = []
+        if isinstance(value, type | types.ModuleType):
+            if self._is_users(value):
+                yield from self._watch_attributes("", value)
+                parts += getattr(value, "__mro__", ())
+        elif isinstance(value, types.FunctionType):
+            yield from self._watch_attributes("", value)
+            yield from _defaults(value)
+            parts.append(getattr(value, "__wrapped__", None))
+        elif isinstance(value, _WRAPPERS):
+            parts += [getattr(value, each, None) for each in (*_WRAPPED, "__self__")]
+        elif isinstance(value, dict):
+            parts += self._add(name, lambda: [*value, *value.values()], functools.partial(_refill, value))
+        elif isinstance(value, list | set | collections.deque):
+            parts += self._add(name, lambda: list(value), functools.partial(_refill, value))
+        elif isinstance(value, tuple | frozenset):
+            parts += value
+        elif isinstance(value, types.SimpleNamespace) or self._is_users(type(value)):
+            if not isinstance(value, enum.Enum):
+                parts += [each for _, each in self._watch_attributes(name, value)]
+                parts.append(type(value))
+        elif not hasattr(type(value), "__get__"):
+            self._add(name, lambda: [_signature(value)], None)
+        yield from ((name, each) for each in parts)
+
+    def _watch_attributes(self, name: str, owner: Any) -> Iterator[tuple[str, Any]]:
+        def read() -> list[Any]:
+            found = {key: value for key, value in _attributes(owner).items() if key[:2] != "__"}
+            return [*found, *found.values()]
+
+        def write(first: list[Any]) -> None:
+            before, now = _pairs(first), _pairs(read())
+            for key in now.keys() - before.keys():
+                delattr(owner, key)
+            for key, value in before.items():
+                if now.get(key, _MISSING) is not value:
+                    setattr(owner, key, value)
+
+        self._add(name, read, write)
+        # Of the special attributes, only the methods are the user's.
+        return (
+            (key, value)
+            for key, value in _attributes(owner).items()
+            if key[:2] != "__" or isinstance(value, types.FunctionType)
+        )
+
+    def _watch_variables(self, function: types.FunctionType) -> Iterator[tuple[str, Any]]:
+        """Watch the closure of a function and the globals that it names."""
+        code, namespace = function.__code__, function.__globals__
+        if not self._is_users(function):
+            return
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            self.objects[id(cell)] = cell
+            first = self._add(name, functools.partial(_read_cell, cell), functools.partial(_write_cell, cell))
+            yield name, first[0]
+        for name in (*global_names(code), *assigned_globals(code)):
+            read = functools.partial(_read_global, namespace, name)
+            write = functools.partial(_write_global, namespace, name)
+            yield name, self._add(name, read, write)[0]
+
+    def _is_users(self, defined: Any) -> bool:
+        """Whether a class, function or module is the user's, and not a library's."""
+        if isinstance(defined, types.FunctionType):
+            module = defined.__globals__.get("__name__") or ""
+        else:
+            module = defined.__name__ if isinstance(defined, types.ModuleType) else defined.__module__
+        if module in self._modules:
+            return True
+        package = module.partition(".")[0]
+        file = getattr(sys.modules.get(module), "__file__", None)
+        return package != "agentflow" and (
+            not is_library(file) if file else package not in sys.stdlib_module_names
+        )
+
+
+def sharing_message(things: CommonThings, name: str) -> str:
+    """Explain that nodes share the variable `name`."""
+    kind = things.make.__name__ if isinstance(things.make, type) else "a class"
+    return f"all nodes of {kind} share one {name!r}, as they never could on several machines: make it in on_start"
 
 
 def judge_sharing(classes: Iterable[CommonThings]) -> Verdict:
-    """Judge whether the nodes of a class talk through a list that they all have.
+    """Check whether nodes have changed state that they all share.
 
     Examples
     --------
@@ -80,37 +217,86 @@ def judge_sharing(classes: Iterable[CommonThings]) -> Verdict:
     """
     for things in classes:
         if name := things.changed():
-            kind = getattr(things.make, "__name__", "a class")
-            words = f"all nodes of {kind} share one {name!r}, as they never could on several machines: make it in on_start"
-            return violated(SHARING, words, shared=name)
+            return violated(SHARING, sharing_message(things, name), shared=name)
     return Verdict(SHARING)
 
 
 def warn_of_sharing(classes: Iterable[CommonThings]) -> None:
-    """Warn of such a list where it may be deliberate: somebody may collect in it what he wants to look at."""
+    """Warn about shared state. It is no error, as it may only collect values for the user to look at."""
     verdict = judge_sharing(classes)
     if verdict.is_violated:
         warnings.warn(verdict.explanation, stacklevel=level_of_caller())
 
 
-def _is_same(value: Any, first: Any) -> bool:
+def _attributes(owner: Any) -> dict[str, Any]:
+    found = dict(getattr(owner, "__dict__", ()))
+    if not isinstance(owner, type | types.ModuleType | types.FunctionType):
+        for kind in type(owner).__mro__:
+            slots = (key for key, each in vars(kind).items() if isinstance(each, types.MemberDescriptorType))
+            found |= {key: getattr(owner, key) for key in slots if hasattr(owner, key)}
+    return found
+
+
+def _defaults(function: types.FunctionType) -> Iterator[tuple[str, Any]]:
+    defaults, code = function.__defaults__ or (), function.__code__
+    yield from zip(reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False)
+    yield from (function.__kwdefaults__ or {}).items()
+
+
+def _pairs(keys_then_values: list[Any]) -> dict[Any, Any]:
+    half = len(keys_then_values) // 2
+    return dict(zip(keys_then_values[:half], keys_then_values[half:], strict=True))
+
+
+def _changed_attribute(watched: _Watched) -> str:
+    before, now = _pairs(watched.first), _pairs(watched.read())
+    changed = (key for key in now | before if now.get(key, _MISSING) is not before.get(key, _MISSING))
+    return str(next(changed, "variable"))
+
+
+def _refill(container: Any, first: list[Any]) -> None:
+    container.clear()
+    if isinstance(container, dict):
+        for key, value in _pairs(first).items():
+            container[key] = value
+    else:
+        (container.update if isinstance(container, set) else container.extend)(first)
+
+
+def _read_cell(cell: types.CellType) -> list[Any]:
     try:
-        return bool(value == first)
-    except Exception:  # an array in it has no one answer
-        return True
+        return [cell.cell_contents]
+    except ValueError:  # not assigned yet
+        return [_MISSING]
 
 
-def _named(make: Any, has_globals: bool) -> Iterator[tuple[str, Any]]:
-    for kind in getattr(make, "__mro__", ()):
-        for name, value in vars(kind).items():
-            yield name, value
-            code = getattr(value, "__code__", None)
-            if code is None:
-                continue
-            defaults = value.__defaults__ or ()
-            given = code.co_varnames[: code.co_argcount]
-            yield from zip(given[len(given) - len(defaults) :], defaults, strict=True)
-            yield from (value.__kwdefaults__ or {}).items()
-            for used in code.co_names if has_globals else ():
-                if used in value.__globals__:
-                    yield used, value.__globals__[used]
+def _write_cell(cell: types.CellType, first: list[Any]) -> None:
+    if first[0] is _MISSING:
+        del cell.cell_contents
+    else:
+        cell.cell_contents = first[0]
+
+
+def _read_global(namespace: dict[str, Any], name: str) -> list[Any]:
+    return [namespace.get(name, _MISSING)]
+
+
+def _write_global(namespace: dict[str, Any], name: str, first: list[Any]) -> None:
+    if first[0] is _MISSING:
+        del namespace[name]
+    else:
+        namespace[name] = first[0]
+
+
+def _signature(value: Any) -> bytes:
+    """Summarize a library's object, such as an array, a counter or a generator, to see whether it changes."""
+    if isinstance(value, types.GeneratorType):
+        frame = value.gi_frame
+        return repr(frame and (frame.f_lasti, frame.f_locals)).encode()
+    # If it cannot be pickled, its repr is all that can be seen.
+    with (
+        warnings.catch_warnings(action="ignore", category=DeprecationWarning),
+        contextlib.suppress(Exception),
+    ):
+        return pickle.dumps(value)
+    return repr(value).encode()

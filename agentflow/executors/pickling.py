@@ -20,8 +20,8 @@ from itertools import islice
 from typing import Any, TypeAlias
 
 from agentflow.errors import Unpicklable
-from agentflow.executors.global_names import global_names, quoted_names
 from agentflow.global_generators import global_generator, module_of_generator
+from agentflow.global_names import global_names, quoted_names
 from agentflow.late_annotations import cloud_pickler
 from agentflow.sent_classes import reading_calls, reduce_class
 

@@ -22,8 +22,8 @@ from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.wrappers import Wrapper
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
-from agentflow.executors.global_names import global_names
 from agentflow.global_generators import module_of_generator
+from agentflow.global_names import global_names
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.tracebacks import is_library, level_of_caller
 

@@ -6,10 +6,10 @@ import dis
 import functools
 import re
 import types
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
-__all__ = ["global_names", "quoted_names"]
+__all__ = ["assigned_globals", "global_names", "quoted_names"]
 
 _LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
@@ -29,7 +29,13 @@ def global_names(code: types.CodeType) -> tuple[str, ...]:
     >>> global_names((lambda table: len(table.query("amount > @LEAST"))).__code__)
     ('len', 'LEAST')
     """
-    return tuple(dict.fromkeys([*_loaded_names(code), *quoted_names(code)]))
+    return tuple(dict.fromkeys([*_names_in(code, _LOADS), *quoted_names(code)]))
+
+
+@functools.lru_cache(maxsize=1024)
+def assigned_globals(code: types.CodeType) -> tuple[str, ...]:
+    """Return the globals that code assigns, inner functions included."""
+    return tuple(_names_in(code, {"STORE_GLOBAL"}))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -41,7 +47,7 @@ def quoted_names(code: types.CodeType) -> tuple[str, ...]:
     """
     parts = list(_with_inner(code))
     mentioned = {name for part in parts for name in part.co_names}
-    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_loaded_names(code)):
+    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_names_in(code, _LOADS)):
         pattern = _IDENTIFIER
     elif mentioned & _QUERY_METHODS:
         pattern = _QUERY_VARIABLE
@@ -52,9 +58,9 @@ def quoted_names(code: types.CodeType) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text) if name not in own))
 
 
-def _loaded_names(code: types.CodeType) -> list[str]:
+def _names_in(code: types.CodeType, instructions: Container[str]) -> list[str]:
     steps = (step for part in _with_inner(code) for step in dis.get_instructions(part))
-    return [step.argval for step in steps if step.opname in _LOADS]
+    return [step.argval for step in steps if step.opname in instructions]
 
 
 def _with_inner(code: types.CodeType) -> Iterator[types.CodeType]:
