@@ -196,8 +196,8 @@ def alike(one: Any, other: Any) -> bool:
 
     Examples
     --------
-    >>> alike([1, {"a"}], [1, {"a"}]), alike([1], [True])
-    (True, False)
+    >>> alike([1, {"a"}], [1, {"a"}]), alike([1], [True]), alike(lambda: 1, lambda: 1)
+    (True, False, False)
     """
     if one is other:
         return True
@@ -210,7 +210,11 @@ def alike(one: Any, other: Any) -> bool:
         return len(one) == len(other) and all(map(alike, one, other))
     if kind is dict:
         return len(one) == len(other) and all(map(alike, one.items(), other.items()))
-    return alike(_state(one), _state(other))
+    try:
+        states = _state(one), _state(other)
+    except TypeError:  # a function or a lock is alike only to itself
+        return False
+    return alike(*states)
 
 
 def _state(value: Any) -> Any:
