@@ -96,6 +96,8 @@ class CallbackMachine:
         The instant it comes to life.
     guard : Guard
         Calls the callbacks, and may stop one that does not return.
+    context : callable
+        Makes `ctx` from the arguments of `Context`.
 
     Examples
     --------
@@ -119,12 +121,13 @@ class CallbackMachine:
         incarnation: int = 1,
         now: float = 0.0,
         guard: Guard = _NO_GUARD,
+        context: Callable[..., Context] = Context,
     ) -> None:
         self.node = node
         self._guard = guard
         others = tuple(peer for peer in peers if peer != node_id)
         chance = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
-        self.ctx = Context(node_id, others, chance, now)
+        self.ctx = context(node_id, others, chance, now)
         self.broken = False
         self.deadline = math.inf
         """When the next timer rings, as of the last `ready`."""
@@ -371,6 +374,7 @@ def callbacks(
     peers: Sequence[NodeId],
     seed: int | str | random.Random = 0,
     guard: Guard = _NO_GUARD,
+    context: Callable[..., Context] = Context,
 ) -> Callable[[NodeId, Any, int, float], CallbackMachine]:
     """Return a factory for the host that gives every life of a node a new object.
 
@@ -384,6 +388,8 @@ def callbacks(
         Fixes the nodes' chance.
     guard : Guard
         Calls `make` and the callbacks, and may stop one that does not return.
+    context : callable
+        Makes `ctx` from the arguments of `Context`.
 
     Examples
     --------
@@ -414,7 +420,15 @@ def callbacks(
             raise InvalidConfig(f"{brief(node)} cannot be a node; give a class with callbacks")
         guard.inspect(type(node))
         machine = CallbackMachine(
-            node, node_id, peers, seed=seed, stored=stored, incarnation=incarnation, now=now, guard=guard
+            node,
+            node_id,
+            peers,
+            seed=seed,
+            stored=stored,
+            incarnation=incarnation,
+            now=now,
+            guard=guard,
+            context=context,
         )
         if slip is not None:
             machine._break(slip)

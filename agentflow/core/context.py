@@ -50,6 +50,10 @@ class Context:
         self._timers: dict[str, float] = {}
         self._effects: list[Effect] = []
 
+    def _for_proxy(self) -> tuple[float, random.Random]:
+        """Return the clock and the generator for a node in another process; `explore` does not count this as their use."""
+        return self.now, self.random
+
     def send(self, to: NodeId, msg: Any) -> None:
         """Send a copy of `msg` to one node, oneself included; it may be lost.
 

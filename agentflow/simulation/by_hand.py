@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any
 
+from agentflow import numeric
 from agentflow.cluster.deploy.makers import Maker
 from agentflow.cluster.keyvalue import checked_key, plain_value
 from agentflow.cluster.own_nodes import Request as Asking
@@ -228,6 +229,34 @@ class ByHand(Base):
         self._world.requests.ask(node_id, message, number=asked._number)
         self._world.driver.settle()
         return asked
+
+    @by_hand
+    def fix_draws(self, node: str, *fractions: float) -> None:
+        """Choose the next results of a node's `ctx.random`; call it before time moves to include `on_start`.
+
+        Parameters
+        ----------
+        node : str
+            A node of your own.
+        *fractions : float
+            One for each draw, from 0 up to but not including 1: 0 gives the first choice, 0.99 the last.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Die:
+        ...     def on_local(self, msg, ctx): ctx.reply(ctx.random.randint(1, 6))
+        >>> sim = Simulation(nodes={"a": Die})
+        >>> sim.fix_draws("a", 0.99, 0)
+        >>> sim.ask("a", "throw"), sim.ask("a", "throw")
+        (6, 1)
+        """
+        if node not in self._world.nodes:
+            raise InvalidConfig(f"{node!r} is not a node of your own, so it has no ctx.random", field="node")
+        for each in fractions:
+            if (number := numeric.number(each)) is None or not 0 <= number < 1:
+                raise InvalidConfig(f"a draw is a fraction from 0 up to 1, not {each!r}", field="fractions")
+        self._world.fix_draws(node, tuple(map(float, fractions)))
 
     def node(self, node_id: str) -> Any:
         """Return a node of your own, to look at its attributes; None while it is down."""

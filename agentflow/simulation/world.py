@@ -281,6 +281,11 @@ class World:
         self.driver.settle()
 
     @noted("world")
+    def fix_draws(self, node_id: NodeId, fractions: Sequence[float]) -> None:
+        """Queue the next draws of a node's `ctx.random`."""
+        self.deployment.own.fix_draws(node_id, fractions)
+
+    @noted("world")
     def at(self, time: float, fn: Callable[[Any], Any]) -> None:
         """Have a function called with the simulation at an instant."""
         self.driver.at(time, self._call, fn)

@@ -5,12 +5,16 @@ Law: a node knows those to whom it can send, and no others.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import random
+from collections import deque
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentflow.check.common_things import CommonThings
 from agentflow.cluster.deploy.makers import Maker
 from agentflow.core.callbacks import CallbackMachine, callbacks
+from agentflow.core.context import Context
+from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Machine
 from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
@@ -42,6 +46,7 @@ class OwnNodes:
         self._host = host
         self._seed = seed
         self._links: dict[NodeId, tuple[NodeId, ...]] = {}
+        self._draws: dict[NodeId, deque[float]] = {}
         self.makers: dict[NodeId, Maker] = {}
         self.topology: Topology = "complete"
         self.common: dict[type, CommonThings] = {}
@@ -82,8 +87,20 @@ class OwnNodes:
             network.lay(self._links)
         return self._links[node_id]
 
+    def fix_draws(self, node_id: NodeId, fractions: Iterable[float]) -> None:
+        """Queue the next draws of a node's `ctx.random`; they outlast its crashes."""
+        machine = self._host.machine(node_id)
+        queue = self._draws.setdefault(node_id, deque())
+        queue.extend(fractions)
+        if isinstance(machine, CallbackMachine) and not isinstance(machine.ctx.random, FixedDraws):
+            machine.ctx.random = FixedDraws(queue, machine.ctx.random)
+
+    def _context(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> Context:
+        queue = self._draws.get(node_id)
+        return Context(node_id, peers, rng if queue is None else FixedDraws(queue, rng), now)
+
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
-        factory = callbacks(self.makers[node_id], self.peers(node_id), self._seed, self.guard)
+        factory = callbacks(self.makers[node_id], self.peers(node_id), self._seed, self.guard, self._context)
         self._look_after(self.makers[node_id])
         machine = factory(node_id, stored, incarnation, now)
         self._look_after(type(machine.node))  # where a function makes the nodes, from the first of them on

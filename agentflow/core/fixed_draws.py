@@ -1,0 +1,56 @@
+"""Random generators whose results are chosen from outside: for replaying a counterexample, and for finding one.
+
+Law: every draw is a fraction from 0 up to 1. `random()` returns it, and a choice among `n` takes number `int(fraction * n)`.
+"""
+
+from __future__ import annotations
+
+import copy
+import random
+from collections import deque
+from typing import Any
+
+__all__ = ["ChosenDraws", "FixedDraws"]
+
+
+class ChosenDraws(random.Random):
+    """A generator that derives every result from `random` and `_randbelow`, and keeps no state between draws."""
+
+    def _randbelow(self, n: int) -> int:
+        return min(int(self.random() * n), n - 1)
+
+    def getrandbits(self, k: int) -> int:
+        """Return an integer of `k` bits."""
+        return self._randbelow(1 << k)
+
+    def gauss(self, mu: float = 0.0, sigma: float = 1.0) -> float:
+        """Draw from a normal distribution; the base class would keep a second value for the next call."""
+        return self.normalvariate(mu, sigma)
+
+
+class FixedDraws(ChosenDraws):
+    """A generator that uses up given fractions, and then goes on as another one does.
+
+    Examples
+    --------
+    >>> rng = FixedDraws(deque([0.0, 0.99, 0.25]), random.Random(1))
+    >>> rng.randint(1, 6), rng.choice("abc"), rng.random()
+    (1, 'c', 0.25)
+    """
+
+    def __new__(cls, *_: Any) -> FixedDraws:
+        """Make the generator; the base class would take the arguments for a seed."""
+        return super().__new__(cls)
+
+    def __init__(self, fractions: deque[float], after: random.Random) -> None:
+        self._fractions = fractions
+        self.setstate(after.getstate())
+
+    def random(self) -> float:
+        """Return the next fraction."""
+        return self._fractions.popleft() if self._fractions else super().random()
+
+    _randbelow = ChosenDraws._randbelow  # `Random` replaces it in a subclass that defines `random` alone
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> FixedDraws:
+        return FixedDraws(copy.deepcopy(self._fractions, memo), self)
