@@ -117,7 +117,8 @@ class Asking:
             if complaint := each.complaint(state):
                 event = records[0] if records else None
                 said, *more = complaint.splitlines()
-                words = [f"{said} {event_words(event)}", *more, *nodes_told(state, {}, self._before, event)]
+                when = event_words(event) if event or not state.now else f"at t={state.now:.6g} s"
+                words = [f"{said} {when}", *more, *nodes_told(state, {}, self._before, event)]
                 self.broken[place] = violated(each.name, "\n".join(words), event)
         if self.broken:
             self._asked = [place for place in self._asked if place not in self.broken]

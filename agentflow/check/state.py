@@ -13,7 +13,7 @@ import msgspec
 from agentflow.ids import NodeId
 from agentflow.other_names import Advising, by_other_name
 
-__all__ = ["Asked", "InFlight", "State"]
+__all__ = ["Asked", "InFlight", "State", "is_about_down_node"]
 
 _NOTHING: Final[Mapping[Any, Any]] = {}
 
@@ -113,3 +113,9 @@ class State(Mapping[NodeId, Any], Advising):
 
     def __repr__(self) -> str:
         return f"<State t={self.now:g} s: {', '.join(self._nodes) or 'no node is up'}>"
+
+
+def is_about_down_node(error: BaseException | None, state: State) -> bool:
+    """Whether an error is that of `state[name]` for a node that is down."""
+    said = str(error.args[0]) if type(error) is KeyError and error.args else ""
+    return any(said.startswith(f"{name} is not up;") for name in state.down)

@@ -25,6 +25,11 @@ class Call:
     def __init__(self, given: Mapping[str, Any]) -> None:
         self._given = given
 
+    @property
+    def has_eventually(self) -> bool:
+        """Whether one of the properties is an `eventually`."""
+        return any(each.kind == "eventually" for each in self._given.get("properties", ()))
+
     def __str__(self) -> str:
         parts = [f"{name}={_written(value)}" for name, value in self._given.items()]
         return f"af.explore({', '.join(parts)})"

@@ -1,56 +1,55 @@
-"""Whether nodes look at their clock, and which spans of time may matter to them.
+"""Learns which durations matter to nodes and properties, by watching what they compute with the time.
 
-Law: what is read here is the nodes' own code, as they were written.
+Law: the result depends on the problem and its seed alone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from types import CodeType, FunctionType
+import operator
+from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final
 
-__all__ = ["reads_clock", "spans"]
+from agentflow.model_checker.random_walks import wander
+from agentflow.model_checker.space import Space
 
-LONGEST_SPAN: Final = 3600.0
+__all__ = ["learn_spans"]
 
+WALKS: Final = 20
+LENGTH: Final = 40
+MOST_SPANS: Final = 12
 
-def reads_clock(kind: type) -> bool:
-    """Whether the methods of a class use `ctx.now`.
-
-    Examples
-    --------
-    >>> class Lease:
-    ...     def on_timer(self, name, ctx): self.until = ctx.now + 5
-    >>> reads_clock(Lease), reads_clock(dict)
-    (True, False)
-    """
-    return any("now" in code.co_names for code in _code(kind))
+_OPERATIONS: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod")
+_COMPARISONS: Final = ("lt", "le", "gt", "ge")
 
 
-def spans(kind: type) -> set[float]:
-    """Return the numbers in a class that may be seconds.
-
-    Examples
-    --------
-    >>> class Lease:
-    ...     grace = 0.5
-    ...     def on_timer(self, name, ctx): self.until = ctx.now + 5
-    >>> sorted(spans(Lease))
-    [0.5, 5.0]
-    """
-    found: list[Any] = [value for each in kind.__mro__[:-1] for value in vars(each).values()]
-    found += [value for code in _code(kind) for value in code.co_consts]
-    return {float(each) for each in found if type(each) in (int, float) and 0 < each <= LONGEST_SPAN}
+def learn_spans(space: Space) -> tuple[float, ...]:
+    """Return the constants that a few random orders add to the time or compare with it."""
+    seen: Counter[float] = Counter()
+    watched = Space(space.problem, space.model, space.guard, space.common, _instant_class(seen))
+    for number in range(WALKS):
+        wander(watched, f"{space.problem.seed}/spans/{number}", length=LENGTH)
+    # The random orders wait for odd lengths of time, so a round number is one that the code has.
+    constants = [span for span, count in seen.most_common() if float(f"{span:.6g}") == span or count > WALKS]
+    return tuple(sorted(constants[:MOST_SPANS]))
 
 
-def _code(kind: type) -> Iterator[CodeType]:
-    left = [
-        value.__code__
-        for each in kind.__mro__
-        for value in vars(each).values()
-        if isinstance(value, FunctionType)
-    ]
-    while left:
-        code = left.pop()
-        yield code
-        left += [each for each in code.co_consts if isinstance(each, CodeType)]
+def _instant_class(seen: Counter[float]) -> type[float]:
+    """Return a subclass of float that counts the plain numbers that it is combined with."""
+
+    def method(operation: Callable[[float, Any], Any]) -> Callable[[float, Any], Any]:
+        def call(instant: float, other: Any) -> Any:
+            if type(other) in (int, float) and 1e-6 <= abs(other) <= 1e9:
+                seen[float(abs(other))] += 1
+            result = operation(float(instant), float(other) if type(other) is kind else other)
+            return kind(result) if type(result) is float else result
+
+        return call
+
+    def reflected(operation: Callable[[Any, float], Any]) -> Callable[[float, Any], Any]:
+        return lambda instant, other: operation(other, instant)
+
+    methods = {f"__{name}__": method(getattr(operator, name)) for name in (*_OPERATIONS, *_COMPARISONS)}
+    methods |= {f"__r{name}__": method(reflected(getattr(operator, name))) for name in _OPERATIONS}
+    kind: type[float] = type("Instant", (float,), {"__slots__": (), "__hash__": float.__hash__, **methods})
+    return kind

@@ -1,163 +1,160 @@
-"""Every state there is, nearest first.
+"""Visits every state of the nodes, nearest first, where messages may overtake each other and properties do not see them.
 
-A state is not looked at if the same nodes were met with all its messages under way, and perhaps more: what a message can
-do later, it can do there too. So messages that change nothing, and orders that come to the same, cost one look.
+The messages under way are one integer with a few bits for each message. A state is skipped if the same nodes were visited
+with at least these messages. A lost message is one that never arrives, so losses add no states.
 
-Law: what is found is as short as it can be, and where nothing is found, nothing is there: within the limits that the
-result names.
+Law: every combination of the nodes' states that a simulation can reach is visited, within the limits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections import Counter
+from typing import Any, Final
 
-from agentflow.model_checker.local_states import WIDTH, Move
-from agentflow.model_checker.ordered_search import OrderedSearch
-from agentflow.model_checker.search_result import Search, Trail
-from agentflow.model_checker.space import COPIES_LEFT, Place, Space, with_one_less
+from agentflow.model_checker.exact_search import ExactSearch
+from agentflow.model_checker.local_states import STOP, Move
+from agentflow.model_checker.search_result import Frontier, Limits, Search
+from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, Place, Space, with_one_less
 from agentflow.model_checker.symmetry import Symmetry
+from agentflow.model_checker.way import follow
 
-__all__ = ["Search", "search"]
+__all__ = ["search"]
+
+BITS: Final = 4
+"""For the copies of one message, at first; the highest bit stays free to notice an overflow."""
 
 
-def search(
-    space: Space,
-    *,
-    depth: int | None = None,
-    states: int = 1_000_000,
-    enough: Callable[[Search], bool] = lambda looked: False,
-    symmetry: Symmetry | None = None,
-) -> Search:
-    """Look at all states, those that fewer events lead to first.
+class _Overflow(Exception):
+    """More copies of a message are under way than its bits can count."""
 
-    Parameters
-    ----------
-    space : Space
-        The states.
-    depth, states : int
-        How many events in a row, and how many states at most.
-    symmetry : Symmetry, optional
-        Which states count as one.
-    enough : callable
-        Gets what was looked at so far, now and then, and says whether to stop.
-    """
-    if space.is_fifo:
-        return OrderedSearch(space).run(depth, states, enough)
-    result = _Search(space, symmetry).run(depth, states, enough)
-    if space.reads_messages and not result.complaint:
-        # What is under way counts, too: the same nodes with fewer messages are a state of its own.
-        result = _Search(space, exact=True).run(depth, states, enough)
-    return result
+
+def search(space: Space, limits: Limits, symmetry: Symmetry | None = None) -> Search:
+    """Visit all states within the limits, those that fewer events lead to first."""
+    if space.problem.fifo or space.model.messages:
+        return ExactSearch(space).run(limits)
+    bits, saturates = BITS, False
+    while True:
+        try:
+            result = _Search(space, symmetry, bits, saturates).run(limits)
+        except _Overflow:
+            # Timers may send a message without end. Counting many copies as endlessly many only adds states.
+            if bits == BITS and space.problem.timeouts is None and space.locals.has_timers:
+                saturates = True
+                continue
+        else:
+            if not saturates or not result.complaint or follow(space, result.events).complaint:
+                return result
+        bits, saturates = 2 * bits, False
 
 
 class _Search:
-    def __init__(self, space: Space, symmetry: Symmetry | None = None, *, exact: bool = False) -> None:
-        self.space = space
-        self.exact, self.symmetry = exact, symmetry
-        self.result = Search()
+    def __init__(self, space: Space, symmetry: Symmetry | None, bits: int, saturates: bool) -> None:
+        self.space, self.symmetry, self.bits, self.saturates = space, symmetry, bits, saturates
+        self.most = (1 << bits - 1) - 1
+        self.free_bits, self.counted = 0, 0
+        self.frontier = Frontier()
         self.seen: dict[Place, list[int]] = {}
-        self.trail = Trail()
-        self.next: list[tuple[Place, int, int, int, tuple[int, ...]]] = []
-        """States to go on from: with the number of the event that led there, its node, and what that has just sent."""
+        self.nets: dict[tuple[int, ...], int] = {}
+        self.has_stops = space.problem.downtime and bool(space.invariants.of_nodes)
+        # Events of different nodes do not commute if their order is part of the state, or if their names may be swapped.
+        self.commutes = symmetry is None and not space.model.requests
 
-    def run(self, depth: int | None, states: int, enough: Callable[[Search], bool]) -> Search:
-        space, result = self.space, self.result
-        net, complaint = 0, ""
-        for move in space.first:
-            net = space.add(net, move.net)
-            complaint = complaint or move.complaint
-        if not self._visit(space.start, net, -1, (-1, None), Move(0, complaint=complaint)):
-            return result
-        while self.next:
-            if depth is not None and result.depth >= depth:
-                return result
-            level, self.next = self.next, []
-            for number, origin in enumerate(level):
-                if not self._expand(*origin):
-                    return result
-                if not number & 255 and (result.states >= states or enough(result)):
-                    return result
-            result.depth += 1
-        result.complete = True
-        return result
+    def run(self, limits: Limits) -> Search:
+        return self.frontier.run(self._start, self._expand, limits)
 
-    def _expand(self, place: Place, net: int, at: int, last: int, fresh: tuple[int, ...]) -> bool:
-        """Try everything that can happen next; False if something bad did.
+    def _start(self) -> None:
+        for moves in self.space.starts:
+            sent = tuple(message for move in moves for message in move.sent)
+            complaint = next((move.complaint for move in moves if move.complaint), "")
+            self._visit(self.space.started(moves), 0, -1, moves, Move(0, sent, complaint=complaint), 0)
 
-        What could have happened before the last event as well, to a node that stands before the last one's, is not tried:
-        the other order comes to the same state, and was tried there.
+    def _expand(self, at: int, place: Place, net: int, last: int, fresh: tuple[int, ...]) -> None:
+        """Try everything that can happen next.
+
+        An event of a node before `last` that was already possible is skipped: the other order has led to the same state.
         """
-        space, local = self.space, self.space.locals
-        if self.symmetry is not None:
-            last = -1  # which of two nodes stands before the other is for the names to say
-        goes_to, moves, after, visit = local.goes_to, local.moves, space.after, self._visit
-        copies = place[COPIES_LEFT]
-        for message in space.under_way(net):
+        space, local, visit = self.space, self.space.locals, self._visit
+        if self.has_stops and place[CRASHES_LEFT]:
+            self._stop(at, place, net)
+        if last == space.size:
+            return  # a node is down: whatever the others do now, they have also done before it stopped
+        goes_to, known, after, bits = local.goes_to, local.known, space.after, self.bits
+        copies, first = place[COPIES_LEFT], last if self.commutes else 0
+        for message, count in self._under_way(net):
             node = goes_to[message]
-            if node < last and message not in fresh:
+            if node < first and message not in fresh:
                 continue
-            move = moves[place[node]].get(message, _UNKNOWN)
-            if move is _UNKNOWN:
-                move = local.move(place[node], message)
-            if move is None:
-                if not self.exact:
+            state = place[node]
+            left = net if self.saturates and count == self.most else net - (1 << message * bits)
+            for move in known[state].get(message) or local.moves(state, message):
+                if move.state == state and not (move.sent or move.answers or move.complaint):
                     continue
-                move = Move(place[node])
-            there = after(place, node, move)
-            if not visit(there, net - (1 << message * WIDTH) + move.net, at, (node, message), move):
-                return False
-            if copies and not visit(
-                with_one_less(there, COPIES_LEFT), net + move.net, at, (node, ("again", message)), move
-            ):
-                return False
-        for node in range(max(last, 0), space.size):
-            for event in space.actions(place, node):
-                move = local.move(place[node], event)
-                if move is not None:
-                    there = space.spent(after(place, node, move), event)
-                    if not visit(there, net + move.net, at, (node, event), move):
-                        return False
-        for number in space.untold(place):
-            node = space.user(number)
-            if node >= last:
-                move = local.move(place[node], ("tell", number)) or Move(place[node])
-                there = after(space.told(place, number), node, move)
-                if not visit(there, net + move.net, at, (node, ("tell", number)), move):
-                    return False
-        return True
+                there = after(place, node, move)
+                visit(there, left, at, (node, "deliver", message, move.branch), move, node)
+                if copies:
+                    event = (node, "duplicate", message, move.branch)
+                    visit(with_one_less(there, COPIES_LEFT), net, at, event, move, node)
+        for node, action in space.actions(place, first, has_stops=False):
+            spent = space.spent(place, node, action)
+            for move in local.moves(place[node], action):
+                visit(after(spent, node, move), net, at, (node, *action, move.branch), move, node)
 
-    def _visit(self, place: Place, net: int, before: int, event: tuple[int, Any], move: Move) -> bool:
-        """Take a state up if it adds anything; False if it is bad."""
-        space, complaint = self.space, move.complaint
-        guards = space.locals.guards
-        if net & guards:
-            net = space.capped(net)
+    def _stop(self, at: int, place: Place, net: int) -> None:
+        space = self.space
+        for node in range(space.size):
+            if space.locals.is_up(place[node]):
+                (move,) = space.locals.moves(place[node], STOP)
+                there = space.after(space.spent(place, node, STOP), node, move)
+                if there not in self.seen:
+                    self._visit(there, 0, at, (node, *STOP), move, space.size)
+
+    def _under_way(self, net: int) -> list[tuple[int, int]]:
+        found, bits, most = [], self.bits, self.most
+        while net:
+            message = (net.bit_length() - 1) // bits
+            count = net >> message * bits & most
+            found.append((message, count))
+            net -= count << message * bits
+        found.reverse()
+        return found
+
+    def _net_of(self, sent: tuple[int, ...]) -> int:
+        counts = Counter(sent)
+        if max(counts.values()) > self.most and not self.saturates:
+            raise _Overflow
+        self._count_to(max(sent))
+        net = self.nets[sent] = sum(
+            min(count, self.most) << each * self.bits for each, count in counts.items()
+        )
+        return net
+
+    def _count_to(self, message: int) -> None:
+        while self.counted <= message:
+            self.free_bits |= self.most + 1 << self.counted * self.bits
+            self.counted += 1
+
+    def _visit(self, place: Place, net: int, before: int, event: Any, move: Move, node: int) -> None:
+        if move.sent:
+            net += self.nets.get(move.sent) or self._net_of(move.sent)
+            if over := net & self.free_bits:
+                if not self.saturates:
+                    raise _Overflow
+                net = net & ~over | over - (over >> self.bits - 1)
         seen, flying = place, net
         if self.symmetry is not None:
-            seen, flying = self.symmetry.image(place, net)
-            guards = self.symmetry.guards
-        nets = self.seen.get(seen)
+            seen, renamed = self.symmetry.image(place, self._under_way(net))
+            self._count_to(max((each for each, _ in renamed), default=0))
+            flying = sum(count << each * self.bits for each, count in renamed)
+        complaint, nets = move.complaint, self.seen.get(seen)
         if nets is None:
             self.seen[seen] = [flying]
-            complaint = complaint or space.complaint(place, net)
-        elif self.exact:
-            if net in nets:
-                return True
-            nets.append(net)
-            complaint = complaint or space.complaint(place, net)
+            complaint = complaint or self.space.invariants.complaint(place)
+            if self.symmetry is not None:
+                self.symmetry.places.append(place)
         elif not complaint:
+            free = self.free_bits
             for other in nets:
-                if ((other | guards) - flying) & guards == guards:
-                    return True
+                if ((other | free) - flying) & free == free:
+                    return
             nets.append(flying)
-        self.result.states += 1
-        at = self.trail.add(before, event)
-        if complaint:
-            self.result.events, self.result.complaint = self.trail.to(at), complaint
-            return False
-        self.next.append((place, net, at, event[0], move.sent))
-        return True
-
-
-_UNKNOWN: Any = object()
+        self.frontier.add(before, event, complaint, place, net, node, move.sent)

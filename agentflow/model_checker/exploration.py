@@ -1,65 +1,71 @@
-"""What `explore` gives back: that all holds, and how far was looked, or the shortest way to break it."""
+"""The result of `explore`: a proof, how far the search came, or a short counterexample."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Self
+from typing import Self
 
 from agentflow.check.verdict import Verdict, violated
 from agentflow.errors import InvariantViolated, Refused
 from agentflow.model_checker.call import Call
 from agentflow.model_checker.counterexample import Step, simulated, steps_of
-from agentflow.model_checker.space import Space
+from agentflow.model_checker.space import Event, Space
 from agentflow.short_tracebacks import ends_at_caller
 from agentflow.simulation.simulation import Simulation
 from agentflow.views import Viewable
 
 __all__ = ["Exploration"]
 
+OBSTACLES_SHOWN = 3
+
 
 class Exploration(Viewable):
-    """What came of looking at every order. It is true if nothing bad was found.
+    """The result of a search. It is true if no violation was found, which is a proof only if it `is_complete`.
 
     Attributes
     ----------
     explanation : str
-        What is wrong at the end of `steps`, or how far was looked.
+        What is wrong at the end of `steps`, or how far the search came.
     steps : tuple of Step
-        The way there: no single step can be left out.
+        The counterexample; no single step can be left out.
     states : int
-        Different states looked at.
+        Different states visited.
     walks, recoveries : int
-        Random orders tried, and those after which was looked whether everything comes about that must.
+        Random orders tried, and those after which the `eventually` properties were checked.
     depth : int
         Events in a row up to which every order was tried.
     is_complete : bool
-        Whether there are no other states: all holds in every one there is, within the budgets.
+        Whether no simulation within the budgets can violate an `always` or `never` property.
+    obstacles : tuple of str
+        The attributes and calls that stand in the way of a proof.
     """
 
     _aside = frozenset({"blame"})
 
     def __init__(self, space: Space, seed: int, call: Call) -> None:
-        self._space = space
-        self._events: Sequence[tuple[int, Any]] = ()
+        self._space, self.seed, self._call = space, seed, call
+        self._reset()
+
+    def _reset(self) -> None:
+        self._events: Sequence[Event] = ()
         self._complaint = ""
-        self._after: Callable[[Sequence[tuple[int, Any]]], Simulation] = lambda events: simulated(
-            space, events, seed
-        )
-        self.seed = seed
-        self._call = call
+        self._after: Callable[[Sequence[Event]], Simulation] | None = None
         self.states = self.depth = self.walks = self.recoveries = 0
         self.is_complete = False
+        self.obstacles: tuple[str, ...] = ()
 
     def blame(
         self,
-        events: Sequence[tuple[int, Any]],
+        events: Sequence[Event],
         complaint: str,
-        after: Callable[[Sequence[tuple[int, Any]]], Simulation] | None = None,
+        after: Callable[[Sequence[Event]], Simulation] | None = None,
+        *,
+        space: Space | None = None,
     ) -> None:
-        """Take note of what was found; `after` makes the simulation that shows it."""
-        self._events, self._complaint = events, complaint
-        self._after = after or self._after
+        """Record a violation that `events` of `space` lead to; `after` makes the simulation that shows it."""
+        self._events, self._complaint, self._after = events, complaint, after
+        self._space, self.is_complete = space or self._space, False
 
     def __bool__(self) -> bool:
         return not self._complaint
@@ -67,34 +73,33 @@ class Exploration(Viewable):
     @functools.cached_property
     def steps(self) -> tuple[Step, ...]:
         """The way to what is wrong."""
-        return steps_of(self._space, self._events)
+        return steps_of(self._space, self._events) if self._events else ()
 
     @property
     def explanation(self) -> str:
         """What was found, in a sentence."""
         if self._complaint:
             return self._complaint
-        recovers = (
-            f", and recovers after {_many(self.recoveries, 'random order')} with faults"
-            if self.recoveries
-            else ""
-        )
+        recoveries = f"{_many(self.recoveries, 'random order')} with faults"
         if self.is_complete:
             where = f"all {self.states:,} states" if self.states > 1 else "the only state"
-            return f"holds in {where}{recovers}"
-        tried = [f"{_many(self.walks, 'random order')}"] if self.walks else []
-        if self.depth:
-            tried.insert(0, f"all {_many(self.states, 'state')} up to depth {self.depth}")
-        return f"holds in {' and in '.join(tried) or 'the first state'}{recovers}; there are more"
+            if not self._call.has_eventually:
+                return f"holds in {where}"
+            return f"no violation in {where}; `eventually` is not proved, but held after {recoveries}"
+        tried = [f"{_many(self.states, 'state')} up to depth {self.depth}"] if self.depth else []
+        tried += [_many(self.walks, "random order")] if self.walks else []
+        tried += [recoveries] if self.recoveries else []
+        why = "; ".join(self.obstacles[:OBSTACLES_SHOWN]) or "there are more states"
+        return f"no violation found in {' and '.join(tried) or 'the first state'}. Not a proof: {why}"
 
     @functools.cached_property
     def sim(self) -> Simulation:
-        """A simulation that went the same way by hand, and goes on from there."""
+        """A simulation that took the same steps, paused at the violation."""
         if not self._complaint:
             raise Refused(
                 "nothing bad was found, so there is nothing to show; explore more, or start a Simulation"
             )
-        return self._after(self._events)
+        return self._after(self._events) if self._after else simulated(self._space, self._events)
 
     @property
     def verdict(self) -> Verdict:

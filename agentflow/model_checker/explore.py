@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from agentflow import numeric
-from agentflow.check.common_things import CommonThings, judge_sharing
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import Property, property_of
 from agentflow.cluster.deploy.checks import checked_seed
@@ -21,10 +20,10 @@ from agentflow.ids import NodeId
 from agentflow.late_annotations import signature_of
 from agentflow.model_checker.call import Call
 from agentflow.model_checker.exploration import Exploration
-from agentflow.model_checker.explorer import Explorer
-from agentflow.model_checker.liveness import Liveness
+from agentflow.model_checker.explorer import Explorer, Options
+from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.space import Space
-from agentflow.model_checker.symmetry import MOST, Symmetry
+from agentflow.model_checker.symmetry import MOST
 from agentflow.short_tracebacks import ends_at_caller
 
 __all__ = ["explore"]
@@ -55,6 +54,7 @@ def explore(
     fifo: bool = False,
     symmetric: Collection[NodeId] = (),
     timeouts: int | None = None,
+    downtime: bool = True,
 ) -> Exploration:
     """Look for an order of messages, timers and crashes that breaks an algorithm.
 
@@ -69,19 +69,18 @@ def explore(
     always, never : callable or iterable of callables
         Plain functions of a state, in place of decorated ones.
     lose, duplicate, crash, partition : int
-        How often that may happen. A node that crashes starts again at once, from its `stable`. A message may
-        always be late for ever, so `lose` and `partition` matter to `eventually` alone; to other properties they do with
-        `latency`, where nodes may count on each message, and `lose` does with `fifo`, where what was sent later arrives
-        without the lost one.
+        How often that may happen. A node may crash between two sends, and keeps only its `stable`. A message may always
+        be late, so `lose` and `partition` matter only to `eventually`, with `latency` or `fifo`, and to a property that
+        reads `state.messages`.
     depth, states : int
         How many events in a row, and how many states, the complete search looks at.
     seconds : float
         How long to look, by the time of the processor; with several processes, by the clock.
     latency : float, optional
         How many seconds a message takes at most, for algorithms that count on it; without it, any message may be
-        late, and any timer early. Where time matters, so too where nodes read `ctx.now`, only random orders are tried.
+        late, and any timer early. With it, or where code reads `ctx.now` or `state.now`, there is no proof.
     seed : int
-        Fixes the random orders, and `ctx.random`.
+        Fixes the random orders.
     processes : int
         How many processes try random orders. The answer is the same.
     decisions : collection of str
@@ -93,15 +92,17 @@ def explore(
     symmetric : collection of str
         Nodes that do the same whatever their names, such as the acceptors of Paxos: states that differ only in which of
         them is which count as one. Properties may not name them either.
-
     timeouts : int, optional
         How often timers may ring, all together; without it, as often as they are set. An algorithm whose nodes set their timers
         again and again has an end only with it, and then every state can be looked at.
+    downtime : bool
+        Whether a crashed node may stay down, for a while or for good. If not, it starts again at once.
 
     Returns
     -------
     Exploration
-        True if nothing was found. Else its `steps` lead to what is wrong, and `sim` stands there.
+        True if no violation was found, and a proof if it `is_complete`. Otherwise `steps` lead to the violation, and `sim` is
+        a simulation paused there.
 
     Examples
     --------
@@ -143,6 +144,7 @@ def explore(
         "fifo": fifo,
         "symmetric": symmetric,
         "timeouts": timeouts,
+        "downtime": downtime,
     }
     asked += [DECISIONS[name] for name in checked_decisions(decisions)]
     budgets = {"duplicate": duplicate, "crash": crash, "lose": lose, "partition": partition}
@@ -162,41 +164,37 @@ def explore(
     if latency is not None and (most is None or not 0 < most < math.inf):
         raise InvalidConfig(f"latency must be a number of seconds above 0, not {latency!r}", field="latency")
     seed = checked_seed(seed)
-    coming = [each for each in asked if each.kind == "eventually"]
+    if timeouts is not None and most is not None:
+        raise InvalidConfig(
+            "timeouts= is for timers that ring at any moment; with latency= they ring when they are due. Leave one out",
+            field="timeouts",
+        )
+    if not isinstance(downtime, bool):
+        raise InvalidConfig(f"downtime must be True or False, not {downtime!r}", field="downtime")
+    alike = _alike(symmetric, chosen, tells, links) if symmetric else []
     lasting = [each for each in asked if each.kind != "eventually"]
-    common = [
-        CommonThings(make, has_globals=False) for make in set(chosen.values()) if isinstance(make, type)
-    ]
-    space = Space(
+    problem = Problem(
         chosen,
         tells,
-        properties=lasting,
-        seed=seed,
-        crash=crash,
-        duplicate=duplicate,
+        lasting,
+        seed,
+        downtime=downtime,
         latency=most,
         topology=links,
         fifo=fifo,
-        lose=lose,
-        partition=partition,
         timeouts=timeouts,
+        **budgets,
     )
-    if timeouts is not None and space.is_timed:
-        raise InvalidConfig(
-            "timeouts= is for timers that ring at any moment; here time passes, because of latency= or because a node reads "
-            "ctx.now, and they ring when they are due",
-            field="timeouts",
-        )
-    liveness = Liveness(space, coming, seed, lose=lose, partition=partition) if coming else None
-    symmetry = Symmetry(space, _alike(symmetric, chosen, tells, links)) if symmetric else None
+    model = Model(
+        time="" if most is None else "latency= makes time pass",
+        requests=next((each.name for each in lasting if each.is_ordered), ""),
+    )
+    space = Space(problem, model)
+    space.guard.inspect_all(chosen.values())
     told = {name: value for name, value in given.items() if value not in (_DEFAULTS[name], [])}
-    result = Exploration(space, seed, Call(told))
-    found = Explorer(space, seed, limit, liveness, result, processes, symmetry).run(depth, states)
-    if sharing := judge_sharing(common):
-        return found
-    # One order then leaves its traces in the next, and neither a proof nor a counterexample means anything.
-    found.blame((), f"{sharing.promise}: {sharing.explanation}")
-    return found
+    awaited = [each for each in asked if each.kind == "eventually"]
+    options = Options(limit, depth, states, processes, alike, awaited)
+    return Explorer(space, options, Exploration(space, seed, Call(told))).run()
 
 
 _DEFAULTS: Final = {name: parameter.default for name, parameter in signature_of(explore).parameters.items()}

@@ -1,6 +1,6 @@
-"""The order in which an algorithm is looked at: some random orders, every state, and other random orders.
+"""Spends the time of one `explore`: on random orders, on complete searches within growing bounds, and on the proof's checks.
 
-Law: which of two ways to a bad state is found does not depend on the number of processes.
+Law: which counterexample is found does not depend on the number of processes.
 """
 
 from __future__ import annotations
@@ -13,153 +13,231 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import count, takewhile
 from typing import Any, Final
 
+import msgspec
+
+from agentflow.check.properties import Property
+from agentflow.ids import NodeId
+from agentflow.model_checker.audit import Audit
+from agentflow.model_checker.clocks import learn_spans
 from agentflow.model_checker.complete_search import search
+from agentflow.model_checker.cross_check import cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.liveness import Liveness
+from agentflow.model_checker.problem import Model, Refine
 from agentflow.model_checker.progress import Progress
 from agentflow.model_checker.random_walks import wander
-from agentflow.model_checker.search_result import Search
-from agentflow.model_checker.shorten import shortened, told_in_order
+from agentflow.model_checker.search_result import Limits, Search
+from agentflow.model_checker.shorten import shortened
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import Symmetry
 from agentflow.runtime.slow_call import memory_bytes
 from agentflow.simulation.in_processes import in_processes
 
-__all__ = ["Explorer"]
+__all__ = ["Explorer", "Options"]
 
-ROUNDS: Final = ((300, 20, 20_000, 0.3), (3_000, 100, sys.maxsize, 0.7))
-"""In each: random orders, those after which the nodes recover, and states of the complete search, and by what part of the
-time that must be over. Small algorithms are done in the first."""
+ROUNDS: Final = ((300, 20, 0.1, 20_000, 0.3), (6_000, 100, 0.5, sys.maxsize, 0.9))
+"""In each round: random orders, recoveries, and the share of the time by which they end; then the same for the states of
+the complete search."""
+
+TIMEOUTS: Final = (0, 1, 2)
+"""Bounds that are searched before nodes that retry are searched without one."""
 
 RECOVERIES: Final = 300
-"""Random orders with faults after which the nodes recover, where every state is known."""
+"""Random orders with faults after which the nodes must recover, where every state is known."""
 
 OTHERS: Final = 100
-"""Random orders of which the shortest that breaks something is shown."""
+"""Random orders of which the shortest counterexample is shown."""
 
 NEAR: Final = 10_000
-"""States that are looked at to find a shorter way."""
+"""States that are visited to find a shorter counterexample."""
 
 CHUNK: Final = 50
-"""Random orders that a process tries at once, where there are several; one alone looks at the clock after a few."""
+"""Random orders that a process tries at once, where there are several; a single one reads the clock after `FEW`."""
 
 FEW: Final = 5
+MEMORY_BYTES: Final = 2**31
+MOST_REMEMBERED: Final = 100_000
+"""States of nodes after which the random orders begin with an empty cache."""
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The arguments of `explore` that say how to search; `awaited` are the `eventually` properties."""
+
+    seconds: float
+    depth: int | None
+    states: int
+    processes: int
+    symmetric: Sequence[NodeId]
+    awaited: Sequence[Property]
 
 
 class Explorer:
-    """Looks at an algorithm until its time is over.
+    """Explores the problem of a space until the time is over, and writes what it finds into `result`."""
 
-    Parameters
-    ----------
-    space : Space
-        The states.
-    seed : int
-        Fixes the random orders.
-    seconds : float
-        How long to look, by the time of the processor.
-    liveness : Liveness or None
-        What must come about, if anything.
-    result : Exploration
-        Takes note of what is found.
-    processes : int
-        How many processes try random orders.
-    symmetry : Symmetry, optional
-        Which states count as one.
-    memory : int
-        Bytes that this process may grow by.
-    """
-
-    def __init__(
-        self,
-        space: Space,
-        seed: int,
-        seconds: float,
-        liveness: Liveness | None,
-        result: Exploration,
-        processes: int = 1,
-        symmetry: Symmetry | None = None,
-        memory: int = 2**31,
-    ) -> None:
-        self.space, self.seed, self.liveness = space, seed, liveness
-        self.result, self.processes, self.symmetry = result, processes, symmetry
-        # By the processor's time, a busy machine finds what a quiet one does. Others' time, and sleep, count only by the clock.
-        by_clock = processes > 1 or space.locals.guard.has_waits
+    def __init__(self, space: Space, options: Options, result: Exploration) -> None:
+        self.space = self.first_space = space
+        self.options, self.result = options, result
+        # By processor time, a busy machine finds what a quiet one does. Other processes, and sleep, need the real clock.
+        by_clock = options.processes > 1 or space.guard.has_waits
         self.clock = time.monotonic if by_clock else getattr(time, "thread_time", time.monotonic)
-        self.begun, self.seconds = self.clock(), seconds
-        self.most = memory_bytes() + memory
+        self.begun = self.clock()
+        self.most_bytes = memory_bytes() + MEMORY_BYTES
         self.progress = Progress(result)
 
-    def run(self, depth: int | None, states: int) -> Exploration:
-        """Try random orders, then look at every state, then try other random orders until the time is over."""
+    def run(self) -> Exploration:
+        """Explore, and begin again whenever the nodes need a richer model."""
         with self.progress:
-            for walks, recoveries, most, share in ROUNDS:
-                until = self.seconds * share
-                if self._walk(walks, until / 2) or self._recover(recoveries, until / 2):
+            while True:
+                try:
+                    self._explore()
+                    self._check_sharing()
+                except Refine as refine:
+                    self.space.observer.forget()
+                    self.space = self._new_space(refine.model)
+                    self.result._reset()
+                else:
                     return self.result
-                if self.space.is_timed:
-                    continue
-                if self._search(depth, min(states, most), until):
-                    # What must come about is not known from the states alone.
-                    if self.result:
-                        self._recover(RECOVERIES, self.seconds)
-                    return self.result
-            if not self._walk(math.inf, self.seconds):
-                self._recover(math.inf, self.seconds)
-        return self.result
 
-    def _search(self, depth: int | None, states: int, until: float) -> bool:
-        """Look at every state; return whether that answers the question."""
+    def _new_space(self, model: Model | None = None, **changes: Any) -> Space:
+        space = self.space
+        problem = msgspec.structs.replace(space.problem, **changes)
+        return Space(problem, model or space.model, space.guard, space.common)
 
+    def _explore(self) -> None:
+        result, model = self.result, self.space.model
+        if model.time:
+            self.space = self._new_space(msgspec.structs.replace(model, spans=learn_spans(self.space)))
+            result.obstacles = (f"{model.time}, and not every timing can be tried",)
+        elif model.draws:
+            result.obstacles = (f"{model.draws}, and not every value can be tried",)
+        searched, is_finished = self._new_space(), False
+        for number, (walks, recoveries, early, states, share) in enumerate(ROUNDS):
+            if self._walk(walks, early * (0.7 if self.options.awaited else 1)) or self._recover(
+                recoveries, early
+            ):
+                return
+            if number and not is_finished and self._search_within_bounds(searched):
+                return
+            # Where time passes, the complete search covers only what happens in one instant.
+            is_finished = is_finished or self._search(searched, states, share * (0.7 if model.time else 1))
+            if not result:
+                return
+            if is_finished and not model.time and not model.draws:
+                self._recover(RECOVERIES, 1.0)
+                if self.options.depth is None and searched.problem.partition and searched.sees_losses:
+                    break
+                return
+        if not self._walk(math.inf, 0.9 if self.options.awaited else 1.0):
+            self._recover(math.inf, 1.0)
+
+    def _is_over(self, share: float) -> bool:
+        return bool(self.clock() - self.begun > share * self.options.seconds)
+
+    # --- complete searches ---------------------------------------------------------------------------------
+
+    def _limits(self, states: int, share: float) -> Limits:
         def enough(looked: Search) -> bool:
             self.progress.say(lambda: f"{looked.states:,} states, depth {looked.depth}")
-            return self._is_over(until) or memory_bytes() > self.most
+            return self._is_over(share) or memory_bytes() > self.most_bytes
 
-        result = self.result
-        looked = search(self.space, depth=depth, states=states, enough=enough, symmetry=self.symmetry)
-        if self.symmetry is not None:
-            self.symmetry.check()
+        return Limits(self.options.depth, min(states, self.options.states), enough)
+
+    def _search_within_bounds(self, searched: Space) -> bool:
+        """Search with few timeouts, which reaches deeper; return whether that finds a violation."""
+        if searched.problem.timeouts is not None or searched.model.time or not searched.locals.has_timers:
+            return False
+        for timeouts in TIMEOUTS:
+            space = self._new_space(timeouts=timeouts)
+            looked = search(space, self._limits(sys.maxsize, 0.65))
+            if looked.complaint:
+                self._blame(space, looked)
+            if not looked.complete:
+                break
+        return not self.result
+
+    def _search(self, space: Space, states: int, share: float) -> bool:
+        """Search without more bounds; return whether a later search could go no further."""
+        result, options, limits = self.result, self.options, self._limits(states, share)
+        symmetry = Symmetry(space, options.symmetric) if options.symmetric else None
+        looked = search(space, limits, symmetry)
+        if symmetry is not None and not looked.complaint and not symmetry.check():
+            looked = search(space, limits)
         if looked.states > result.states:
             result.states, result.depth = looked.states, looked.depth
-        result.is_complete = looked.complete
         if looked.complaint:
-            result.blame(told_in_order(self.space, looked.events), looked.complaint)
-        return bool(looked.complaint) or looked.complete or (depth is not None and looked.depth >= depth)
+            self._blame(space, looked)
+        elif looked.complete and not result.obstacles:
+            self._prove(space)
+        return looked.complete or looked.depth == options.depth
 
-    def _is_over(self, seconds: float) -> bool:
-        return bool(self.clock() - self.begun > seconds)
+    def _prove(self, space: Space) -> None:
+        """Call a finished search a proof, unless the callbacks or a simulation speak against it."""
+        ends = max(self.begun + 1.2 * self.options.seconds, self.clock() + 2)
+        audit = Audit(space)
+        audit.run(lambda: self.clock() > ends)
+        self.result.obstacles = tuple(space.observer.obstacles)
+        if audit.complaint:
+            self.result.blame((), audit.complaint, space=space)
+        elif not self.result.obstacles:
+            found = cross_check(space)
+            if found is None:
+                self.result.is_complete = True
+            else:
+                self.result.blame((), found[1].explanation, lambda events: found[0], space=space)
 
-    def _walk(self, most: float, seconds: float) -> bool:
-        """Try random orders until one breaks something."""
-        first = self.result.walks
-        for number, is_bad in self._walks(first, most, seconds):
+    def _check_sharing(self) -> None:
+        """Blame shared state, which makes counterexamples meaningless too."""
+        if not any(things.changed() for things in self.space.common):
+            return
+        # The first space has the transitions from before the change.
+        for space in dict.fromkeys((self.first_space, self.space)):
+            ends, audit = self.clock() + 1, Audit(space)
+            audit.run(lambda ends=ends: self.clock() > ends)  # type: ignore[misc]
+            self.result.obstacles = tuple(dict.fromkeys((*self.result.obstacles, *space.observer.obstacles)))
+            if audit.complaint:
+                self.result.blame((), audit.complaint, space=space)
+                return
+
+    def _blame(self, space: Space, looked: Search) -> None:
+        way = shortened(space, looked.events)
+        self.result.blame(way.events, way.complaint or looked.complaint, space=space)
+
+    # --- random orders -------------------------------------------------------------------------------------
+
+    def _walk(self, most: float, share: float) -> bool:
+        """Try random orders until one violates a property."""
+        for number, is_bad in self._walks(self.result.walks, most, share):
             self.result.walks = number + 1
-            if is_bad:
-                self.result.blame(*self._shortest(number))
+            if is_bad and self._blame_shortest(number):
                 return True
         return False
 
-    def _shortest(self, number: int) -> tuple[Sequence[tuple[int, Any]], str]:
-        """Return a short way to something bad, and what that is, where a random order has found a way."""
-        space = self.space
-        ways = (wander(space, f"{self.seed}/{each}") for each in range(number, number + OTHERS))
-        short = shortened(
-            space, min((way for way in ways if way.complaint), key=lambda way: len(way.events)).events
-        )
-        if not space.is_timed:
-            looked = search(space, depth=len(short.events) - 1, states=NEAR)
-            if looked.complaint:
-                return told_in_order(space, looked.events), looked.complaint
-        return short.events, short.complaint
+    def _blame_shortest(self, number: int) -> bool:
+        """Report a short counterexample, where a random order has found one."""
+        space, seed = self.space, self.space.problem.seed
+        ways = (wander(space, f"{seed}/{each}") for each in range(number, number + OTHERS))
+        first = min((way for way in ways if way.complaint), key=lambda way: len(way.events), default=None)
+        if first is None:
+            return False  # the nodes are not deterministic, and did otherwise in another process
+        short = shortened(space, first.events)
+        near = self._new_space()
+        looked = Search() if space.model.time else search(near, Limits(max(len(short.events) - 1, 0), NEAR))
+        if looked.complaint:
+            self._blame(near, looked)
+        else:
+            self.result.blame(short.events, short.complaint, space=space)
+        return True
 
-    def _walks(self, first: int, most: float, seconds: float) -> Iterator[tuple[int, bool]]:
-        """Give the numbers of random orders, and whether they break something."""
-        size = CHUNK if self.processes > 1 else FEW
+    def _walks(self, first: int, most: float, share: float) -> Iterator[tuple[int, bool]]:
+        """Yield the numbers of random orders, and whether they violate a property."""
+        processes = self.options.processes
+        size = CHUNK if processes > 1 else FEW
         chunks = takewhile(lambda at: at < most, count(first, size))
         tries: Iterable[tuple[int, int]]
-        walks = Walks(self.space, self.seed, size)
+        walks = _Walks(self.space, size)
         with contextlib.ExitStack() as stack:
-            if self.processes > 1:
-                tries = stack.enter_context(contextlib.closing(in_processes(walks, chunks, self.processes)))
+            if processes > 1:
+                tries = stack.enter_context(contextlib.closing(in_processes(walks, chunks, processes)))
             else:
                 tries = ((at, walks(at)) for at in chunks)
             known: dict[int, int] = {}
@@ -169,42 +247,44 @@ class Explorer:
                     found = known.pop(first)
                     if found >= 0:
                         yield found, True
-                        return
                     first += size
                     yield first - 1, False
                 self.progress.say(lambda: f"{self.result.walks:,} random orders")
-                if self._is_over(seconds):
+                if self._is_over(share):
                     return
 
-    def _recover(self, most: float, seconds: float) -> bool:
-        """Look what comes about after random orders with faults, until something does not."""
-        while self.liveness and self.result.recoveries < most and not self._is_over(seconds):
-            events, complaint = self.liveness.walk(self.result.recoveries)
-            self.result.recoveries += 1
-            self.progress.say(lambda: f"recovers after {self.result.recoveries:,} random orders with faults")
+    def _recover(self, most: float, share: float) -> bool:
+        """Check the `eventually` properties after random orders with faults, until one is violated."""
+        result, liveness = self.result, Liveness(self.space, self.options.awaited)
+        while self.options.awaited and result.recoveries < most and not self._is_over(share):
+            events, complaint = liveness.walk(result.recoveries)
+            result.recoveries += 1
+            self.progress.say(lambda: f"recovers after {result.recoveries:,} random orders with faults")
             if complaint:
-                self.result.blame(events, complaint, self.liveness.after)
+                result.blame(events, complaint, liveness.after, space=self.space)
                 return True
         return False
 
 
-class Walks:
-    """Tries a chunk of random orders; a process keeps what it has learned of the nodes for the next one."""
+class _Walks:
+    """Tries a chunk of random orders; a process keeps what it has learned of the nodes for the next chunk."""
 
-    def __init__(self, space: Space, seed: int, size: int) -> None:
+    def __init__(self, space: Space, size: int) -> None:
         self._space: Space | None = space
         self._size = size
-        self._made_of = space.made_of
-        self._seed = seed
+        self._made_of = (space.problem, space.model, space.guard)
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_space": None}
 
     def __call__(self, first: int) -> int:
-        """Return the number of the first order that breaks something; -1 if none does."""
-        if self._space is None:
-            self._space = Space(**self._made_of)
+        """Return the number of the first order that violates a property or needs another model; -1 if none does."""
+        if self._space is None or len(self._space.locals.lives) > MOST_REMEMBERED:
+            self._space = Space(*self._made_of)
         for number in range(first, first + self._size):
-            if wander(self._space, f"{self._seed}/{number}").complaint:
+            try:
+                if wander(self._space, f"{self._space.problem.seed}/{number}").complaint:
+                    return number
+            except Refine:  # the explorer takes this order again, and meets it itself
                 return number
         return -1

@@ -1,309 +1,169 @@
-"""What each node can become by itself, worked out once.
+"""The states of single nodes and the transitions between them, computed once and numbered.
 
-A node is a function of its own state and of what reaches it. So what one message does to one state of one node is worked
-out once, by the node's own code, and remembered: a search over all orders then adds numbers.
+A node is a function of its own state and of what reaches it, so the search over all orders only looks numbers up.
 
-Law: nothing here knows of the other nodes, and a write is durable at once. Unless a time is given, time stands still, and a
-timer may ring at any moment, but not before one of the same node that was set earlier and for no longer.
+Law: equal numbers mean equal frozen states, or equal messages between the same two nodes.
 """
 
 from __future__ import annotations
 
-import copy
-import random
-from collections.abc import Callable, Hashable, Mapping, Sequence
+import math
 from typing import Any, Final, NamedTuple, TypeAlias
 
-import msgspec
-
 from agentflow.check.state import InFlight
-from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.machine import Answer, Local, Note, Persist, Persisted, Received, Send, Woken
-from agentflow.core.stable import written
-from agentflow.core.topology import Topology, neighbours
-from agentflow.errors import InvalidConfig
+from agentflow.core.machine import Local, Received
 from agentflow.ids import NodeId
-from agentflow.model_checker.value_keys import key_of
-from agentflow.runtime.callback_guard import CallbackGuard
+from agentflow.model_checker.frozen import Frozen
+from agentflow.model_checker.node_runner import Life, NodeRunner, Outcome
+from agentflow.model_checker.problem import Problem
 
-__all__ = ["COPIES", "CRASH", "WAKE", "WIDTH", "Action", "LocalStates", "Move"]
-
-WIDTH: Final = 4
-"""Bits for how many copies of one message are under way; the highest stays free."""
-
-COPIES: Final = (1 << (WIDTH - 1)) - 1
-"""More copies than this count as so many."""
-
-RINGS_AT_ONCE: Final = 1_000
+__all__ = ["CRASH", "RESTART", "START", "STOP", "Action", "LocalStates", "Move"]
 
 Action: TypeAlias = tuple[str, Any]
-"""What can happen to a node besides messages: `("ring", timer)`, `("tell", number)` or `CRASH`."""
+"""What happens to a node besides messages: `("ring", timer)`, `("tell", number)`, or one of the following."""
 
+START: Final[Action] = ("start", None)
+STOP: Final[Action] = ("stop", None)
+RESTART: Final[Action] = ("restart", None)
 CRASH: Final[Action] = ("crash", None)
+"""A stop and a restart in one."""
 
-WAKE: Final[Action] = ("wake", None)
-"""Where time passes: the timers that are due ring."""
+MOST_AT_ONCE: Final = 1_000
+"""Timers of 0 seconds in a row that count as an endless loop."""
 
 
 class Move(NamedTuple):
-    """What something does to a node: its next state, and what it sends and answers."""
+    """A transition of one node. `branch` is its index among those that differ only in their random draws."""
 
     state: int
     sent: tuple[int, ...] = ()
-    net: int = 0
-    """The same as a number to add to what is under way."""
-    answers: tuple[tuple[int, Any], ...] = ()
+    answers: tuple[tuple[int, Frozen], ...] = ()
     complaint: str = ""
-    """What is wrong, if it raised or wrote to nobody."""
-
-
-class _Life(msgspec.Struct):
-    """One state of one node."""
-
-    place: int
-    machine: CallbackMachine
-    stored: dict[Any, Any]
-    incarnation: int
-    decided: tuple[Any, ...]
-    rings: tuple[Action, ...]
-    """The timers that may ring next."""
-    key: tuple[Any, ...] = ()
-    """What tells it from other states: node, attributes, timers, chance, decisions."""
+    draws: tuple[float, ...] = ()
+    branch: int = 0
 
 
 class LocalStates:
-    """All states of all nodes that were met, by number.
+    """All states of nodes and all messages that were seen, by number.
 
-    Parameters
+    Attributes
     ----------
-    nodes : mapping
-        Names, and what makes the nodes.
-    tells : sequence of (str, Any)
-        What the users of nodes tell them.
-    seed : int
-        Fixes `ctx.random`, as it does in a simulation.
-    topology : str or mapping
-        Who can send to whom.
+    lives : list of Life
+        The states. The first ones are the nodes before their start.
+    known : list of dict
+        For each state, the moves by input; where time has passed, by input and time.
+    rings, due : list of tuple
+        For each state, the timers that may ring next while time stands still, and those of them that take no time.
+    has_timers, has_due : bool
+        Whether any state has such timers.
     """
 
-    def __init__(
-        self,
-        nodes: Mapping[NodeId, Callable[[], Any]],
-        tells: Sequence[tuple[NodeId, Any]],
-        seed: int,
-        topology: Topology = "complete",
-    ) -> None:
-        self.names = tuple(nodes)
-        self._peers = neighbours(topology, self.names)
-        self.guard = CallbackGuard()
-        self.guard.inspect_all(nodes.values())
-        self._makers = {
-            name: callbacks(make, self._peers[name], seed, self.guard) for name, make in nodes.items()
-        }
-        self._tells = tells
-        self._places = {name: place for place, name in enumerate(nodes)}
-        self.lives: list[_Life] = []
-        self.moves: list[dict[Any, Move | None]] = []
-        """For each state, what is known of what can happen to it; None where nothing comes of it."""
-        self._numbers: dict[Hashable, int] = {}
+    def __init__(self, problem: Problem, runner: NodeRunner) -> None:
+        self.runner, self.names = runner, runner.names
+        self._tells = problem.tells
+        self.lives: list[Life] = []
+        self.known: list[dict[Any, tuple[Move, ...]]] = []
+        self.rings: list[tuple[Action, ...]] = []
+        self.due: list[tuple[Action, ...]] = []
+        self.has_timers = self.has_due = False
+        self._numbers: dict[Life, int] = {}
+        self._nodes: dict[int, Any] = {}
         self.messages: list[InFlight] = []
+        self.message_keys: list[tuple[NodeId, NodeId, Frozen]] = []
         self.goes_to: list[int] = []
         self.comes_from: list[int] = []
-        self.message_keys: list[Hashable] = []
-        self._message_numbers: dict[Hashable, int] = {}
-        self.guards = 0
-        """The free bits of all messages there are."""
+        self._message_numbers: dict[tuple[NodeId, NodeId, Frozen], int] = {}
+        self._depth = 0
+        for node in range(len(self.names)):
+            self._number(Life(node))
 
-    def begin(self, place: int) -> Move:
-        """Let a node begin its first life."""
-        return self._born(place, {}, 1, ())
+    def moves(self, state: int, given: int | Action, now: float = 0.0) -> tuple[Move, ...]:
+        """Return what a message, by its number, or an action does to a node: one move for each result of its draws."""
+        known, name = self.known[state], (given, now, None) if now else given
+        moves = known.get(name)
+        if moves is None:
+            outcomes = self.run(state, given, now)
+            moves = known[name] = tuple(self._move(each, branch) for branch, each in enumerate(outcomes))
+            if not self._depth and self._spins(moves[0].state, now):
+                complaint = "sets timers of 0 seconds for ever, so time cannot pass"
+                moves = known[name] = (moves[0]._replace(complaint=complaint), *moves[1:])
+        return moves
 
-    def move(self, state: int, event: int | Action, now: float = 0.0) -> Move | None:
-        """Say what a message, by its number, or something else does to a node; None if nothing."""
-        known = self.moves[state]
-        name = (event, now) if now else event
-        try:
-            return known[name]
-        except KeyError:
-            pass
-        life = self.lives[state]
-        if event == CRASH:
-            made = self._crashed(life, now)
-        else:
-            machine = _twin(life.machine)
-            if isinstance(event, int):
-                flying = self.messages[event]
-                machine.handle(Received(flying.source, flying.message), now)
-            elif event is WAKE:
-                machine.handle(Woken(), now)
-            elif event[0] == "ring":
-                machine.ctx._timers[event[1]] = 0.0
-                machine.handle(Woken(), 0.0)
-            else:
-                machine.handle(Local(event[1] + 1, self._tells[event[1]][1]), now)
-            made = self._settled(life.place, machine, life.stored, life.incarnation, life.decided, now)
-        move = None if made == Move(state) else made
-        known[name] = move
-        return move
+    def run(self, state: int, given: int | Action, now: float) -> list[Outcome]:
+        """Run the node's code for `moves`, whether or not the result is known."""
+        life, runner = self.lives[state], self.runner
+        if isinstance(given, int):
+            flying = self.messages[given]
+            event = Received(flying.source, flying.message)
+            return runner.handle(life, event, now) if self.is_up(state) else [Outcome(life)]
+        kind, detail = given
+        if kind == "ring":
+            return runner.ring(life, detail, now)
+        if kind == "tell":
+            return runner.handle(life, Local(detail + 1, self._tells[detail][1]), now)
+        if kind in ("stop", "crash"):
+            life = runner.stop(life, now)
+        return [Outcome(life)] if kind == "stop" else runner.start(life, now, is_first=kind == "start")
 
-    def _crashed(self, life: _Life, now: float) -> Move:
-        _twin(life.machine).on_crash()
-        return self._born(life.place, life.stored, life.incarnation + 1, life.decided, now)
+    def is_up(self, state: int) -> bool:
+        """Whether the node runs in a state."""
+        return self.lives[state].value is not None
 
-    def _born(
-        self, place: int, stored: dict[Any, Any], incarnation: int, decided: tuple[Any, ...], now: float = 0.0
-    ) -> Move:
-        name = self.names[place]
-        machine = self._makers[name](name, dict(stored), incarnation, now)
-        machine.ctx.random = _Chance(machine.ctx.random.getstate())  # type: ignore[assignment]
-        return self._settled(place, machine, stored, incarnation, decided, now)
+    def node(self, state: int) -> Any:
+        """Return the node in a state, for properties to look at."""
+        if state not in self._nodes:
+            self._nodes[state] = self.runner.node_of(self.lives[state])
+        return self._nodes[state]
 
-    def _settled(
-        self,
-        place: int,
-        machine: CallbackMachine,
-        stored: dict[Any, Any],
-        incarnation: int,
-        decided: tuple[Any, ...],
-        now: float,
-    ) -> Move:
-        """Do what a machine wants done, and give its state a number."""
-        sent: list[int] = []
-        answers: list[tuple[int, Any]] = []
-        complaint = ""
-        for _ in range(RINGS_AT_ONCE):
-            effects = machine.ready()
-            for effect in effects:
-                if type(effect) is Send:
-                    name = self.names[place]
-                    if effect.to == name or effect.to in self._peers[name]:
-                        sent.append(self._message(name, effect.to, effect.message))
-                    else:
-                        why = (
-                            "which is not its neighbour"
-                            if effect.to in self._places
-                            else "but no node has that name"
-                        )
-                        complaint = complaint or f"sends a message to {effect.to!r}, {why}"
-                elif type(effect) is Persist:
-                    stored = dict(stored)
-                    written(stored, effect.write)
-                    machine.handle(Persisted(effect.id), now)
-                elif type(effect) is Answer:
-                    answers.append((effect.token - 1, effect.result))
-                elif type(effect) is Note and effect.kind == "decide":
-                    decided = (*decided, effect.payload)
-                elif type(effect) is Note and effect.kind == "error":
-                    slip = effect.payload
-                    where = f", in {slip['line']}" if slip.get("line") else ""
-                    complaint = complaint or f"raises {slip['error']} {slip['doing']}{where}"
-            if not effects:
-                if machine.deadline > now:
-                    break
-                machine.handle(Woken(), now)
-        else:
-            complaint = complaint or "sets timers of 0 seconds for ever, so time cannot pass"
-        state = self._number(_Life(place, machine, stored, incarnation, decided, _rings(machine)))
-        net = 0
-        for message in sent:
-            net += 1 << (message * WIDTH)
-        return Move(state, tuple(sent), net, tuple(answers), complaint)
+    def deadline(self, state: int) -> tuple[float, Any]:
+        """Return when a node's next timer is due, and its name."""
+        timers = self.lives[state].timers
+        return min(
+            ((each.high, each.name) for each in timers), key=lambda each: each[0], default=(math.inf, None)
+        )
 
-    def _number(self, life: _Life) -> int:
-        machine = life.machine
-        timers = tuple(machine.ctx._timers.items())
-        chance: Any = machine.ctx.random
-        try:
-            attributes = key_of(vars(machine.node))
-            life.key = (life.place, attributes, timers, chance.mark, key_of(life.decided))
-            number = self._numbers.setdefault(life.key, len(self.lives))
-        except (TypeError, RecursionError) as error:
-            raise InvalidConfig(
-                f"the state of {self.names[life.place]} cannot be compared: {error}. Keep data in a node's "
-                "attributes: numbers, text, lists, dicts, sets, dataclasses",
-                field="nodes",
-            ) from error
+    def message(self, source: NodeId, to: NodeId, frozen: Frozen) -> int:
+        """Return the number of a message."""
+        number = self._message_numbers.setdefault((source, to, frozen), len(self.messages))
+        if number == len(self.messages):
+            self.message_keys.append((source, to, frozen))
+            self.messages.append(InFlight(source, to, self.runner.freezer.thaw(frozen)))
+            self.goes_to.append(self.names.index(to))
+            self.comes_from.append(self.names.index(source))
+        return number
+
+    def _move(self, outcome: Outcome, branch: int) -> Move:
+        name = self.names[outcome.life.node]
+        sent = tuple([self.message(name, to, frozen) for to, frozen in outcome.sent])
+        return Move(
+            self._number(outcome.life), sent, outcome.answers, outcome.complaint, outcome.draws, branch
+        )
+
+    def _number(self, life: Life) -> int:
+        number = self._numbers.setdefault(life, len(self.lives))
         if number == len(self.lives):
             self.lives.append(life)
-            self.moves.append({})
+            self.known.append({})
+            due = [("ring", each.name) for each in life.timers if not each.high][:1]
+            self.due.append(tuple(due))
+            self.has_timers |= bool(life.timers)
+            self.has_due |= bool(due)
+            self.rings.append(
+                (*due, *[("ring", each.name) for each in life.timers if each.high and not each.after])
+            )
         return number
 
-    def _message(self, source: NodeId, to: NodeId, message: Any) -> int:
-        key = (source, to, key_of(message))
-        number = self._message_numbers.setdefault(key, len(self.messages))
-        if number == len(self.messages):
-            self.message_keys.append(key)
-            self.messages.append(InFlight(source, to, message))
-            self.goes_to.append(self._places[to])
-            self.comes_from.append(self._places[source])
-            self.guards |= (COPIES + 1) << (number * WIDTH)
-        return number
-
-
-def _rings(machine: CallbackMachine) -> tuple[Action, ...]:
-    """Return the timers that may ring next: none that was set after another one and for at least as long."""
-    if machine.broken:
-        return ()
-    rings, least = [], float("inf")
-    for name, seconds in machine.ctx._timers.items():
-        if seconds < least:
-            rings.append(("ring", name))
-            least = seconds
-    return tuple(rings)
-
-
-def _twin(machine: CallbackMachine) -> CallbackMachine:
-    """Copy a machine that has nothing left to say: of most of it, nothing is to be copied."""
-    ctx = machine.ctx
-    twin, theirs = copy.copy(machine), copy.copy(ctx)
-    twin.ctx = theirs
-    theirs._timers, theirs._effects = ctx._timers.copy(), []
-    theirs.random = copy.deepcopy(ctx.random)
-    twin._unsaid, twin._answers = [], []
-    twin._stable = copy.deepcopy(machine._stable)
-    try:
-        twin.node = copy.deepcopy(machine.node)
-    except TypeError as error:
-        raise InvalidConfig(
-            f"{ctx.id} cannot be copied: {error}. Keep data in a node's attributes, no locks, files or generators",
-            field="nodes",
-        ) from error
-    return twin
-
-
-class _Chance:
-    """A `random.Random` that costs nothing until a node draws: its state is a thousand numbers."""
-
-    def __init__(self, state: Any) -> None:
-        self._state = state
-        self.is_fresh = True
-        """Whether nobody has drawn yet: then it tells no node from another."""
-        self._drawn: random.Random | None = None
-        self._mark: int | None = None
-
-    @property
-    def mark(self) -> int:
-        """What tells it from other states of chance."""
-        if self._drawn is not None:
-            return hash(self._drawn.getstate())
-        if self._mark is None:
-            self._mark = hash(self._state)
-        return self._mark
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> _Chance:
-        if self._drawn is not None:
-            twin = _Chance(self._drawn.getstate())
-            twin.is_fresh = False
-            return twin
-        twin = _Chance(self._state)
-        twin._mark, twin.is_fresh = self._mark, self.is_fresh
-        return twin
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("__"):
-            raise AttributeError(name)
-        if self._drawn is None:
-            self.is_fresh = False
-            self._drawn = random.Random()
-            self._drawn.setstate(self._state)
-        return getattr(self._drawn, name)
+    def _spins(self, state: int, now: float) -> bool:
+        """Whether timers of 0 seconds follow each other without end."""
+        if not self.lives[state].timers:
+            return False
+        self._depth += 1
+        try:
+            for _ in range(MOST_AT_ONCE):
+                due, name = self.deadline(state)
+                if due > now:
+                    return False
+                state = self.moves(state, ("ring", name), now)[0].state
+        finally:
+            self._depth -= 1
+        return True

@@ -1,13 +1,20 @@
-"""What a complete search gives, and the ways to the states that it has met."""
+"""The breadth-first loop of the complete searches, and what it gives.
+
+Law: a counterexample is as short as it can be.
+"""
 
 from __future__ import annotations
 
 from array import array
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
 
-__all__ = ["Search", "Trail"]
+from agentflow.model_checker.local_states import Move
+from agentflow.model_checker.space import Event
+
+__all__ = ["Frontier", "Limits", "Search", "Violation"]
 
 
 class Search(msgspec.Struct):
@@ -16,13 +23,13 @@ class Search(msgspec.Struct):
     Attributes
     ----------
     states : int
-        States looked at.
+        States visited.
     depth : int
         Events up to which every order was tried.
     complete : bool
         Whether there are no more states.
-    events : tuple
-        The shortest way to a bad state, if there is one: each event with the node that it happens to.
+    events : tuple of Event
+        The shortest way to a violation, if there is one.
     complaint : str
         What is wrong there.
     """
@@ -30,35 +37,65 @@ class Search(msgspec.Struct):
     states: int = 0
     depth: int = 0
     complete: bool = False
-    events: tuple[tuple[int, Any], ...] = ()
+    events: tuple[Event, ...] = ()
     complaint: str = ""
 
 
-class Trail:
-    """The event that led to each state, and the one before it.
+class Limits(msgspec.Struct, frozen=True):
+    """When a search stops; `enough` is asked now and then."""
 
-    Examples
-    --------
-    >>> trail = Trail()
-    >>> first = trail.add(-1, (-1, None))
-    >>> trail.to(trail.add(trail.add(first, (0, "a")), (1, "b")))
-    ((0, 'a'), (1, 'b'))
-    """
+    depth: int | None = None
+    states: int = 1_000_000
+    enough: Callable[[Search], bool] = lambda looked: False
+
+
+class Violation(Exception):
+    """Ends a search at the first bad state."""
+
+
+class Frontier:
+    """The states that are yet to be expanded, and the event that led to each state."""
 
     def __init__(self) -> None:
+        self.result = Search()
         self._before = array("q")
-        self._events: list[tuple[int, Any]] = []
+        self._events: list[Any] = []
+        self._next: list[tuple[Any, ...]] = []
 
-    def add(self, before: int, event: tuple[int, Any]) -> int:
-        """Note an event that came after another one; return its number."""
+    def add(self, before: int, event: Any, complaint: str, *state: Any) -> None:
+        """Add a state that `event` leads to from state number `before`; a first state has -1 and its moves."""
+        self.result.states += 1
+        self._next.append((len(self._events), *state))
         self._before.append(before)
         self._events.append(event)
-        return len(self._events) - 1
+        if complaint:
+            self.result.events, self.result.complaint = self._way_to(len(self._events) - 1), complaint
+            raise Violation
 
-    def to(self, at: int) -> tuple[tuple[int, Any], ...]:
-        """Return the events that lead to one, this one included; the first of all is where the search began."""
+    def run(self, start: Callable[[], None], expand: Callable[..., None], limits: Limits) -> Search:
+        """Call `start`, and then `expand` with the number of each state and what was added for it."""
+        result = self.result
+        try:
+            start()
+            while self._next:
+                if limits.depth is not None and result.depth >= limits.depth:
+                    return result
+                level, self._next = self._next, []
+                for number, state in enumerate(level):
+                    expand(*state)
+                    if not number & 63 and (result.states >= limits.states or limits.enough(result)):
+                        return result
+                result.depth += 1
+        except Violation:
+            return result
+        result.complete = True
+        return result
+
+    def _way_to(self, at: int) -> tuple[Event, ...]:
         way = []
-        while at > 0:
-            way.append(self._events[at])
+        while self._before[at] >= 0:
+            way.append(Event(*self._events[at]))
             at = self._before[at]
-        return tuple(reversed(way))
+        moves: Sequence[Move] = self._events[at]
+        starts = [Event(node, "start", None, move.branch) for node, move in enumerate(moves) if move.branch]
+        return (*starts, *reversed(way))

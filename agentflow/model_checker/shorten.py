@@ -1,34 +1,46 @@
-"""Makes a way to a bad state short, and tells it in an order that one can follow.
+"""Shortens a counterexample, and puts its steps in an order that is easy to follow.
 
-Law: what is returned ends in something bad, and no single step of it can be left out.
+Law: what is returned still ends in a violation, and no single step of it can be left out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from agentflow.check.shrink import ddmin
-from agentflow.model_checker.space import Space
+from agentflow.model_checker.space import Event, Space
 from agentflow.model_checker.way import Way, follow, senders
 
-__all__ = ["shortened", "told_in_order"]
+__all__ = ["shortened", "tidied"]
 
 
-def shortened(space: Space, events: Sequence[tuple[int, Any]]) -> Way:
-    """Leave out every event that is not needed, and put one story after the other."""
-    short = follow(space, ddmin(events, lambda some: bool(follow(space, some).complaint)))
-    told = follow(space, told_in_order(space, short.events))
-    return told if told.complaint and len(told.events) <= len(short.events) else short
+def shortened(space: Space, events: Sequence[Event]) -> Way:
+    """Leave out every event that a violation does not need, and tidy the rest."""
+
+    def fails(some: Sequence[Event]) -> bool:
+        return bool(follow(space, some).complaint)
+
+    return follow(space, tidied(space, follow(space, ddmin(events, fails)).events, fails))
 
 
-def told_in_order(space: Space, events: Sequence[tuple[int, Any]]) -> list[tuple[int, Any]]:
-    """Go on with who has just been heard, as far as causes allow it.
+def tidied(
+    space: Space, events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]
+) -> Sequence[Event]:
+    """Make crashes as plain as `fails` allows, and let one chain of causes follow the other."""
+    for at in reversed(range(len(events))):
+        event = events[at]
+        for plain in ({"what": None}, {"kind": "crash"}, {}) if event.kind in ("crash", "stop") else ():
+            other = [*events[:at], events[at]._replace(**plain), *events[at + 1 :]]
+            if other != events and fails(other):
+                events = other
+    events = follow(space, events).events
+    told = events if space.model.time else _by_cause(space, events)
+    return told if fails(told) else events
 
-    The events of one node keep their order, and a message arrives after it was sent, so that each node does the same.
-    """
-    if space.is_timed:
-        return list(events)
+
+def _by_cause(space: Space, events: Sequence[Event]) -> list[Event]:
+    """Go on with the receiver of the last message, keeping each node's events in order and sends before arrivals."""
     sent_by = senders(space, events)
     left = list(range(len(events)))
     order: list[int] = []
@@ -36,14 +48,15 @@ def told_in_order(space: Space, events: Sequence[tuple[int, Any]]) -> list[tuple
         ready = [
             at
             for place, at in enumerate(left)
-            if sent_by[at] not in left and all(events[before][0] != events[at][0] for before in left[:place])
+            if sent_by[at] not in left
+            and all(events[before].node != events[at].node for before in left[:place])
         ]
         last = order[-1] if order else -1
 
         def rank(at: int, last: int = last) -> tuple[bool, bool, Any]:
-            node, event = events[at]
-            told = event[1] if type(event) is tuple and event[0] == "tell" else -1
-            return last < 0 or sent_by[at] != last, last < 0 or node != events[last][0], (told, at)
+            node, kind, what, _ = events[at]
+            told = what if kind == "tell" else -1
+            return last < 0 or sent_by[at] != last, last < 0 or node != events[last].node, (told, at)
 
         order.append(min(ready, key=rank))
         left.remove(order[-1])

@@ -1,14 +1,13 @@
-"""States that differ only in which of some nodes is which, counted as one.
+"""Counts states as one if they differ only in which of some nodes is which, such as the acceptors of Paxos.
 
-Acceptors of Paxos, say, do the same whatever their names. What one of three does, the two others do in other states, and
-these need no look. An attribute that a node has not changed since it was born does not tell it from the others, even if
-it lists them.
+An attribute that a node has not changed since its start does not tell it from the others, even if it lists them.
 
-Law: two states have one image only if a renaming of these nodes makes one of them of the other.
+Law: `check` runs every transition under every naming, so a search with symmetry misses nothing unless `check` says so.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 from itertools import permutations
 from typing import Any, Final
@@ -17,7 +16,8 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.model_checker.local_states import COPIES, WIDTH, Move
+from agentflow.model_checker.frozen import Tag
+from agentflow.model_checker.local_states import START, Action, Move
 from agentflow.model_checker.space import Place, Space
 
 __all__ = ["MOST", "Symmetry"]
@@ -27,7 +27,7 @@ MOST: Final = 5
 
 
 class _Naming(msgspec.Struct):
-    """One way to give the names, and the images that are known under it."""
+    """One permutation of the nodes, and the images that are known under it."""
 
     places: tuple[int, ...]
     names: Mapping[NodeId, NodeId]
@@ -36,18 +36,17 @@ class _Naming(msgspec.Struct):
 
 
 class Symmetry:
-    """Gives each state an image that it shares with those it is symmetric to.
+    """Gives each state an image that it shares with the states that are symmetric to it.
 
-    Parameters
+    Attributes
     ----------
-    space : Space
-        The states.
-    names : sequence of str
-        The nodes that do the same whatever their names.
+    places : list of Place
+        The search adds the places that it visits.
     """
 
     def __init__(self, space: Space, names: Sequence[NodeId]) -> None:
         self._space = space
+        self.places: list[Place] = []
         places = [space.names.index(name) for name in names]
         self._namings = []
         for order in permutations(places):
@@ -56,100 +55,139 @@ class Symmetry:
                 to[place] = other
             given = {space.names[place]: space.names[other] for place, other in enumerate(to)}
             self._namings.append(_Naming(tuple(to), given))
-        self._born = [dict(self._fields(move.state)) for move in space.first]
+        self._born = [
+            dict(self._fields(space.locals.moves(node, START)[0].state)) for node in range(space.size)
+        ]
         self._lives: dict[Hashable, int] = {}
         self._messages: dict[Hashable, int] = {}
-        self.guards = 0
 
-    def image(self, place: Place, net: int) -> tuple[Place, int]:
-        """Return what a state has in common with all that it is symmetric to."""
-        space, size = self._space, self._space.size
-        best: list[int] = []
-        chosen = self._namings[0]
-        for naming in self._namings:
-            there = [0] * size
-            for node, state in enumerate(place[:size]):
-                there[naming.places[node]] = self._life(state, naming)
-            if not best or there < best:
-                best, chosen = there, naming
-        flying = 0
-        for message in space.under_way(net):
-            count = net >> message * WIDTH & COPIES
-            flying += count << self._message(message, chosen) * WIDTH
-        return (*best, *place[size:]), flying
+    def image(self, place: Place, flying: list[tuple[int, int]]) -> tuple[Place, list[tuple[int, int]]]:
+        """Return the image of a place, and of messages with their counts."""
+        best, number = min(
+            (self._renamed(place, naming), number) for number, naming in enumerate(self._namings)
+        )
+        naming = self._namings[number]
+        return (*best, *place[len(best) :]), [(self._message(each, naming), count) for each, count in flying]
 
-    def check(self) -> None:
-        """Refuse nodes that were seen to do different things where only their names differ.
+    def check(self) -> bool:
+        """Return whether answers and properties, too, are the same under every naming.
 
         Raises
         ------
         InvalidConfig
-            With the message on which they differ.
+            If the nodes do different things where only their names differ.
         """
-        local = self._space.locals
-        known: dict[tuple[int, int], Any] = {}
-        for state, moves in enumerate(local.moves):
-            for event, move in moves.items():
-                if isinstance(event, int):
-                    for naming in self._namings:
-                        done = self._done(state, move, naming)
-                        key = (self._life(state, naming), self._message(event, naming))
-                        if known.setdefault(key, done) != done:
-                            name = self._space.names[naming.places[local.lives[state].place]]
-                            raise InvalidConfig(
-                                f"{name} does not do the same under other names: see what it does on "
-                                f"{local.messages[event].message!r}; leave it out of symmetric=",
-                                field="symmetric",
-                            )
+        local, same = self._space.locals, self._namings[0]
+        members: dict[int, set[int]] = defaultdict(set)
+        """The states with each image."""
+        expected: dict[int, dict[int | Action, Any]] = defaultdict(dict)
+        """What each input must do to the states with an image."""
+        for state, known in enumerate(list(local.known)):
+            members[self._life(state, same)].add(state)
+            for given, moves in list(known.items()):
+                for naming in self._namings:
+                    expected[self._life(state, naming)].setdefault(self._input(given, naming), []).append(
+                        (self._done(moves, naming), {move.answers for move in moves})
+                    )
+        todo = [state for states in members.values() for state in states]
+        while todo:
+            state = todo.pop()
+            for given, results in expected[self._life(state, same)].items():
+                if isinstance(given, tuple) and given[0] in ("start", "restart") and local.is_up(state):
+                    continue
+                moves = local.moves(state, given)
+                if any(done != self._done(moves, same) for done, _ in results):
+                    raise self._refusal(state, given)
+                if any(answers != {move.answers for move in moves} for _, answers in results):
+                    return False
+                for move in moves:
+                    if move.state not in (others := members[self._life(move.state, same)]):
+                        others.add(move.state)
+                        todo.append(move.state)
+        return not any(
+            self._space.invariants.complaint((*[min(members[each]) for each in image], *place[len(image) :]))
+            for place in self.places
+            for image in (self._renamed(place, naming) for naming in self._namings)
+        )
 
-    def _done(self, state: int, move: Move | None, naming: _Naming) -> Any:
-        move = Move(state) if move is None else move
-        return self._life(move.state, naming), sorted(self._message(each, naming) for each in move.sent)
+    def _refusal(self, state: int, given: int | Action) -> InvalidConfig:
+        local = self._space.locals
+        what = repr(local.messages[given].message) if isinstance(given, int) else given[0]
+        what = f"timer {given[1]!r}" if what == "ring" and not isinstance(given, int) else what
+        return InvalidConfig(
+            f"{local.names[local.lives[state].node]} does not do the same under other names: see what it does on "
+            f"{what}; leave it out of symmetric=",
+            field="symmetric",
+        )
+
+    def _renamed(self, place: Place, naming: _Naming) -> list[int]:
+        there = [0] * self._space.size
+        for node, other in enumerate(naming.places):
+            there[other] = self._life(place[node], naming)
+        return there
+
+    def _input(self, given: int | Action, naming: _Naming) -> int | Action:
+        local = self._space.locals
+        if isinstance(given, int):
+            return local.message(*_swapped(local.message_keys[given], naming.names))
+        return given[0], _swapped(given[1], naming.names)
+
+    def _done(self, moves: Sequence[Move], naming: _Naming) -> set[Any]:
+        return {
+            (self._life(move.state, naming), *sorted(self._message(each, naming) for each in move.sent))
+            for move in moves
+        }
 
     def _fields(self, state: int) -> Any:
-        """Return the names and keys of a node's attributes."""
-        return self._space.locals.lives[state].key[1][1]
+        """Return the names and frozen values of a node's attributes."""
+        value = self._space.locals.lives[state].value
+        if value is None:
+            return ()
+        return value[1][3] if value[1][0] is Tag.OBJECT and len(value) == 2 else [(None, value)]
 
     def _life(self, state: int, naming: _Naming) -> int:
         found = naming.lives.get(state)
         if found is None:
-            life = self._space.locals.lives[state]
-            place, _, timers, mark, decided = life.key
-            chance: Any = life.machine.ctx.random
-            born = self._born[place]
+            life, names = self._space.locals.lives[state], naming.names
+            born = self._born[life.node]
             fields = frozenset(
-                (name, "as born" if born.get(name) == value else _renamed(value, naming.names))
+                (name, Tag.SEEN if name in born and born[name] == value else _image(value, names))
                 for name, value in self._fields(state)
             )
-            key = (
-                naming.places[place],
-                fields,
-                timers,
-                chance.is_fresh or mark,
-                _renamed(decided, naming.names),
-            )
+            timers = frozenset(_swapped(tuple(timer), names) for timer in life.timers)
+            rest = _image((tuple, life.disk, *life.decided), names)
+            key = (naming.places[life.node], life.value is None, fields, timers, rest, life.sampled)
             found = naming.lives[state] = self._lives.setdefault(key, len(self._lives))
         return found
 
     def _message(self, message: int, naming: _Naming) -> int:
         found = naming.messages.get(message)
         if found is None:
-            key = _renamed(self._space.locals.message_keys[message], naming.names)
+            key = _image(self._space.locals.message_keys[message], naming.names)
             found = naming.messages[message] = self._messages.setdefault(key, len(self._messages))
-            self.guards |= (COPIES + 1) << found * WIDTH
         return found
 
 
-def _renamed(key: Any, names: Mapping[NodeId, NodeId]) -> Any:
-    """Give the names in a value's key to other nodes.
+def _swapped(frozen: Any, names: Mapping[NodeId, NodeId]) -> Any:
+    """Rename the nodes in a frozen value.
 
     Examples
     --------
-    >>> _renamed((list, "a", (1, "b")), {"a": "b", "b": "a"}) == (list, "b", (1, "a"))
+    >>> _swapped((list, "a", (tuple, 1, "b")), {"a": "b", "b": "a"}) == (list, "b", (tuple, 1, "a"))
     True
     """
-    if type(key) is str:
-        return names.get(key, key)
-    if type(key) is tuple:
-        return tuple(_renamed(each, names) for each in key)
-    return frozenset(_renamed(each, names) for each in key) if type(key) is frozenset else key
+    if type(frozen) is str:
+        return names.get(frozen, frozen)
+    return (
+        type(frozen)(_swapped(each, names) for each in frozen)
+        if type(frozen) in (tuple, frozenset)
+        else frozen
+    )
+
+
+def _image(frozen: Any, names: Mapping[NodeId, NodeId]) -> Any:
+    """Rename the nodes, and forget the order of dicts: one made from `ctx.peers` is in the same order under every naming."""
+    if type(frozen) is not tuple:
+        return _swapped(frozen, names)
+    parts = tuple(_image(each, names) for each in frozen)
+    return (dict, frozenset(zip(parts[1::2], parts[2::2], strict=True))) if parts[:1] == (dict,) else parts

@@ -1,177 +1,197 @@
-"""Nodes that go one way: events in a row, and what comes of them.
+"""One order of events, and the state that it leads to.
 
-An event is the number of a message that arrives, or a pair: `("again", message)` arrives and will once more, `("lose",
-message)`, `("ring", timer)`, `("tell", number)`, `CRASH`. Where time passes, `("wait", seconds)` happens to node -1.
-
-Law: the same events come to the same state, whoever lets them happen.
+Law: the same events lead to the same state, in every `Space` of the same problem and model that numbers messages alike.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Final
 
-from agentflow.model_checker.local_states import CRASH, WAKE, Move
-from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, Place, Space, with_one_less
+from agentflow.model_checker.local_states import START, Action
+from agentflow.model_checker.space import (
+    COPIES_LEFT,
+    CRASHES_LEFT,
+    RINGS_LEFT,
+    Event,
+    Space,
+    cuttable,
+    with_one_less,
+)
 
 __all__ = ["Way", "follow", "senders"]
 
+MOST_RINGS: Final = 100
+"""Timers after which a wait ends early."""
+
 
 class Way:
-    """A way through the states, from their beginning.
+    """A path through the states, from their beginning.
+
+    Parameters
+    ----------
+    events : iterable of Event
+        Its `start` events choose the draws of `on_start`; the others are ignored.
 
     Attributes
     ----------
     place : Place
         Where it has come to.
-    flying : list of int
-        The messages under way, the oldest first.
-    events : list
-        Each event with the node that it happened to.
+    flying, sent_at : list
+        The messages under way, the oldest first, and when each was sent.
+    sent : list of int
+        What the last event has sent.
     complaint : str
         What is wrong with the last state.
-    now : float
-        The time, where it passes.
+    draws : list of list
+        The random draws of each node so far.
+    moves : int
+        How many callbacks have run.
     """
 
-    def __init__(self, space: Space) -> None:
-        self.space = space
-        self.place: Place = space.start
+    def __init__(self, space: Space, events: Iterable[Event] = ()) -> None:
+        self.space, self.place = space, space.before_start
+        self.events = [each for each in events if each.kind == "start"]
         self.flying: list[int] = []
-        self.events: list[tuple[int, Any]] = []
-        self.complaint = ""
-        self.now = 0.0
         self.sent_at: list[float] = []
-        """When each message under way was sent."""
-        for move in space.first:
-            self._send(move)
-            self.complaint = self.complaint or move.complaint
+        self.sent: list[int] = []
+        self.draws: list[list[float]] = [[] for _ in space.names]
+        self.complaint, self.now, self.moves = "", 0.0, 0
+        self._tails: list[tuple[int, ...]] = [()] * space.size
+        branches = {each.node: each.branch for each in self.events}
+        for node in range(space.size):
+            self._move(node, START, branches.get(node, 0))
         self._look()
-
-    def _look(self) -> None:
-        space = self.space
-        if not self.complaint:
-            known = space.complaints.get(self.place)
-            if known is None or space.reads_messages or self.now:
-                net = 0
-                for message in self.flying:
-                    net = space.add(net, space.one(message))
-                known = space.complaint(self.place, net, self.now)
-            self.complaint = known
-
-    def _send(self, move: Move) -> None:
-        self.flying += move.sent
-        self.sent_at += [self.now] * len(move.sent)
-
-    def _land(self, message: int) -> None:
-        at = self.flying.index(message)
-        del self.flying[at], self.sent_at[at]
 
     def ready(self) -> list[int]:
         """Return the messages that may arrive next, the oldest first."""
-        if not self.space.is_fifo:
+        if not self.space.problem.fifo:
             return self.flying
         local, first = self.space.locals, dict[tuple[int, int], int]()
         for message in self.flying:
             first.setdefault((local.comes_from[message], local.goes_to[message]), message)
         return list(first.values())
 
-    def happen(self, node: int, event: Any) -> None:
-        """Let something happen to a node that can."""
-        space, place = self.space, self.place
-        self.events.append((node, event))
-        what = event
-        if type(event) is int:
-            self._land(event)
-        elif event[0] == "wait":
-            self._wait(event[1])
-            return
-        elif event[0] == "lose":
-            self._land(event[1])
-            self._look()
-            return
-        elif event[0] == "again":
-            what = event[1]
-            place = with_one_less(place, COPIES_LEFT)
-        elif event[0] == "tell":
-            place = space.told(place, event[1])
-        else:
-            place = space.spent(place, event)
-        self._move(place, node, what)
+    def unsent(self, node: int) -> tuple[int, ...]:
+        """Return the last messages of a node that a crash could cut off."""
+        return cuttable(self._tails[node], self.flying)
 
-    def _move(self, place: Place, node: int, what: Any) -> None:
-        space = self.space
-        move = space.locals.move(place[node], what, self.now)
-        if move is None:
-            move = Move(place[node])
-        self.place = space.after(place, node, move)
-        self._send(move)
-        self.complaint = move.complaint
+    def next_ring(self) -> tuple[float, int]:
+        """Return when the next timer is due, and its node."""
+        return min((self.space.locals.deadline(self.place[node])[0], node) for node in range(self.space.size))
+
+    def can(self, event: Event) -> bool:
+        """Whether an event may happen next."""
+        space, place, (node, kind, what, _) = self.space, self.place, event
+        if kind in ("deliver", "duplicate"):
+            return what in self.ready() and (kind == "deliver" or place[COPIES_LEFT] > 0)
+        if kind in ("crash", "stop"):
+            is_up = space.locals.is_up(place[node])
+            return is_up and place[CRASHES_LEFT] > 0 and (what or 0) <= len(self.unsent(node))
+        if kind == "restart":
+            return not space.locals.is_up(place[node])
+        if kind == "wait":
+            return not what or not self.sent_at or self.sent_at[0] + space.latency > self.now
+        if kind == "lose":
+            return what in self.flying
+        return what in space.untold(place) if kind == "tell" else (kind, what) in space.rings(place, node)
+
+    def happen(self, event: Event) -> None:
+        """Take an event that `can` happen."""
+        node, kind, what, branch = event
+        self.events.append(event)
+        self.sent = []
+        if kind == "deliver":
+            self._remove(self.flying.index(what))
+            self._move(node, what, branch)
+        elif kind == "duplicate":
+            self.place = with_one_less(self.place, COPIES_LEFT)
+            self._move(node, what, branch)
+        elif kind == "lose":
+            self._remove(self.flying.index(what))
+        elif kind == "wait":
+            self._wait(what, branch)
+        else:
+            if kind in ("crash", "stop"):
+                for message in self._tails[node][len(self._tails[node]) - (what or 0) :]:
+                    self._remove(len(self.flying) - 1 - self.flying[::-1].index(message))
+                what = None
+            self.place = self.space.spent(self.place, node, (kind, what))
+            self._move(node, (kind, what), branch)
         self._look()
 
-    def _wait(self, seconds: float) -> None:
-        """Let time pass, and every timer ring that is due, until a message under way cannot be late any longer."""
+    def _remove(self, at: int) -> None:
+        del self.flying[at], self.sent_at[at]
+
+    def _move(self, node: int, given: int | Action, branch: int) -> None:
+        moves = self.space.locals.moves(self.place[node], given, self.now)
+        move = moves[branch % len(moves)]
+        self.place = self.space.after(self.place, node, move)
+        self.moves += 1
+        self._tails[node] = move.sent
+        if move.sent:
+            self.sent += move.sent
+            self.flying += move.sent
+            self.sent_at += [self.now] * len(move.sent)
+        if move.draws:
+            self.draws[node] += move.draws
+        self.complaint = self.complaint or move.complaint
+
+    def _look(self) -> None:
+        if not self.complaint:
+            self.complaint = self.space.invariants.complaint(self.place, self.flying, self.now)
+
+    def _wait(self, seconds: float, branch: int) -> None:
+        """Let time pass and timers ring, until a message must arrive or no timeout is left."""
         begun, end = self.now, self.now + seconds
-        while not self.complaint:
+        for count in range(MOST_RINGS + 1):
             if self.sent_at:
                 end = min(end, self.sent_at[0] + self.space.latency)
             due, node = self.next_ring()
             if due > end:
                 break
+            if due > self.now and (count >= MOST_RINGS - self.space.size or not self.place[RINGS_LEFT]):
+                end = max(self.now, math.nextafter(due, 0))
+                break
+            if due > self.now and self.place[RINGS_LEFT] > 0:
+                self.place = with_one_less(self.place, RINGS_LEFT)
             self.now = max(self.now, due)
-            self._move(self.place, node, WAKE)
+            self._move(node, ("ring", self.space.locals.deadline(self.place[node])[1]), branch >> count % 16)
+            self._look()
+            if self.complaint:
+                end = self.now
+                break
         self.now = max(self.now, end)
-        self.events[-1] = (-1, ("wait", self.now - begun))
-        self._look()
-
-    def next_ring(self) -> tuple[float, int]:
-        """Say when the next timer is due, and whose it is."""
-        lives = self.space.locals.lives
-        return min((lives[self.place[node]].machine.deadline, node) for node in range(self.space.size))
-
-    def can(self, node: int, event: Any) -> bool:
-        """Whether something may happen next."""
-        space, place = self.space, self.place
-        if type(event) is int:
-            return event in self.ready()
-        if event is CRASH:
-            return place[CRASHES_LEFT] > 0
-        kind, detail = event
-        if kind == "wait":
-            return not self.sent_at or self.sent_at[0] + space.latency > self.now
-        if kind == "lose":
-            return detail in self.flying
-        if kind == "again":
-            return place[COPIES_LEFT] > 0 and detail in self.ready()
-        if kind == "tell":
-            return detail in space.untold(place)
-        return event in space.rings(place, node)
+        if self.now < begun + seconds:
+            length = self.now - begun
+            is_exact = begun + length == self.now
+            self.events[-1] = Event(-1, "wait", length if is_exact else seconds, branch)
 
 
-def follow(space: Space, events: Iterable[tuple[int, Any]]) -> Way:
-    """Let events happen in this order, without those that cannot, until something is wrong."""
-    way = Way(space)
-    for node, event in events:
+def follow(space: Space, events: Sequence[Event]) -> Way:
+    """Take the events that can happen, in this order, until a property is violated."""
+    way = Way(space, events)
+    for event in events:
         if way.complaint:
             break
-        if way.can(node, event):
-            way.happen(node, event)
+        if event.kind != "start" and way.can(event):
+            way.happen(event)
     return way
 
 
-def senders(space: Space, events: Sequence[tuple[int, Any]]) -> list[int]:
-    """Say for each event which of them sent the message that it is about; -1 if none did."""
-    way = Way(space)
+def senders(space: Space, events: Sequence[Event]) -> list[int]:
+    """Return for each event the index of the one that sent its message; -1 if there is none."""
+    way = Way(space, events)
     origin: dict[int, list[int]] = {}
-    for message in way.flying:
+    for message in way.sent:
         origin.setdefault(message, []).append(-1)
     found = []
-    for at, (node, event) in enumerate(events):
-        kind, message = ("", event) if type(event) is int else event
-        known = origin[message] if kind in ("", "again", "lose") else None
-        found.append(-1 if known is None else known[0] if kind == "again" else known.pop(0))
-        left = len(way.flying) - (kind in ("", "lose"))
-        way.happen(node, event)
-        for sent in way.flying[left:]:
-            origin.setdefault(sent, []).append(at)
+    for at, event in enumerate(events):
+        known = origin[event.what] if event.kind in ("deliver", "duplicate", "lose") else None
+        found.append(-1 if known is None else known[0] if event.kind == "duplicate" else known.pop(0))
+        if event.kind != "start":
+            way.happen(event)
+            for message in way.sent:
+                origin.setdefault(message, []).append(at)
     return found

@@ -35,7 +35,7 @@ def exploration_html(found: Exploration) -> str:
     first, *rest = found.explanation.splitlines()
     more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
     if found:
-        return block(f"<p>{'✓' if found.is_complete else 'Incomplete:'} {escape(first)}</p>{more}")
+        return block(f"<p>{'✓ ' if found.is_complete else ''}{escape(first)}</p>{more}")
     steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
     verdict = violation_of(found.sim)
     has_raised = verdict is not None and getattr(verdict.first_bad, "kind", "") == "error"

@@ -6,6 +6,7 @@ Law: a property that raises is an error of its author, and never passes for an a
 from __future__ import annotations
 
 import bisect
+import math
 from collections.abc import Iterable
 
 from agentflow.check import Property, Verdict
@@ -37,6 +38,7 @@ class Watching:
         self._world = world
         self._states = States(world)
         self._held = 0
+        self._looked_at = math.inf
         self.asking = Asking(properties)
         self._error: Exception | None = None
 
@@ -50,6 +52,7 @@ class Watching:
             self.asking.disturb(self._world.driver.now, "when messages that were held went on")
         self._held = held
         state = self._states.state()
+        self._looked_at = state.now
         try:
             self.asking.look(state, records)
         except InvalidConfig as error:
@@ -74,6 +77,8 @@ class Watching:
             raise self._error
         world = self._world
         self.look()
+        if world.driver.now > self._looked_at:  # a property may read `state.now`
+            self.asking.look(self._states.state(), ())
         end = End(self._states.state(), still_broken(world), waits_of(world), wires_told(world), self._last)
         return self.asking.finish(end)
 

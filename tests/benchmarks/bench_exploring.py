@@ -7,6 +7,7 @@ Three nodes with the textbook Paxos, two proposals, one crash, one message that 
 * states: different states of all nodes and messages that the complete search looks at.
 * orders: random orders of up to 250 events.
 * found: the time until the Paxos that forgets its promises in a crash is broken, and the steps that are left.
+* proved: the time to prove the Paxos register of Stateright's examples linearizable, with two writes and two reads.
 * messages: delivered in a simulation of five nodes that answer whatever they hear.
 """
 
@@ -14,12 +15,15 @@ from __future__ import annotations
 
 import argparse
 import time
+from typing import Any
 
 import agentflow as af
 from agentflow.core.context import Context
 from agentflow.labs import algorithms
 from agentflow.model_checker.complete_search import search
+from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.random_walks import wander
+from agentflow.model_checker.search_result import Limits
 from agentflow.model_checker.space import Space
 
 
@@ -33,6 +37,60 @@ class Answers:
     def on_message(self, msg: int, source: str, ctx: Context) -> None:
         """Count on."""
         ctx.reply(msg + 1)
+
+
+class StaterightPaxos:
+    """The Paxos register of Stateright's examples: a server's user writes, and then reads."""
+
+    def on_start(self, ctx: Context) -> None:
+        """Begin with nothing promised."""
+        self.ballot, self.proposal, self.accepted, self.is_decided = (0, ""), None, None, False
+        self.prepares: dict[str, Any] = {}
+        self.accepts: set[str] = set()
+
+    def on_local(self, msg: Any, ctx: Context) -> None:
+        """Propose a value, or read the one that was decided."""
+        if self.is_decided:
+            if msg == "read":
+                ctx.reply(self.accepted[1][2])
+        elif msg != "read" and self.proposal is None:
+            self.proposal, self.ballot = (ctx.request, ctx.id, msg[1]), (self.ballot[0] + 1, ctx.id)
+            self.prepares, self.accepts = {ctx.id: self.accepted}, set()
+            ctx.broadcast(("prepare", self.ballot, None))
+
+    def on_message(self, msg: Any, source: str, ctx: Context) -> None:
+        """Take a step of the protocol."""
+        kind, ballot, detail = msg
+        if self.is_decided:
+            return
+        if kind == "prepare" and self.ballot < ballot:
+            self.ballot = ballot
+            ctx.reply(("prepared", ballot, self.accepted))
+        elif kind == "prepared" and ballot == self.ballot:
+            self.prepares[source] = detail
+            if len(self.prepares) == 2:
+                self.proposal = max(filter(None, self.prepares.values()), default=(0, self.proposal))[1]
+                self.accepted = (ballot, self.proposal)
+                self.accepts.add(ctx.id)
+                ctx.broadcast(("accept", ballot, self.proposal))
+        elif kind == "accept" and self.ballot <= ballot:
+            self.ballot, self.accepted = ballot, (ballot, detail)
+            ctx.reply(("accepted", ballot, None))
+        elif kind == "accepted" and ballot == self.ballot:
+            self.accepts.add(source)
+            if len(self.accepts) == 2:
+                ctx.broadcast(("decided", ballot, self.proposal))
+                self.decide(ctx)
+        elif kind == "decided":
+            self.ballot, self.accepted = ballot, (ballot, detail)
+            self.decide(ctx)
+
+    def decide(self, ctx: Context) -> None:
+        """Note the decision, and answer the write if it was this node's."""
+        self.is_decided = True
+        request, node, _ = self.accepted[1]
+        if node == ctx.id:
+            ctx.reply("ok", to=request)
 
 
 def own_messages() -> float:
@@ -56,11 +114,11 @@ def main() -> None:
     tells = [("a", "x"), ("b", "y")]
 
     begun = time.process_time()
-    looked = search(Space(nodes, tells, crash=1, duplicate=1), states=given.states)
+    looked = search(Space(Problem(nodes, tells, crash=1, duplicate=1)), Limits(states=given.states))
     spent = time.process_time() - begun
     print(f"states   {looked.states / spent:10,.0f} a second ({looked.states:,} up to depth {looked.depth})")
 
-    space, count, events = Space(nodes, tells, crash=1, duplicate=1), 3_000, 0
+    space, count, events = Space(Problem(nodes, tells, crash=1, duplicate=1)), 3_000, 0
     begun = time.process_time()
     for number in range(count):
         events += len(wander(space, str(number)).events)
@@ -71,6 +129,11 @@ def main() -> None:
     begun = time.process_time()
     found = af.explore(dict.fromkeys("abc", lesson.node), tells, crash=1, seconds=300)
     print(f"found    {time.process_time() - begun:10.2f} s ({len(found.steps)} steps)")
+
+    do = [("a", ("write", "x")), ("b", ("write", "y")), ("b", "read"), ("c", "read")]
+    begun = time.process_time()
+    found = af.explore(dict.fromkeys("abc", StaterightPaxos), do, [af.linearizable("register")], seconds=60)
+    print(f"proved   {time.process_time() - begun:10.2f} s ({found})")
 
     print(f"messages {own_messages():10,.0f} a second")
 

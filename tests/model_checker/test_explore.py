@@ -286,6 +286,7 @@ def test_what_is_wrong_at_a_later_time_is_not_blamed_on_the_beginning():
     found = af.explore({"server": LockServer}, never=lambda state: state.now >= 2)
     assert [step.kind for step in found.steps] == ["wait"]
     assert found.sim.now >= 2
+    assert "it came about at t=" in found.sim.check().explanation
 
 
 class Impatient:
@@ -605,4 +606,5 @@ class Newest:
 def test_a_reader_that_finds_what_the_next_one_does_not_is_met_before_every_state_is_looked_at():
     do = [("a", ("write", 1)), ("b", "read"), ("c", "read")]
     found = af.explore(dict.fromkeys("abc", Newest), do, [af.linearizable("register")], seconds=60)
-    assert (len(found.steps), found.states) == (12, 0)
+    assert len(found.steps) == 12
+    assert found.states < 25_000, "a random order has found it, after the first short search"

@@ -154,14 +154,17 @@ class StudentProcess:
     def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Place, Any]:
         """Begin a life of a node; return where it is and what it did."""
         self._last += 1
-        event = dumps_here((ctx.id, ctx.peers, life, ctx.now, ctx.random.getstate(), stable))
+        now, rng = ctx._for_proxy()
+        event = dumps_here((ctx.id, ctx.peers, life, now, rng.getstate(), stable))
         return _Place(self._last, self._forgotten, None, event), self._ask("advance", self._last, [event])
 
     def call(
         self, place: _Place, kind: str, args: tuple[Any, ...], ctx: Context | None
     ) -> tuple[_Place, Any]:
         """Call a callback of a node; return where it is then and what it did."""
-        event = dumps_here((kind, args, None if ctx is None else (ctx.now, ctx.peers, ctx._timers)))
+        event = dumps_here(
+            (kind, args, None if ctx is None else (ctx._for_proxy()[0], ctx.peers, ctx._timers))
+        )
         number, place.number = place.number, None
         events = [event]
         if number is None:  # a copy has taken the node further

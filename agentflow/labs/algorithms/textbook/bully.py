@@ -13,9 +13,15 @@ class Bully:
     def on_start(self, ctx):
         self.leader = None
 
-    def on_recover(self, ctx):  # the others may follow a smaller node since
-        self.leader = None
+    def on_recover(self, ctx):  # a smaller node may lead by now, and must stop first
+        for node in ctx.peers:
+            if node < ctx.id:
+                ctx.send(node, {"type": "HALT"})
         self.elect(ctx)
+
+    def on_HALT(self, msg, source, ctx):
+        self.leader = None
+        self.on_ALIVE(msg, source, ctx)
 
     def on_local(self, msg, ctx):  # my user misses a leader
         self.elect(ctx)
@@ -92,7 +98,7 @@ class AnswersAlone(Bully):
 @bully.rule(
     "who comes back elects",
     "The greatest node has forgotten that it leads, and nobody tells it.",
-    faults={"crash": 1},
+    faults={"crash": 1, "downtime": False},
     properties=[all_follow_the_greatest],
 )
 class ComesBackSilently(Bully):

@@ -1,0 +1,247 @@
+"""Checks that callbacks are functions of a node's state, by running them again under observation.
+
+The search runs each transition once and remembers it. That is right only if a callback reads nothing outside its node,
+changes nothing there, and does not depend on the order of a set.
+
+Law: a call into C counts as harmless only if it is known to be.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from types import FrameType, ModuleType
+from typing import Any, Final
+
+from agentflow.check.common_things import SHARING, CommonThings, sharing_message
+from agentflow.global_generators import global_generator
+from agentflow.model_checker.frozen import ThawedSet
+from agentflow.model_checker.local_states import Action, Move
+from agentflow.model_checker.node_runner import Outcome
+from agentflow.model_checker.problem import users_line
+from agentflow.model_checker.space import Space
+from agentflow.simulation.quiet import quietly
+
+__all__ = ["Audit"]
+
+_PURE_MODULES: Final = frozenset(
+    [
+        "abc",
+        "array",
+        "binascii",
+        "bisect",
+        "blake2",
+        "builtins",
+        "cmath",
+        "codecs",
+        "collections",
+        "contextvars",
+        "copyreg",
+        "datetime",
+        "decimal",
+        "functools",
+        "hashlib",
+        "heapq",
+        "itertools",
+        "json",
+        "math",
+        "md5",
+        "msgspec",
+        "numpy",
+        "operator",
+        "pandas",
+        "pickle",
+        "re",
+        "sha1",
+        "sha2",
+        "sha256",
+        "sha3",
+        "sha512",
+        "sre",
+        "statistics",
+        "string",
+        "struct",
+        "types",
+        "typing",
+        "unicodedata",
+        "warnings",
+        "weakref",
+        "zlib",
+    ]
+)
+_IMPURE: Final = frozenset({"id", "input", "now", "open", "today", "utcnow"})
+_HARMLESS: Final = frozenset({"_getframe", "exc_info", "exception", "getrecursionlimit", "intern", "sleep"})
+_NOT_THE_NODES: Final = frozenset(
+    {"importlib", "_frozen_importlib", "ipykernel", "logging", "pprint", "warnings"}
+)
+"""Packages that read clocks and take locks for themselves, without telling the caller."""
+
+EARLIEST: Final = 200
+"""States that are checked first and backwards, so that shared state is not changed in the same order again."""
+
+SMALL: Final = 2_000
+"""Up to this size, shared state is compared after every callback."""
+
+
+class Audit:
+    """Runs the known transitions of a space again, and notes obstacles with its observer.
+
+    Attributes
+    ----------
+    complaint : str
+        Set if the nodes communicate through shared state; then no result of the search means anything.
+    """
+
+    def __init__(self, space: Space) -> None:
+        self._space, self._obstacles = space, space.observer.obstacles
+        self.complaint = ""
+        self._changed: dict[str, str] = {}
+        self._differs = ""
+        self._iterated = ""
+
+    def run(self, is_over: Callable[[], bool]) -> None:
+        """Check the transitions until `is_over()`."""
+        space = self._space
+        self._note_changes()
+        kinds = {
+            type(space.locals.node(move.state)) for move in space.starts[0] if space.locals.is_up(move.state)
+        }
+        again = [CommonThings(kind, has_globals=False) for kind in kinds]
+        is_small = sum(things.size for things in space.common) <= SMALL
+        numpy_before, keeps_changing = _numpy_state(), False
+        with quietly():
+            for state, given, now, moves in self._transitions():
+                if is_over():
+                    self._obstacles["the time ran out while the callbacks were checked; raise seconds="] = (
+                        None
+                    )
+                    break
+                self._check(state, given, now, moves)
+                if is_small:
+                    self._note_changes()
+                    keeps_changing = keeps_changing or any(things.changed() for things in again)
+        if _numpy_state() != numpy_before:
+            self._obstacles["a callback draws from numpy.random; use ctx.random"] = None
+        self._note_changes()
+        for name, message in self._changed.items():
+            self._obstacles[f"the nodes share and change {name!r}"] = None
+            if self._differs or keeps_changing or any(things.changed() for things in again):
+                self.complaint = f"{SHARING}: {message}"
+        if self._differs and not self._obstacles:
+            self._obstacles[f"{self._differs} gave two results from one state"] = None
+
+    def _transitions(self) -> Iterator[tuple[int, int | Action, float, tuple[Move, ...]]]:
+        states = list(enumerate(self._space.locals.known))
+        for state, known in (*reversed(states[:EARLIEST]), *states[EARLIEST:]):
+            for name, moves in reversed(known.items()):
+                given, now = name[:2] if isinstance(name, tuple) and len(name) == 3 else (name, 0.0)
+                if not any(move.complaint for move in moves):
+                    yield state, given, now, moves
+
+    def _note_changes(self) -> None:
+        for things in self._space.common:
+            if name := things.changed():
+                self._changed.setdefault(name, sharing_message(things, name))
+
+    def _check(self, state: int, given: int | Action, now: float, moves: tuple[Move, ...]) -> None:
+        local = self._space.locals
+        known = [
+            Outcome(
+                local.lives[move.state],
+                tuple(local.message_keys[each][1:] for each in move.sent),
+                move.answers,
+            )
+            for move in moves
+        ]
+        with self._profiled():
+            outcomes = local.run(state, given, now)
+        if _results(outcomes) != _results(known):
+            what = repr(local.messages[given].message) if isinstance(given, int) else f"a {given[0]}"
+            self._differs = self._differs or f"{local.names[local.lives[state].node]}'s handling of {what}"
+            return
+        if not _has_set(local.lives[state].value):
+            return
+        for is_reversed in (False, True):
+            self._iterated = ""
+            local.runner.set_type = self._sorted_set(is_reversed)
+            try:
+                outcomes = local.run(state, given, now)
+            finally:
+                local.runner.set_type = set
+            if not self._iterated:
+                return
+            if _results(outcomes) != _results(known):
+                self._obstacles[f"{self._iterated} depends on the order of a set; use sorted()"] = None
+
+    def _sorted_set(self, is_reversed: bool) -> type[ThawedSet]:
+        audit = self
+
+        class SortedSet(ThawedSet):
+            def __iter__(self) -> Iterator[Any]:
+                if len(self) > 1:
+                    audit._iterated = users_line()
+                return iter(sorted(super().__iter__(), key=repr, reverse=is_reversed))
+
+            def pop(self) -> Any:
+                for first in self:
+                    self.remove(first)
+                    return first
+                return super().pop()
+
+        return SortedSet
+
+    @contextlib.contextmanager
+    def _profiled(self) -> Iterator[None]:
+        before = sys.getprofile()
+        sys.setprofile(self._observe)
+        try:
+            yield
+        finally:
+            # What cProfile installs is not callable, and is installed again by its own method.
+            sys.setprofile(before) if before is None or callable(before) else before.enable()
+
+    def _observe(self, frame: FrameType, event: str, function: Any) -> None:
+        if event != "c_call":
+            return
+        owner, name = function.__self__, function.__name__
+        if isinstance(owner, ModuleType):
+            module = owner.__name__
+        else:
+            kinds = (owner if isinstance(owner, type) else type(owner)).__mro__
+            module = next((kind.__module__ for kind in reversed(kinds) if name in vars(kind)), "builtins")
+        module = module.partition(".")[0].lstrip("_")
+        is_pure = (module in _PURE_MODULES and name not in _IMPURE) or name in _HARMLESS
+        if not is_pure and _is_the_nodes(frame):
+            self._obstacles[f"{users_line()} calls {module}.{name}; use ctx.now and ctx.random"] = None
+
+
+def _is_the_nodes(frame: FrameType | None) -> bool:
+    """Whether a call was made for the node's own code, and not for agentflow, logging or printing."""
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        package = module.partition(".")[0]
+        if package in _NOT_THE_NODES or (package == "agentflow" and ".algorithms." not in module):
+            return False
+        if package not in sys.stdlib_module_names and package not in _PURE_MODULES:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def _results(outcomes: list[Outcome]) -> set[Any]:
+    """Return what counts of outcomes: messages to different nodes may be sent in any order."""
+    return {
+        (each.life, tuple(sorted(each.sent, key=lambda sent: sent[0])), each.answers) for each in outcomes
+    }
+
+
+def _has_set(frozen: Any) -> bool:
+    return frozen is set or (type(frozen) is tuple and any(map(_has_set, frozen)))
+
+
+def _numpy_state() -> bytes:
+    if "numpy.random" not in sys.modules:
+        return b""
+    _, keys, position, *_ = global_generator("numpy.random").get_state()
+    return bytes(keys.tobytes() + str(position).encode())

@@ -1,0 +1,85 @@
+"""Runs a few real simulations within the budgets of a search, before its result is called a proof.
+
+Law: nothing here uses the search's own model of the nodes.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from typing import Final
+
+from agentflow.check.decisions import DECISIONS
+from agentflow.check.verdict import Verdict
+from agentflow.core.callbacks import CallbackMachine
+from agentflow.model_checker.counterexample import new_simulation
+from agentflow.model_checker.space import Space
+from agentflow.simulation.quiet import quietly
+from agentflow.simulation.simulation import Simulation
+from agentflow.transport.network import Network
+
+__all__ = ["cross_check", "random_simulation"]
+
+RUNS: Final = 5
+EVENTS: Final = 100
+
+
+def cross_check(space: Space) -> tuple[Simulation, Verdict] | None:
+    """Return a simulation that violates a property, with its verdict; None if there is none among a few."""
+    decisions = [name for name, each in DECISIONS.items() if each in space.problem.properties]
+    with quietly():
+        for run in range(RUNS):
+            sim = random_simulation(space, space.problem.seed + run)
+            if (verdict := sim.check(decisions=decisions)).is_violated:
+                return sim, verdict
+    return None
+
+
+def random_simulation(space: Space, seed: int) -> Simulation:
+    """Return a run with requests and faults at random moments, within the problem's budgets."""
+    problem, rng = space.problem, random.Random(f"{seed}/cross-check")
+    slowest = rng.choice((10, 1000))
+    network = Network(latency_ms=slowest if problem.fifo else (1, slowest))
+    sim = new_simulation(space, seed, network)
+    driver, tells = sim._world.driver, list(problem.tells)
+    crashes, copies, losses = problem.crash, problem.duplicate, problem.lose
+    rings = math.inf if problem.timeouts is None else problem.timeouts
+    sim._world.start_nodes()
+    for _ in range(EVENTS):
+        pending, name, draw = driver.pending(), rng.choice(space.names), rng.random()
+        deadline, count = _next_timers(sim)
+        is_timer = deadline <= (pending[0][0] if pending else math.inf)
+        is_stuck = is_timer and (deadline == math.inf or count > rings)
+        if sim._world.host.busy:
+            sim.step()
+        elif sim.node(name) is None and draw < 0.5:
+            sim.restart(name)
+        elif crashes and draw < 0.1 and sim.node(name) is not None:
+            crashes -= 1
+            sim.kill(name)
+            if not problem.downtime:
+                sim.restart(name)
+        elif pending and copies and not problem.fifo and draw < 0.2:
+            copies -= 1
+            sim.duplicate(pending[0][1].message)
+        elif pending and losses and draw < 0.3:
+            losses -= 1
+            sim.drop(pending[0][1].message)
+        elif tells and (is_stuck or draw < 0.6):
+            node = rng.choice(tells)[0]
+            if sim.node(node) is not None:
+                sim.tell(*tells.pop([each[0] for each in tells].index(node)))
+        elif is_stuck:
+            break
+        else:
+            rings -= count * is_timer
+            sim.step()
+    return sim
+
+
+def _next_timers(sim: Simulation) -> tuple[float, int]:
+    """Return when the next timers are due, and how many."""
+    machines = (sim._world.host.machine(name) for name in sim._world.nodes)
+    due = [at for each in machines if isinstance(each, CallbackMachine) for at in each.ctx._timers.values()]
+    first = min(due, default=math.inf)
+    return first, due.count(first)

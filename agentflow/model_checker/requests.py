@@ -1,0 +1,88 @@
+"""What users have asked and were answered, as one number for each history.
+
+Law: the requests of one node keep their order. The order between nodes is kept only if a property can see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+from agentflow.check.state import Asked
+from agentflow.ids import NodeId
+from agentflow.model_checker.frozen import Freezer, Frozen
+
+__all__ = ["TOLD", "Requests"]
+
+TOLD: Final = ("told",)
+"""Stands for the request itself among its answers."""
+
+Entries: TypeAlias = tuple[tuple[int, Frozen], ...]
+
+
+class Requests:
+    """The histories of requests and answers; number 0 is the empty one.
+
+    Attributes
+    ----------
+    users : list of int
+        For each request, the node whose user makes it.
+    untold : list of tuple
+        For each history, the requests that may come next.
+    answered : list of int
+        For each history, the number of its answers.
+    """
+
+    def __init__(
+        self,
+        tells: Sequence[tuple[NodeId, Any]],
+        names: Sequence[NodeId],
+        freezer: Freezer,
+        *,
+        is_ordered: bool,
+    ) -> None:
+        self._tells, self._freezer, self._is_ordered = tells, freezer, is_ordered
+        self.users = [names.index(node) for node, _ in tells]
+        self.untold: list[tuple[int, ...]] = []
+        self.answered: list[int] = []
+        self._histories: list[Entries] = []
+        self._numbers: dict[Entries, int] = {}
+        self._next: dict[tuple[int, Entries], int] = {}
+        self._asked: dict[int, tuple[Asked, ...]] = {}
+        self._number(())
+
+    def after(self, history: int, entries: Entries) -> int:
+        """Return a history with more entries: pairs of a request and `TOLD` or an answer."""
+        found = self._next.get((history, entries))
+        if found is None:
+            found = self._next[history, entries] = self._number((*self._histories[history], *entries))
+        return found
+
+    def asked(self, history: int) -> tuple[Asked, ...]:
+        """Return a history as properties see it."""
+        if history not in self._asked:
+            told: dict[int, Asked] = {}
+            for at, (number, answer) in enumerate(self._histories[history]):
+                if answer is TOLD:
+                    told[number] = Asked(*self._tells[number], began=at)
+                elif (asked := told.get(number)) is not None:
+                    answers = (*asked.answers, self._freezer.thaw(answer))
+                    ended = at if asked.ended < 0 else asked.ended
+                    told[number] = Asked(asked.node, asked.message, answers, asked.began, ended)
+            self._asked[history] = tuple(told.values())
+        return self._asked[history]
+
+    def _number(self, entries: Entries) -> int:
+        if not self._is_ordered:
+            entries = tuple(sorted(entries, key=lambda each: each[0]))
+        found = self._numbers.setdefault(entries, len(self._histories))
+        if found == len(self._histories):
+            self._histories.append(entries)
+            told = {number for number, answer in entries if answer is TOLD}
+            heads: dict[int, int] = {}
+            for number, user in enumerate(self.users):
+                if number not in told:
+                    heads.setdefault(user, number)
+            self.untold.append(tuple(heads.values()))
+            self.answered.append(len(entries) - len(told))
+        return found
