@@ -60,6 +60,8 @@ def stopped_at() -> str:
 class Output(io.TextIOBase):
     """What the student's code prints, up to a limit of characters."""
 
+    encoding = "utf-8"
+
     def __init__(self, limit: int) -> None:
         self._limit = self._room = limit
         self._text: list[str] = []

@@ -122,6 +122,17 @@ def test_what_a_callback_may_not_do_fails_the_test_and_says_why(node, reason, sh
         assert "in do, line " in found.hint, "the student's own line"
 
 
+class Encodes(Echo):
+    def do(self, ctx):
+        assert "é".encode(sys.stdout.encoding) == b"\xc3\xa9"
+
+
+def test_the_output_of_a_student_has_an_encoding(shared):
+    shared.open().take(Encodes)
+    found = shared.outcome(Test("answers", answers), [1], "answers")
+    assert found.passed, found.hint
+
+
 class EndsTheProcess(Echo):
     def do(self, ctx):
         os._exit(3)

@@ -59,7 +59,7 @@ def _late_receiver(node: Any, seed: int) -> None:
     sim.run_for(1)
     time = sim.node("b").time
     assert time >= sent, (
-        f"a sent at time {sent} what arrived at b at time {time}: the message can tell b the time"
+        f"a sent a message at time {sent}, but b received it at time {time}: the message can tell b the time"
     )
     assert time > sent, f"sending and arrival both have the time {time}: the arrival is an event of its own"
 
