@@ -15,7 +15,8 @@ The other modules: `trace` records everything once; `nemesis` plans faults from 
 notices messages that cause one another without end, and `flood` those that multiply; `loops`, `wakeup` and `wait`
 connect threads and event loops; `busy_polling` keeps a loop awake between messages that come quickly.
 
-`callback_guard` stops a user's callback that does not return: the `watchdog` thread samples it, and `slow_call` decides.
+`callback_guard` stops a user's callback that does not return: the `watchdog` thread samples it (`thread_stacks`), and
+`slow_call` decides.
 `class_warnings` finds callbacks that are misspelt or wait, in the code that `node_code` reads.
 """
 

@@ -1,7 +1,7 @@
 """Stops callbacks that do not return, and warns of mistakes in the classes of nodes.
 
-A callback costs two tests of a flag. The watchdog sets `is_idle` at every look and the next callback clears it, so the
-stacks are read only when no callback has begun since the last look.
+A thread records the callback that it is in. The watchdog sets `is_idle` at every look and the next callback clears
+it, so a call that is in progress while the flag is set has run since the last look. Only then is a stack read.
 
 Law: when a run is repeated with the same guard, a callback that was stopped is stopped again, at once and with the same
 traceback, and one that took long and returned may take as long again.
@@ -12,21 +12,21 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-import sys
 import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self, TypeAlias
 
-from agentflow.core.callback_guard import CallbackStopped, Guard
+from agentflow.core.callback_guard import CallbackStopped, Guard, Interrupt
 from agentflow.forks import free_in_children
 from agentflow.runtime.class_warnings import Mistake, never_called, waiting, waits_of
 from agentflow.runtime.slow_call import LIMIT_BYTES, LIMIT_S, Loop, SlowCall
-from agentflow.runtime.watchdog import WATCHDOG, Interruption, stacks_of_threads
+from agentflow.runtime.thread_stacks import stack_of, variables_in
+from agentflow.runtime.watchdog import WATCHDOG, Interruption
 from agentflow.tracebacks import Place, traceback_of
 
 __all__ = ["CallbackGuard", "simulation_guard"]
@@ -55,6 +55,41 @@ class _Stop(NamedTuple):
     places: tuple[Place, ...]
 
 
+_Call: TypeAlias = "tuple[CallbackGuard, Callable[..., Any], tuple[Any, ...], _Call | None]"
+"""The guard, function and arguments of a call, and the call within which it is made. Tables keyed by its `id` also hold it."""
+
+
+class _Thread:
+    """The calls that the thread which made this object is in."""
+
+    __slots__ = ("id", "innermost")
+
+    def __init__(self) -> None:
+        self.id = threading.get_ident()
+        self.innermost: _Call | None = None
+
+    def calls(self) -> list[_Call]:
+        """Return the calls in progress, the outermost first."""
+        calls, call = [], self.innermost
+        while call is not None:
+            calls.append(call)
+            call = call[-1]
+        return calls[::-1]
+
+    def stack_below(self, call: _Call) -> list[FrameType]:
+        """Return the frames of a call, the outermost first; none if a call begins or ends meanwhile."""
+        innermost, calls = self.innermost, self.calls()
+        stack = stack_of(self.id)
+        starts = [at for at, frame in enumerate(stack, 1) if frame.f_code is CallbackGuard.call.__code__]
+        if self.innermost is not innermost or len(starts) != len(calls):
+            return []
+        return next((stack[at:] for at, each in zip(starts, calls, strict=True) if each is call), [])
+
+
+_threads: Final[dict[int, _Thread]] = {}
+_local: Final = threading.local()
+
+
 class CallbackGuard(Guard):
     """Guards the callbacks of one cluster, of one simulation and its replays, or of one exploration.
 
@@ -65,23 +100,25 @@ class CallbackGuard(Guard):
 
     Attributes
     ----------
+    is_idle : bool
+        Whether no call has begun since the watchdog's last look.
     has_waits : bool
         Whether a callback is known to wait in real time, which a budget of processor time does not count.
     """
 
     def __init__(self, *, is_live: bool = False) -> None:
-        super().__init__()
         self.is_idle = True
         self.has_waits = False
         self._is_live = is_live
+        self._is_stopping = False
         self._stops: dict[tuple[str, int], dict[str, _Stop]] = {}
         """By loop and event, the calls that were stopped."""
         self._returned_s: dict[str, float] = {}
         """By event, the time of slow calls that returned."""
         self._inspected: set[type] = set()
         self._warned: set[tuple[str, int]] = set()
-        self._slow: dict[FrameType, SlowCall] = {}
-        self._interrupted: dict[FrameType, tuple[Interruption, _Stop]] = {}
+        self._slow: dict[int, tuple[_Call, SlowCall]] = {}
+        self._interrupted: dict[int, tuple[_Call, Interruption, _Stop]] = {}
         self._cpu_clock: dict[int, int] = {}
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
@@ -130,7 +167,33 @@ class CallbackGuard(Guard):
 
     # --- in the thread of the callback ----------------------------------------------------------------
 
-    def wake(self) -> None:
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+        """Return `function(*args)`, or raise `CallbackStopped` if it is endless."""
+        try:
+            thread = _local.thread
+        except AttributeError:
+            thread = _local.thread = _threads[threading.get_ident()] = _Thread()
+        outer = thread.innermost
+        thread.innermost = call = (self, function, args, outer)
+        try:
+            if self.is_idle:
+                self._wake()
+            return function(*args)
+        finally:
+            thread.innermost = outer  # first, because an interrupt can be raised at any function call
+            if self._is_stopping:
+                try:
+                    stopped = self._finish_stop(call)
+                except Interrupt:  # one that was still pending when the function ended
+                    stopped = self._finish_stop(call)
+                if stopped is not None:
+                    try:
+                        raise stopped from None
+                    finally:
+                        # A cycle through this frame would keep all that the callback has allocated.
+                        del stopped
+
+    def _wake(self) -> None:
         """Have the watchdog look at the call that is about to begin."""
         if hasattr(time, "pthread_getcpuclockid"):
             # Asked by the thread itself: to ask for the clock of one that has ended may crash the process.
@@ -138,16 +201,15 @@ class CallbackGuard(Guard):
             self._cpu_clock[thread] = time.pthread_getcpuclockid(thread)
         WATCHDOG.watch(self)
 
-    def finish_stop(self) -> CallbackStopped | None:
+    def _finish_stop(self, call: _Call) -> CallbackStopped | None:
         """Return the exception for the call that has just ended, if it is an interrupted one."""
-        frame = sys._getframe(1)
         with _stopping:
-            if frame not in self._interrupted:
+            if id(call) not in self._interrupted:
                 return None
-            interruption, stop = self._interrupted[frame]
+            _, interruption, stop = self._interrupted[id(call)]
             interruption.end()
-            del self._interrupted[frame]
-            self.is_stopping = bool(self._interrupted)
+            del self._interrupted[id(call)]
+            self._is_stopping = bool(self._interrupted)
         return CallbackStopped(stop.text).with_traceback(traceback_of(stop.places))
 
     # --- in the watchdog's thread ---------------------------------------------------------------------
@@ -157,30 +219,24 @@ class CallbackGuard(Guard):
         """The time between two looks."""
         return _SHORT_INTERVAL_S if self._stops else _INTERVAL_S
 
-    def look(self, stacks: Callable[[], Mapping[int, FrameType]]) -> bool:
+    def look(self) -> bool:
         """Sample the calls that take long, and interrupt those that are endless; return whether to look again."""
+        running = [(thread, call) for thread in _threads.copy().values() for call in thread.calls()]
         was_idle, self.is_idle = self.is_idle, True
         before, self._slow = self._slow, {}
-        for thread, innermost in stacks().items() if was_idle or before else ():
-            for frame, stack in self._calls(innermost):
-                call = before.pop(frame) if frame in before else SlowCall(frame, self._cpu_of(thread))
-                self._slow[frame] = call
-                if stack:
-                    self._examine(thread, frame, call, stack)
-        for call in before.values():
-            if not self._is_live and not any(call.event in events for events in self._stops.values()):
-                self._returned_s[call.event] = max(call.spent_s, self._returned_s.get(call.event, 0.0))
+        for thread, call in running:
+            guard, function, args, _ = call
+            if guard is self and (was_idle or id(call) in before):
+                if id(call) in before:
+                    _, slow = before.pop(id(call))
+                else:
+                    slow = SlowCall(function, args, self._cpu_of(thread.id))
+                self._slow[id(call)] = (call, slow)
+                self._examine(thread, call, slow)
+        for _, slow in before.values():
+            if not self._is_live and not any(slow.event in events for events in self._stops.values()):
+                self._returned_s[slow.event] = max(slow.spent_s, self._returned_s.get(slow.event, 0.0))
         return not was_idle or bool(self._slow)
-
-    def _calls(self, frame: FrameType | None) -> Iterator[tuple[FrameType, list[FrameType]]]:
-        """Yield this guard's calls in a stack, each with the frames of the called function, the outermost first."""
-        inner: list[FrameType] = []
-        while frame is not None:
-            if frame.f_code is Guard.call.__code__ and frame.f_locals["self"] is self:
-                is_over = bool(inner) and inner[-1].f_code is CallbackGuard.finish_stop.__code__
-                yield frame, [] if is_over else inner[::-1]
-            inner.append(frame)
-            frame = frame.f_back
 
     def _cpu_of(self, thread: int) -> Callable[[], float]:
         """Return the processor clock of a thread; that of the process where threads have none, as on Windows."""
@@ -194,19 +250,22 @@ class CallbackGuard(Guard):
 
         return read
 
-    def _examine(self, thread: int, frame: FrameType, call: SlowCall, stack: list[FrameType]) -> None:
-        if frame in self._interrupted:
-            self._interrupt(thread, frame, stack[0], None)
+    def _examine(self, thread: _Thread, call: _Call, slow: SlowCall) -> None:
+        if id(call) in self._interrupted:
+            self._interrupt(thread, call, None)
             return
-        call.sample(stack)
-        if call.wait and call.waited_s >= _NOTABLE_WAIT_S and not self._is_live:
-            self._warn_of_wait(call)
-        loop = call.endless(functools.partial(self._share, call))
+        stack = thread.stack_below(call)
+        if not stack:
+            return
+        slow.sample(stack)
+        if slow.wait and slow.waited_s >= _NOTABLE_WAIT_S and not self._is_live:
+            self._warn_of_wait(slow)
+        loop = slow.endless(functools.partial(self._share, slow))
         if loop is not None:
-            stop = _Stop(_explanation(call), call.places(loop))
+            stop = _Stop(_explanation(slow), slow.places(loop))
             if not self._is_live:
-                stop = self._stops.setdefault(loop.source, {}).setdefault(call.event, stop)
-            self._interrupt(thread, frame, stack[0], stop)
+                stop = self._stops.setdefault(loop.source, {}).setdefault(slow.event, stop)
+            self._interrupt(thread, call, stop)
 
     def _share(self, call: SlowCall, loop: Loop) -> float:
         """Return the part of the limit that a loop may use: less each time it was stopped, for all nodes may be in it."""
@@ -214,19 +273,18 @@ class CallbackGuard(Guard):
         share = 0.0 if call.event in stopped else max(0.25 ** len(stopped), _LEAST_SHARE)
         return max(share, 2 * self._returned_s.get(call.event, 0.0) / call.limit_s)
 
-    def _interrupt(self, thread: int, frame: FrameType, callback: FrameType, stop: _Stop | None) -> None:
+    def _interrupt(self, thread: _Thread, call: _Call, stop: _Stop | None) -> None:
         """Interrupt a call if it still runs; `stop` is given the first time."""
-        interruption = Interruption(thread)
+        interruption = Interruption(thread.id)
         with _stopping:
             # From here on a call that ends waits for the lock, so the interrupt cannot be raised in its caller.
-            self.is_stopping = True
-            innermost = stacks_of_threads().get(thread)
-            if any(stack[:1] == [callback] for _, stack in self._calls(innermost)):
+            self._is_stopping = True
+            if any(each is call for each in thread.calls()):
                 if stop is not None:
-                    self._interrupted[frame] = (interruption, stop)
-                self._interrupted[frame][0].send()
-                _wake_up(innermost)
-            self.is_stopping = bool(self._interrupted)
+                    self._interrupted[id(call)] = (call, interruption, stop)
+                self._interrupted[id(call)][1].send()
+                _wake_up(thread.stack_below(call))
+            self._is_stopping = bool(self._interrupted)
 
     def _warn_of_wait(self, call: SlowCall) -> None:
         self.has_waits = True
@@ -240,10 +298,10 @@ class CallbackGuard(Guard):
             _log.warning("%s", warning)
 
 
-def _wake_up(frame: FrameType | None) -> None:
+def _wake_up(stack: list[FrameType]) -> None:
     """End a wait for an event, a queue or a future, in which a thread would not notice an interrupt."""
-    if frame is not None and frame.f_code is threading.Condition.wait.__code__:
-        waiter = frame.f_locals.get("waiter")
+    if stack and stack[-1].f_code is threading.Condition.wait.__code__:
+        waiter = variables_in(stack[-1]).get("waiter")
         if waiter is not None and waiter.locked():
             waiter.release()
 

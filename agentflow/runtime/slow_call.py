@@ -11,15 +11,16 @@ import functools
 import inspect
 import linecache
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from time import monotonic
 from types import FrameType, TracebackType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from agentflow.core.context import Context
 from agentflow.core.value_copies import brief
 from agentflow.numeric import seconds
 from agentflow.runtime.node_code import waits_in
+from agentflow.runtime.thread_stacks import variables_in
 from agentflow.tracebacks import Place, is_library, is_ours, places_of
 
 __all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall", "memory_bytes"]
@@ -70,8 +71,8 @@ class SlowCall:
 
     Parameters
     ----------
-    frame : frame
-        The frame of `Guard.call`.
+    function, args
+        What is called, and with what.
     cpu : callable
         Returns the processor time of the thread that makes the call.
 
@@ -91,8 +92,7 @@ class SlowCall:
         The limit of the node's class.
     """
 
-    def __init__(self, frame: FrameType, cpu: Callable[[], float]) -> None:
-        function, args = frame.f_locals["function"], frame.f_locals["args"]
+    def __init__(self, function: object, args: Sequence[object], cpu: Callable[[], float]) -> None:
         self.name = (
             "__init__" if isinstance(function, type) else getattr(function, "__name__", "the callback")
         )
@@ -104,12 +104,13 @@ class SlowCall:
         self._cpu = cpu
         self._clocks = (cpu(), monotonic())
         self._samples = 0
+        self._variables: dict[FrameType, dict[str, Any]] = {}
         self._bytes = memory_bytes()
         self._entered: dict[tuple[FrameType, Loop], tuple[float, int]] = {}
         """The loops that it is in, each with the time spent and the samples taken when it was first seen there."""
 
     def sample(self, stack: Sequence[FrameType]) -> None:
-        """Take a sample: the frames below that of `Guard.call`, the outermost first."""
+        """Take a sample: the frames below that of `CallbackGuard.call`, the outermost first."""
         before, self._clocks = self._clocks, (self._cpu(), monotonic())
         computed, passed = (now - then for now, then in zip(self._clocks, before, strict=True))
         self._samples += 1
@@ -117,11 +118,13 @@ class SlowCall:
             self.own, self.wait, self._entered = [], "", {}
             return
         self.own = [frame for frame in stack if _is_users(frame, stack[0])]
-        self.wait = _wait_of(stack[-1]) if self.own else ""
+        kept = {frame: self._variables[frame] for frame in stack if frame in self._variables}
+        self._variables = kept | {frame: variables_in(frame) for frame in {*self.own, stack[-1]}}
+        self.wait = _wait_of(stack[-1], self._variables[stack[-1]]) if self.own else ""
         waited = min(passed, _LONGEST_GAP_S) if self.wait else 0.0
         self.waited_s += waited
         self.spent_s += max(waited, min(computed, passed))
-        self.limit_s = _limit_of(self.own)
+        self.limit_s = _limit_of(self._variables[frame].get("self") for frame in self.own)
         loops = [(frame, loop) for depth, frame in enumerate(self.own) for loop in _loops_of(frame, depth)]
         self._entered = {each: self._entered.get(each, (self.spent_s, self._samples)) for each in loops}
 
@@ -175,17 +178,17 @@ def _is_users(frame: FrameType, callback: FrameType) -> bool:
     return not is_ours(file) and (not is_library(file) or file == callback.f_code.co_filename)
 
 
-def _wait_of(frame: FrameType) -> str:
+def _wait_of(frame: FrameType, variables: Mapping[str, Any]) -> str:
     """Return the name of what the innermost frame waits in. A person may take any time to answer `input`."""
     if (_module_of(frame), frame.f_code.co_name) in _BLOCKING:
         return f"{_module_of(frame)}.{frame.f_code.co_qualname}"
-    call = waits_in(frame.f_code, frame.f_globals, frame.f_locals).get(_line_of(frame), "")
+    call = waits_in(frame.f_code, frame.f_globals, variables).get(_line_of(frame), "")
     return "" if call == "input" else call
 
 
-def _limit_of(own: Sequence[FrameType]) -> float:
-    for frame in own:
-        given = inspect.getattr_static(frame.f_locals.get("self"), "callback_seconds", LIMIT_S)
+def _limit_of(objects: Iterable[object]) -> float:
+    for each in objects:
+        given = inspect.getattr_static(each, "callback_seconds", LIMIT_S)
         if given is not LIMIT_S:
             return seconds(given) or math.inf
     return LIMIT_S

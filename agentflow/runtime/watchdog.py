@@ -9,17 +9,13 @@ from __future__ import annotations
 import _thread
 import ctypes
 import functools
-import gc
-import sys
 import threading
-from collections.abc import Callable, Mapping
-from types import FrameType
 from typing import Final, Protocol
 
 from agentflow.core.callback_guard import Interrupt
 from agentflow.forks import in_children
 
-__all__ = ["WATCHDOG", "Interruption", "Watched", "stacks_of_threads"]
+__all__ = ["WATCHDOG", "Interruption", "Watched"]
 
 
 class Watched(Protocol):
@@ -31,8 +27,8 @@ class Watched(Protocol):
     def interval_s(self) -> float:
         """The time between two looks."""
 
-    def look(self, stacks: Callable[[], Mapping[int, FrameType]]) -> bool:
-        """Look at the innermost frames of all threads, if needed; return whether to look again."""
+    def look(self) -> bool:
+        """Look at the calls in progress; return whether to look again."""
 
 
 class Watchdog:
@@ -68,9 +64,7 @@ class Watchdog:
         try:
             while watched := self._still_watched():
                 pause.wait(min(each.interval_s for each in watched))
-                stacks = functools.cache(stacks_of_threads)
-                done = [each for each in watched if not each.look(stacks)]
-                del stacks
+                done = [each for each in watched if not each.look()]
                 with self._lock:
                     self._watched -= {each for each in done if each.is_idle}
         except BaseException:
@@ -81,21 +75,6 @@ class Watchdog:
         with self._lock:
             self._is_running = bool(self._watched)
             return list(self._watched)
-
-
-def stacks_of_threads() -> Mapping[int, FrameType]:
-    """Return the innermost frame of each other thread."""
-    # Before Python 3.11.8, a garbage collection inside this call can deadlock (gh-106883).
-    pauses = sys.version_info < (3, 11, 8) and gc.isenabled()
-    if pauses:
-        gc.disable()
-    try:
-        frames = sys._current_frames()
-    finally:
-        if pauses:
-            gc.enable()
-    del frames[threading.get_ident()]  # a cycle, which would keep the variables of all threads alive
-    return frames
 
 
 class Interruption:

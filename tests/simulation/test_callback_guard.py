@@ -7,6 +7,8 @@ import itertools
 import os
 import pdb
 import queue
+import subprocess
+import sys
 import threading
 import time
 import weakref
@@ -16,6 +18,7 @@ import pytest
 
 import agentflow as af
 from agentflow.runtime import slow_call
+from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.watchdog import WATCHDOG
 from agentflow.simulation.sweep import trials
 
@@ -235,6 +238,16 @@ def test_it_is_stopped_in_another_thread_and_where_threads_have_no_clocks(monkey
         assert "on_local did not return" in first_line(pool.submit(run, Spins).result())
 
 
+def test_in_a_simulation_within_a_callback_the_inner_callback_is_stopped():
+    class Simulates(Node):
+        callback_seconds = None
+
+        def on_local(self, msg, ctx):
+            ctx.reply(first_line(run(Spins)))
+
+    assert "on_local did not return" in af.Simulation(nodes={"a": Simulates}).ask("a", "go")
+
+
 def test_a_live_cluster_goes_on_without_the_node():
     with af.Cluster(nodes={"a": Spins, "b": Node}) as cluster:
         with pytest.raises(af.PeerDown, match="on_local did not return"):
@@ -332,15 +345,72 @@ def test_an_interrupt_of_the_user_passes():
         run(Interrupted)
 
 
+# --- the watchdog's thread ------------------------------------------------------------------------------------
+
+
+def wait_for_the_watchdog_to_end():
+    end = time.monotonic() + 30
+    while WATCHDOG._is_running:
+        assert time.monotonic() < end
+        time.sleep(0.01)
+
+
+def test_no_stack_is_read_while_no_callback_runs(monkeypatch):
+    wait_for_the_watchdog_to_end()
+    guard, reads, read = CallbackGuard(), [], sys._current_frames
+    guard.call(len, ("short",))
+    monkeypatch.setattr(sys, "_current_frames", lambda: reads.append(1) or read())
+    wait_for_the_watchdog_to_end()
+    assert not reads
+
+
+SWITCHES_IN_COLLECTIONS = """
+import gc, sys, threading, time
+from agentflow.runtime import callback_guard
+
+def switch(phase, info):
+    if threading.get_ident() != main and sys._getframe(1).f_code.co_filename.startswith(runtime):
+        time.sleep(0.0001)
+
+def descend(depth):
+    return depth and descend(depth - 1)
+
+def work():
+    for number in range(100):
+        descend(number * 37 % 500)
+
+main, runtime = threading.get_ident(), callback_guard.__file__.removesuffix("callback_guard.py")
+callback_guard._INTERVAL_S = 0.0001
+sys.setswitchinterval(0.00001)
+gc.freeze()
+gc.callbacks.append(switch)
+gc.set_threshold(1)
+end = time.process_time() + 0.7
+while time.process_time() < end:
+    callback_guard.CallbackGuard().call(work, ())
+while callback_guard.WATCHDOG._is_running:
+    time.sleep(0.01)
+print(gc.isenabled())
+"""
+
+
+def test_a_garbage_collection_that_lets_the_sampled_thread_go_on_does_not_crash_python():
+    done = subprocess.run(
+        [sys.executable, "-c", SWITCHES_IN_COLLECTIONS],
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert (done.returncode, done.stdout, done.stderr) == (0, "True\n", "")
+
+
 def test_the_thread_ends_by_itself_and_nodes_run_where_none_can_start(monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't start new thread")
 
     run(Node)
-    end = time.monotonic() + 30
-    while WATCHDOG._is_running:
-        assert time.monotonic() < end
-        time.sleep(0.01)
+    wait_for_the_watchdog_to_end()
     with monkeypatch.context() as patch:
         patch.setattr(_thread, "start_new_thread", refuse)
         assert run(Node).check()
