@@ -77,6 +77,11 @@ _NOT_THE_NODES: Final = frozenset(
 )
 """Packages that read clocks and take locks for themselves, without telling the caller."""
 
+_BOOKKEEPERS: Final = frozenset(
+    {"copy", "dataclasses", "functools", "numpy._core.arrayprint", "numpy.core.arrayprint", "reprlib"}
+)
+"""Modules that use `id` and locks for their own bookkeeping, and may call back code that still counts."""
+
 EARLIEST: Final = 200
 """States that are checked first and backwards, so that shared state is not changed in the same order again."""
 
@@ -212,7 +217,7 @@ class Audit:
             module = next((kind.__module__ for kind in reversed(kinds) if name in vars(kind)), "builtins")
         module = module.partition(".")[0].lstrip("_")
         is_pure = (module in _PURE_MODULES and name not in _IMPURE) or name in _HARMLESS
-        if not is_pure and _is_the_nodes(frame):
+        if not is_pure and frame.f_globals.get("__name__") not in _BOOKKEEPERS and _is_the_nodes(frame):
             self._obstacles[f"{users_line()} calls {module}.{name}; use ctx.now and ctx.random"] = None
 
 

@@ -109,9 +109,13 @@ def simulated(space: Space, events: Sequence[Event], awaited: Iterable[Property]
         if draws:
             sim.fix_draws(name, *draws)
     sim.hold()
-    sim._world.start_nodes()
-    _finish_writes(sim)
-    replay = _Replay(sim, Way(space, events))
+    way = Way(space, events)
+    if way.next_ring()[0]:
+        sim.run_for(0)
+    else:
+        sim._world.start_nodes()
+        _finish_writes(sim)
+    replay = _Replay(sim, way)
     for event in events:
         if event.kind != "start" and not replay.take(event):
             break

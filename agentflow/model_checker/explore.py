@@ -191,13 +191,17 @@ def explore(
     )
     space = Space(problem, model)
     space.guard.inspect_all(chosen.values())
-    told = {name: value for name, value in given.items() if value not in (_DEFAULTS[name], [])}
+    told = {name: value for name, value in given.items() if not _is_default(name, value)}
     awaited = [each for each in asked if each.kind == "eventually"]
     options = Options(limit, depth, states, processes, alike, awaited)
     return Explorer(space, options, Exploration(space, seed, Call(told))).run()
 
 
 _DEFAULTS: Final = {name: parameter.default for name, parameter in signature_of(explore).parameters.items()}
+
+
+def _is_default(name: str, value: Any) -> bool:
+    return not value if isinstance(value, list) and name != "decisions" else bool(value == _DEFAULTS[name])
 
 
 # --- what is given ----------------------------------------------------------------------------------------

@@ -184,7 +184,7 @@ class Freezer:
                 None,
                 None,
             )
-        if type(getattr(value, "base", None)) is type(value):
+        if hasattr(value, "strides") and type(getattr(value, "base", None)) is type(value):
             self._obstacles["a node keeps a view of an array; keep an index or a copy instead"] = None
         make, args, state, items, pairs = (*reduced, None, None, None)[:5]
         if state is None and isinstance(value, dict):  # the subclasses in `collections` leave it out

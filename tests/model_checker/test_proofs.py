@@ -1,6 +1,7 @@
 """Ways to write a broken algorithm that must not earn a proof, and right ones that must."""
 
 import collections
+import copy
 import datetime
 import itertools
 import logging
@@ -53,7 +54,7 @@ def test_a_source_of_choice_that_is_not_searched_is_named(function, named):
 
 def test_printing_logging_and_random_timers_leave_a_proof():
     def chatter(ctx):
-        print("hello", sorted({2, 1}))
+        print("hello", sorted({2, 1}), copy.deepcopy([np.zeros(2)]))
         logging.getLogger("student").debug("hello")
         ctx.set_timer("again", ctx.random.uniform(0.15, 0.3))
         ctx.set_timer("more", ctx.random.randint(150, 300) / 1000)
@@ -149,6 +150,11 @@ def test_a_shared_list_that_only_collects_is_named_and_not_blamed():
     found = af.explore({"a": computing(lambda ctx: calls.append(1))}, TWICE)
     assert found
     assert found.obstacles == ("the nodes share and change 'calls'",)
+
+
+def test_an_array_is_understood_unless_it_is_a_view_of_another():
+    assert af.explore({"a": computing(lambda ctx: np.zeros(2))}, TWICE, crash=np.int64(1)).is_complete
+    assert "a view of an array" in str(af.explore({"a": computing(lambda ctx: np.zeros((2, 2))[0])}, TWICE))
 
 
 def test_an_attribute_that_cannot_be_copied_is_named():
