@@ -155,7 +155,8 @@ CLAIMS = {
         "stdlib_module_names": r"\A(?!.*\n(typing|sys|os) )module",
     },
     "07_your_own_algorithm": {
-        "found = af.explore": r"value=coffee.*value=tea",
+        "found = af.explore": r"value=coffee.*value=tea.*violated: copies agree",
+        "found.sim.again()": "✗ violated: copies agree",
         "second = found": r"value=tea, version=1.*value=coffee, version=1.*violated: copies agree",
     },
     "08_time_and_snapshots": {
@@ -166,7 +167,7 @@ CLAIMS = {
     "09_agreement": {
         "paxos.simulation": r"\|decides y",
         "in algorithms.paxos.rules": r"disagree(\s+[a-z ]+ \d\d){6}",
-        'without("durable promises")': r"b is told 'y'.*b crashes.*b receives {'type': 'ACCEPT', 'ballot': \(1,",
+        'without("durable promises")': r"c receives {'type': 'PREPARE', 'ballot': \(1, 'b.*c crashes.*'value': 'x'} from a",
     },
     "10_why_raft_has_this_rule": {
         'without("a majority elects"': r"\|leader 1\|leader 1\|",
