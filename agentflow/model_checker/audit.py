@@ -19,7 +19,7 @@ from agentflow.global_generators import global_generator
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome
-from agentflow.model_checker.problem import users_line
+from agentflow.model_checker.problem import Refine, users_line
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
 
@@ -109,10 +109,7 @@ class Audit:
         """Check the transitions until `is_over()`."""
         space = self._space
         self._note_changes()
-        kinds = {
-            type(space.locals.node(move.state)) for move in space.starts[0] if space.locals.is_up(move.state)
-        }
-        again = [CommonThings(kind, has_globals=False) for kind in kinds]
+        again = [CommonThings(kind, has_globals=False) for kind in space.locals.runner.kinds]
         is_small = sum(things.size for things in space.common) <= SMALL
         numpy_before, keeps_changing = _numpy_state(), False
         with quietly():
@@ -122,7 +119,11 @@ class Audit:
                         None
                     )
                     break
-                self._check(state, given, now, moves)
+                try:
+                    self._check(state, given, now, moves)
+                except Refine:  # it has taken another path than the first time
+                    space.observer.forget()
+                    self._differs = self._differs or "a callback"
                 if is_small:
                     self._note_changes()
                     keeps_changing = keeps_changing or any(things.changed() for things in again)

@@ -1,4 +1,4 @@
-"""Looks for an order of events that breaks an algorithm: random walks, then every state.
+"""`explore`: checks its arguments, and searches for an order of events that violates a property.
 
 Law: what is found depends on the nodes, the budgets and the seed. A limit of time only ends the search earlier.
 """
@@ -63,7 +63,7 @@ def explore(
     nodes : mapping
         Names and classes with callbacks, as for `Simulation`.
     do : iterable of (str, Any)
-        What the users of nodes tell them, at any moment; those of one node in this order.
+        Requests of the nodes' users, made at any moment; those to one node in this order.
     properties : iterable
         What must hold: functions with `@af.always`, `@af.never` or `@af.eventually`.
     always, never : callable or iterable of callables
@@ -73,9 +73,9 @@ def explore(
         be late, so `lose` and `partition` matter only to `eventually`, with `latency` or `fifo`, and to a property that
         reads `state.messages`.
     depth, states : int
-        How many events in a row, and how many states, the complete search looks at.
+        How many events in a row, and how many states, the complete search visits.
     seconds : float
-        How long to look, by the time of the processor; with several processes, by the clock.
+        How long to search, in processor time; with several processes, in real time.
     latency : float, optional
         How many seconds a message takes at most, for algorithms that count on it; without it, any message may be
         late, and any timer early. With it, or where code reads `ctx.now` or `state.now`, there is no proof.
@@ -84,7 +84,7 @@ def explore(
     processes : int
         How many processes try random orders. The answer is the same.
     decisions : collection of str
-        What is asked of `ctx.decide`: `agreement`, `validity`, or nothing.
+        What is checked of `ctx.decide`: `agreement`, `validity`, or nothing.
     topology : str, graph or mapping
         Which nodes are neighbours, as for `Simulation`.
     fifo : bool

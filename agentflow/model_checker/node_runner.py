@@ -105,6 +105,8 @@ class NodeRunner:
     ----------
     set_type : type
         The class of the sets in the states that callbacks start from.
+    kinds : set of type
+        The classes of the nodes that have run.
     """
 
     def __init__(
@@ -113,6 +115,7 @@ class NodeRunner:
         self.names = tuple(problem.nodes)
         self.freezer = Freezer(shared, observer.obstacles)
         self.set_type: type[set[Any]] = set
+        self.kinds: set[type] = set()
         self._observer, self._chance, self._seed = observer, Chance(observer), problem.seed
         links = neighbours(problem.topology, self.names)
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
@@ -229,6 +232,7 @@ class NodeRunner:
                     complaint = complaint or f"raises {slip['error']} {slip['doing']}{where}"
         self._observer.check()
         self._template = self._template or dict(vars(machine))
+        self.kinds.add(type(machine.node))
         ctx: Any = machine.ctx
         extra = [(key, value) for key, value in vars(ctx).items() if key not in _OF_CONTEXT]
         value = None if machine.broken else freeze((machine.node, *extra), (ctx, self._chance))

@@ -30,7 +30,7 @@ def tidied(
     """Make crashes as plain as `fails` allows, and let one chain of causes follow the other."""
     for at in reversed(range(len(events))):
         event = events[at]
-        for plain in ({"what": None}, {"kind": "crash"}, {}) if event.kind in ("crash", "stop") else ():
+        for plain in ({"what": None}, {"kind": "crash"}) if event.kind in ("crash", "stop") else ():
             other = [*events[:at], events[at]._replace(**plain), *events[at + 1 :]]
             if other != events and fails(other):
                 events = other

@@ -152,6 +152,12 @@ def test_a_shared_list_that_only_collects_is_named_and_not_blamed():
     assert found.obstacles == ("the nodes share and change 'calls'",)
 
 
+def test_shared_state_is_named_where_on_start_reads_the_clock():
+    times = []
+    found = af.explore({"a": node(on_start=lambda self, ctx: times.append(ctx.now))}, seconds=0.1)
+    assert "the nodes share and change 'times'" in found.obstacles
+
+
 def test_an_array_is_understood_unless_it_is_a_view_of_another():
     assert af.explore({"a": computing(lambda ctx: np.zeros(2))}, TWICE, crash=np.int64(1)).is_complete
     assert "a view of an array" in str(af.explore({"a": computing(lambda ctx: np.zeros((2, 2))[0])}, TWICE))
