@@ -2,6 +2,7 @@
 
 import _thread
 import contextlib
+import gc
 import io
 import itertools
 import os
@@ -138,7 +139,12 @@ def compute(seconds):
     [
         (Spins, "on_local", "while not self.answered:"),
         (Swallows, "on_local", "while not self.answered:"),
-        (SleepsAndSwallowsAll, "on_local", "while not self.answered:"),
+        pytest.param(
+            *(SleepsAndSwallowsAll, "on_local", "while not self.answered:"),
+            marks=pytest.mark.skipif(
+                sys.version_info[:2] == (3, 12), reason="Python 3.12 raises every interrupt inside this `try`"
+            ),
+        ),
         (ReturnsWhenInterrupted, "on_local", "while not self.answered:"),
         (Sends, "on_local", "while True:"),
         (Appends, "on_local", "for number in todo:"),
@@ -271,6 +277,8 @@ def test_a_loop_that_fills_the_memory_is_stopped_before_its_time_and_its_data_is
     began = time.thread_time()
     sim = run(Eats)
     assert time.thread_time() - began < slow_call.LIMIT_S
+    if sys.version_info[:2] == (3, 12):  # there the data is in a cycle
+        gc.collect()
     assert freed.wait(30)
     assert "on_local did not return" in first_line(sim)
 
