@@ -19,7 +19,9 @@ Slip: TypeAlias = dict[str, str]
 """The payload of an `error` record: `error`, type and message in a line; `traceback`; `doing`, when it was raised;
 and `line`, that of the author's own which raised it, where there is one."""
 
-_OURS: Final = __file__.removesuffix("callback_errors.py")
+_CORE: Final = __file__.removesuffix("callback_errors.py")
+_OURS: Final = (_CORE, "runtime".join(_CORE.rsplit("core", 1)))
+"""The folders of the machine that calls a callback, and of its guard."""
 
 
 def slip_of(error: BaseException, doing: str, call: Callable[..., Any] | None = None, form: str = "") -> Slip:

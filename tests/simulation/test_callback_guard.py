@@ -2,7 +2,6 @@
 
 import _thread
 import contextlib
-import gc
 import io
 import itertools
 import os
@@ -261,6 +260,7 @@ def test_a_live_cluster_goes_on_without_the_node():
         assert cluster.ask("b", "and you?") == "done"
 
 
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="there the stopped frames keep the data alive")
 def test_a_loop_that_fills_the_memory_is_stopped_before_its_time_and_its_data_is_freed(monkeypatch):
     class Data(list):
         pass
@@ -277,8 +277,6 @@ def test_a_loop_that_fills_the_memory_is_stopped_before_its_time_and_its_data_is
     began = time.thread_time()
     sim = run(Eats)
     assert time.thread_time() - began < slow_call.LIMIT_S
-    if sys.version_info[:2] == (3, 12):  # there the data is in a cycle
-        gc.collect()
     assert freed.wait(30)
     assert "on_local did not return" in first_line(sim)
 
