@@ -3,6 +3,7 @@
 import collections
 import copy
 import datetime
+import gc
 import itertools
 import logging
 import random
@@ -77,6 +78,21 @@ def test_a_rare_draw_is_found_and_replays(function):
     assert found.sim.node("a").value
     assert "fix_draws" in found.sim.script()
     assert found.sim.check().is_violated
+
+
+def test_a_garbage_collection_is_not_taken_for_a_call_of_the_node():
+    def hook(phase, info):
+        time.perf_counter()
+
+    thresholds = gc.get_threshold()
+    gc.callbacks.append(hook)
+    gc.set_threshold(1, 10**6, 10**6)
+    try:
+        found = af.explore({"a": computing(lambda ctx: [[], [], []])}, TWICE)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.callbacks.remove(hook)
+    assert found.is_complete
 
 
 def test_random_floats_of_two_nodes_are_not_made_to_tie():
