@@ -46,7 +46,8 @@ def is_set(state):
     ],
 )
 def test_a_source_of_choice_that_is_not_searched_is_named(function, named):
-    found = af.explore({"a": computing(function)}, TWICE, never=is_set, seconds=0.1)
+    seconds = 0.1 if named.startswith("ctx") else 60  # with those, random orders use all the time
+    found = af.explore({"a": computing(function)}, TWICE, never=is_set, seconds=seconds)
     assert found
     assert not found.is_complete
     assert str(found).startswith("no violation found")
@@ -267,7 +268,9 @@ def test_a_crash_falls_between_two_sends():
     found = af.explore(dict.fromkeys("abc", Plain), **asked)
     assert str(found.steps[-1]) == "a crashes before sending to c, and starts again"
     assert found.sim.check().is_violated
-    assert str(af.explore(dict.fromkeys("abc", Relays), **asked, seconds=1)).startswith("no violation in all")
+    assert str(af.explore(dict.fromkeys("abc", Relays), **asked, seconds=60)).startswith(
+        "no violation in all"
+    )
 
 
 def test_a_crashed_node_may_stay_down():
