@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import sys
 import threading
 import time
 import warnings
@@ -243,8 +244,10 @@ class CallbackGuard(Guard):
         clock = self._cpu_clock.get(thread)
 
         def read() -> float:
+            if sys.platform == "win32" or clock is None:
+                return time.process_time()
             try:
-                return time.process_time() if clock is None else time.clock_gettime(clock)
+                return time.clock_gettime(clock)
             except OSError:  # the thread has ended, and with it the call
                 return 0.0
 
