@@ -24,6 +24,7 @@ __all__ = [
     "open_descriptor",
     "read_at",
     "retry_in_use",
+    "sync_folder",
     "try_lock",
     "unlock",
     "write_at",
@@ -60,6 +61,16 @@ def write_at(descriptor: int, data: bytes | memoryview, position: int) -> int:
         os.lseek(descriptor, position, os.SEEK_SET)
         return os.write(descriptor, data)
     return os.pwrite(descriptor, data, position)
+
+
+def sync_folder(folder: str | os.PathLike[str]) -> None:
+    """Make the names in a folder durable. Windows cannot sync a folder; NTFS journals the names."""
+    if sys.platform != "win32":
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def retry_in_use(operation: Callable[Given, Returned], *args: Given.args, **kwargs: Given.kwargs) -> Returned:

@@ -15,7 +15,6 @@ import sqlite3
 import threading
 import zlib
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
@@ -24,7 +23,9 @@ from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Wri
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.ids import NodeId, Term
 from agentflow.paths import path_of
+from agentflow.portable_files import sync_folder
 from agentflow.storage.base import check_stored, check_write, damaged, failed, pack, unpack
+from agentflow.storage.database_lock import connect_exclusively
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
 _VERSION = 2
@@ -91,15 +92,15 @@ class SqliteDisk:
             if is_new:
                 self.path.touch(mode=0o600)  # SQLite's other files get the same mode
             # Calls come one at a time, but from different threads; the lock makes sure of it.
-            connection = sqlite3.connect(
-                self.path, timeout=wait_secs, isolation_level=None, check_same_thread=False
-            )
+            connection = connect_exclusively(self.path, wait_secs)
+        except BlockingIOError as error:
+            raise _in_use(str(self.path)) from error
         except (OSError, sqlite3.Error) as error:
             raise failed(str(self.path), f"cannot be opened ({error})") from error
         try:
             self._open(connection)
             if is_new:
-                _sync_folder(self.path.parent)
+                sync_folder(self.path.parent)
             self._base, self._base_term, self._last = 0, 0, 0
             self._connection = connection
             self._read()
@@ -325,16 +326,10 @@ def _term_of(body: bytes) -> Term:
 
 def _refusal(name: str, error: sqlite3.OperationalError) -> StorageFailed:
     if _code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-        fact = "in use by another process, or by another SqliteDisk of this one"
-        return StorageFailed(f"{name} is {fact}; one file serves one node", path=name, reason=fact)
+        return _in_use(name)
     return failed(name, f"cannot be opened ({error})")
 
 
-def _sync_folder(folder: Path) -> None:
-    """Make the new file's name durable too; Windows cannot sync a folder."""
-    if os.name != "nt":
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+def _in_use(name: str) -> StorageFailed:
+    fact = "in use by another process, or by another SqliteDisk of this one"
+    return StorageFailed(f"{name} is {fact}; one file serves one node", path=name, reason=fact)

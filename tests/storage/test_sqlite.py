@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import contextlib
 import shutil
 import signal
 import sqlite3
@@ -298,3 +299,18 @@ def test_calls_may_come_from_different_threads(open_disk):
     worker.start()
     worker.join()
     assert disk.load().hard_state.term == 4
+
+
+@pytest.mark.parametrize("name", ["m1.db", "a %20 b?c#.db"])
+def test_a_disk_stays_locked_after_its_own_process_has_copied_the_file(tmp_path, name):
+    path = tmp_path / name
+    read = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT * FROM state')"
+    with contextlib.closing(SqliteDisk(path, "m1")):
+        shutil.copy(path, tmp_path / "copy.db")
+        with pytest.raises(StorageFailed, match="in use"):
+            SqliteDisk(path, "m1", wait_secs=0)
+        other = subprocess.run(
+            [sys.executable, "-c", read, path], capture_output=True, text=True, check=False
+        )
+        assert "database is locked" in other.stderr
+    SqliteDisk(path, "m1", wait_secs=0).close()
