@@ -15,13 +15,13 @@ import msgspec
 
 from agentflow.errors import Closed, LockHeld, Unknown
 from agentflow.locks.checks import holder_name, owner_of
+from agentflow.locks.database_call import DatabaseCall, Work
 from agentflow.locks.local_waiters import local_waiters
 from agentflow.locks.request import Busy, Grant, LockRequest, lease_clock, margin, releasing
 
 if TYPE_CHECKING:
     from agentflow.locks.connection import Connection
     from agentflow.locks.database import Database
-    from agentflow.locks.database_call import DatabaseCall, Work
     from agentflow.locks.dialects.base import Dialect
     from agentflow.locks.tally import LockTally
     from agentflow.locks.thread_events import AwaitableEvent
@@ -75,6 +75,8 @@ class LockWaiter:
         self._ends = None if limit_s is None else self._began + limit_s
         self._pause_s = FIRST_POLL_S
         self._tries = 0
+        self._pending: DatabaseCall[Grant | Busy] | None = None
+        """The last try, unless it is known not to hold the lock."""
         self.released: AwaitableEvent | None = None
         """Set when the lock is released in this process; None for a single try."""
 
@@ -141,7 +143,12 @@ class LockWaiter:
         budget_s = self._budget_s
         if patient and self._ends is not None:
             budget_s = min(budget_s, max(LAST_TRY_S, self._ends - self.request.clock()))
-        return self._database.submit(f"acquire of {self.request.key!r}", work, budget_s, undo=self._take_back)
+        # Recorded before it starts: a KeyboardInterrupt may arrive on any line, and `finish` must find the call.
+        self._pending = call = DatabaseCall(
+            self._database, f"acquire of {self.request.key!r}", work, budget_s, undo=self._take_back
+        )
+        self._database.start(call)
+        return call
 
     def pause(self, answer: Busy | Unknown) -> float | None:
         """How long to sleep after a try that failed; None once the limit is reached."""
@@ -182,7 +189,10 @@ class LockWaiter:
         )
 
     def finish(self, *, granted: bool) -> None:
-        """Stop listening; a waiter that gives up leaves the line and wakes the next one."""
+        """Stop listening; a waiter that gives up undoes its last try, leaves the line and wakes the next one."""
+        if not granted and self._pending is not None:
+            with suppress(Closed):  # the lease expires by itself
+                self._pending.abandon()
         self._tally.settle(self.request.clock() - self._began, granted=granted)
         if self.released is not None:
             local_waiters.leave(self._place, self.released)
@@ -199,7 +209,10 @@ class LockWaiter:
         return pause_s
 
     def _believed(self, answer: Grant | Busy) -> Grant | Busy:
-        if isinstance(answer, Busy) or self.request.clock() < answer.trusted_until:
+        if isinstance(answer, Busy):
+            self._pending = None
+            return answer
+        if self.request.clock() < answer.trusted_until:
             return answer
         # The lease was granted, but the reply took as long as the lease: it cannot be trusted any more.
         self._database.submit(f"release of {answer.info.key!r}", releasing(answer.info), self._budget_s)

@@ -104,13 +104,7 @@ class Database:
         self._users = 0
         self._closing = False
 
-    def submit(
-        self,
-        what: str,
-        work: Work[T],
-        budget_s: float,
-        undo: Callable[[T], Work[Any]] | None = None,
-    ) -> DatabaseCall[T]:
+    def submit(self, what: str, work: Work[T], budget_s: float) -> DatabaseCall[T]:
         """Run `work` in one of the threads.
 
         Parameters
@@ -121,15 +115,18 @@ class Database:
             Called with the dialect, a connection, and whether an earlier try may have taken effect.
         budget_s : float
             How long it may take, retries included.
-        undo : callable, optional
-            Called with the result if the caller has gone; returns the work that undoes it.
         """
+        call = DatabaseCall(self, what, work, budget_s)
+        self.start(call)
+        return call
+
+    def start(self, call: DatabaseCall[Any]) -> None:
+        """Queue a call for one of the threads."""
         self._here()
-        call: DatabaseCall[T] = DatabaseCall(self, what, work, budget_s, undo)
         with self._guard:
             if self._closing and not self._users:
                 raise Closed(
-                    f"{what}: the lock's database connections were closed; make a new DistributedLock"
+                    f"{call.what}: the lock's database connections were closed; make a new DistributedLock"
                 )
             if self._idle:
                 self._idle.pop().inbox.put(call)
@@ -140,7 +137,6 @@ class Database:
                 thread.start()
             else:
                 self._backlog.append(call)
-        return call
 
     def retain(self) -> None:
         """Keep the threads at work until `drop`, even if closed meanwhile."""

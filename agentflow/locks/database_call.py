@@ -29,7 +29,10 @@ GRACE_S: Final = 0.25
 
 
 class DatabaseCall(Generic[T]):
-    """A call handed to a `Database`; see `Database.submit` for its parts."""
+    """A call for a `Database`; see `Database.submit` for its parts.
+
+    If the call is abandoned, `undo` receives its result and returns the work that undoes it.
+    """
 
     def __init__(
         self,
@@ -37,7 +40,7 @@ class DatabaseCall(Generic[T]):
         what: str,
         work: Work[T],
         budget_s: float,
-        undo: Callable[[T], Work[Any]] | None,
+        undo: Callable[[T], Work[Any]] | None = None,
     ) -> None:
         self.what = what
         self.work = work
@@ -60,22 +63,14 @@ class DatabaseCall(Generic[T]):
     # --- the caller's side ---------------------------------------------------------------------------
 
     def wait(self, limit_s: float | None = None) -> T:
-        """Block for the result; an interrupt abandons the call. One caller waits for one call."""
+        """Block for the result. One caller waits for one call."""
         left_s = self._left_s()
-        try:
-            self._ended.event.wait(left_s if limit_s is None else min(left_s, limit_s))
-        except BaseException:
-            self.abandon()
-            raise
+        self._ended.event.wait(left_s if limit_s is None else min(left_s, limit_s))
         return self._get()
 
     async def result(self) -> T:
-        """Wait for the result on any loop; cancelling the wait abandons the call."""
-        try:
-            await self._ended.wait(self._left_s())
-        except BaseException:
-            self.abandon()
-            raise
+        """Wait for the result on any loop."""
+        await self._ended.wait(self._left_s())
         return self._get()
 
     def abort(self) -> None:

@@ -13,6 +13,8 @@ import pytest
 
 from agentflow.errors import InvalidConfig, LockHeld, LockLost
 from agentflow.locks import BlockingLock, DistributedLock, LockTable, hold_all
+from agentflow.locks.database import Database
+from agentflow.locks.database_call import DatabaseCall
 from agentflow.locks.local_waiters import local_waiters
 
 
@@ -92,6 +94,24 @@ def test_an_interrupt_while_waiting_leaves_no_lock_behind(make, run, key):
         thread.join()
     other.shutdown()  # what it still asked for has come to its end
     assert run(lock.check_lock(key)) is None
+
+
+@pytest.mark.parametrize("step", [(Database, "start"), (DatabaseCall, "wait")], ids=["sent", "answered"])
+def test_an_interrupt_outside_the_wait_for_the_database_leaves_no_lock_behind(
+    make, run, key, step, monkeypatch
+):
+    lock, real = make("w1"), getattr(*step)
+
+    def interrupted(*args):
+        monkeypatch.undo()
+        real(*args)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(*step, interrupted)
+    with pytest.raises(KeyboardInterrupt), BlockingLock(lock, key):
+        pass
+    lock.shutdown()
+    assert run(make("w2").check_lock(key)) is None
 
 
 def interrupt_who_waits(key, heard):
