@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import functools
 import os
+import shutil
 import threading
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from agentflow.errors import ObjectLost
 from agentflow.forks import free_in_children
@@ -128,6 +129,21 @@ class RemoteFiles:
             return False
         self._count("deletes")
         return True
+
+    def open_packed(self, key: Key) -> IO[bytes]:
+        """Open a value's bytes, in the format of `value_files`; raise `FileNotFoundError` if there is none."""
+        file: IO[bytes] = self._files.retry(self._files.fs.open, self._path(key), "rb")
+        return file
+
+    def put_packed(self, key: Key, packed: IO[bytes]) -> None:
+        """Write a value from `open_packed`, into a store that nobody reads yet."""
+
+        def upload() -> None:
+            packed.seek(0)
+            with self._files.fs.open(self._path(key), "wb") as file:
+                shutil.copyfileobj(packed, file)
+
+        self._files.retry(upload)
 
     def stats(self) -> StoreStats:
         """Return what is there, and what this process has done."""

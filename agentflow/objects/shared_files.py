@@ -9,14 +9,16 @@ The checksums find damage, not malice: reading a pickle can run code, so the fol
 
 from __future__ import annotations
 
+import io
 import os
+import shutil
 import threading
 import time
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import count
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig, ObjectLost
@@ -209,6 +211,16 @@ class SharedFiles:
         with self._lock:
             self._deletes += 1
         return True
+
+    def open_packed(self, key: Key) -> IO[bytes]:
+        """Open a value's bytes, in the format of `value_files`; raise `FileNotFoundError` if there is none."""
+        small = self._small_value(key)
+        return open(self._path(key), "rb") if small is None else io.BytesIO(b"".join(pack_value(small, [])))
+
+    def put_packed(self, key: Key, packed: IO[bytes]) -> None:
+        """Write a value from `open_packed`, into a store that nobody reads yet."""
+        with open(self._path(key), "wb", opener=open_descriptor) as file:
+            shutil.copyfileobj(packed, file)
 
     def stats(self) -> StoreStats:
         """Return what the folder holds, and what this process has done."""
