@@ -12,9 +12,9 @@ import functools
 import os
 import shutil
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import SpooledTemporaryFile, TemporaryDirectory
 from typing import IO, Any, Final
 
 from agentflow.errors import ObjectLost
@@ -132,8 +132,19 @@ class RemoteFiles:
 
     def open_packed(self, key: Key) -> IO[bytes]:
         """Open a value's bytes, in the format of `value_files`; raise `FileNotFoundError` if there is none."""
-        file: IO[bytes] = self._files.retry(self._files.fs.open, self._path(key), "rb")
-        return file
+        if self._files.is_local:
+            return open(self._path(key), "rb")
+
+        def download() -> IO[bytes]:
+            """Read it whole: it may be deleted, or the service may fail, halfway."""
+            with ExitStack() as on_error, self._files.fs.open(self._path(key), "rb") as file:
+                copy = on_error.enter_context(SpooledTemporaryFile(1 << 20))
+                shutil.copyfileobj(file, copy)
+                copy.seek(0)
+                on_error.pop_all()
+            return copy
+
+        return self._files.retry(download)
 
     def put_packed(self, key: Key, packed: IO[bytes]) -> None:
         """Write a value from `open_packed`, into a store that nobody reads yet."""
