@@ -1,6 +1,11 @@
-"""Removes what a program leaves behind when it is killed: its worker processes and its temporary folders.
+"""Removes what a program leaves behind when it is killed: the processes of its tasks, and its temporary folders.
 
 Law: the janitor process runs only while something is registered with it.
+Law: a process is killed for the mark that it carries, never for its id or its group, which may be somebody else's.
+
+A process that runs tasks carries a mark, a large number that all its descendants inherit. On Linux the mark is the soft
+limit `RLIMIT_LOCKS`, which the kernel has ignored since 2.4.25: it survives `fork`, `exec`, `setsid`, an empty environment
+and the death of the parent. Elsewhere it is an environment variable.
 
 The janitor reads registrations from a pipe. The pipe closes when the program ends, however it ends, and the janitor then
 kills and deletes what is still registered. A worker cannot do that for itself while its task holds the GIL.
@@ -19,13 +24,29 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
+import time
+from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeAlias
 
-__all__ = ["kill_detached", "kill_tree", "register", "start_detached", "unregister"]
+__all__ = [
+    "carry_mark",
+    "kill_detached",
+    "kill_marked",
+    "kill_tree",
+    "new_mark",
+    "register",
+    "start_detached",
+    "unregister",
+]
 
 Item: TypeAlias = int | str
-"""A process by its id, or a folder by its path."""
+"""Processes by their mark, or a folder by its path."""
+
+KILL_SECS: Final = 5.0
+"""How long `kill_marked` waits for killed processes to end; one that waits for a device may never do so."""
+
+_VARIABLE: Final = "AGENTFLOW_PROCESS_MARK"
+_RLIMIT_LOCKS: Final = 10
 
 
 class _Janitor:
@@ -66,6 +87,7 @@ class _Janitor:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 cwd=os.path.abspath(os.sep),
+                env={name: value for name, value in os.environ.items() if name != _VARIABLE},
                 bufsize=0,
             )
         assert self._process.stdin is not None
@@ -88,7 +110,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def register(item: Item) -> None:
-    """Have a process killed, or a folder deleted, if this program ends before `unregister`."""
+    """Have the processes with a mark killed, or a folder deleted, if this program ends before `unregister`."""
     _janitor.register(item)
 
 
@@ -136,15 +158,76 @@ def kill_tree(pid: int) -> None:
                 process.kill()
 
 
+def new_mark(seed: bytes = b"") -> int:
+    """Return a mark: a random one, or the one that belongs to `seed`, a hash of at least 7 bytes."""
+    return 1 << 56 | int.from_bytes(seed[:7] or os.urandom(7))
+
+
+def carry_mark(mark: int | None) -> None:
+    """Mark this process and all that it starts from here on; None removes an inherited mark."""
+    if sys.platform == "linux":
+        import resource
+
+        if resource.getrlimit(_RLIMIT_LOCKS)[1] == resource.RLIM_INFINITY:
+            resource.setrlimit(_RLIMIT_LOCKS, (mark or resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+            return
+    if mark is None:
+        os.environ.pop(_VARIABLE, None)
+    else:
+        os.environ[_VARIABLE] = str(mark)
+
+
+def kill_marked(marks: Collection[int]) -> None:
+    """Kill every other process that carries one of the marks, and wait until they have ended."""
+    import psutil
+
+    limit, is_any_left = time.monotonic() + KILL_SECS, bool(marks)
+    while is_any_left and time.monotonic() < limit:  # one may start another while it is being killed
+        is_any_left = False
+        for pid in psutil.pids():
+            # It has ended meanwhile, or is another user's.
+            with contextlib.suppress(psutil.Error, ProcessLookupError, PermissionError):
+                if pid == os.getpid() or _mark_of(pid) not in marks:
+                    continue
+                # `kill` checks that the id still names this process, so the mark is read again after this line.
+                process = psutil.Process(pid)
+                if _mark_of(pid) in marks and _needs_killing(process):
+                    process.kill()
+                    is_any_left = True
+        if is_any_left:
+            time.sleep(0.002)
+
+
+def _mark_of(pid: int) -> int | None:
+    if sys.platform == "linux":
+        import resource
+
+        soft, hard = resource.prlimit(pid, _RLIMIT_LOCKS)
+        if hard == resource.RLIM_INFINITY:
+            return soft
+    import psutil
+
+    mark = psutil.Process(pid).environ().get(_VARIABLE, "")
+    return int(mark) if mark.isdecimal() else None
+
+
+def _needs_killing(process: Any) -> bool:
+    """Spare what has ended, and resource trackers: they end by themselves after freeing their clients' shared memory."""
+    if process.status() == "zombie":
+        return bool(process.num_threads() > 1)  # only its main thread has ended
+    return not any(".resource_tracker import main" in word for word in process.cmdline()[1:])
+
+
 def _main() -> None:
+    carry_mark(None)  # it must outlive its program, which may be another one's task
     items: list[Item] = []
     for line in sys.stdin.buffer:
         if line.endswith(b"\n"):  # else the program was killed in the middle of it
             items = json.loads(line)
     try:
-        for item in items:  # processes first: they may still write to the folders
-            if isinstance(item, int):
-                kill_tree(item)
+        # Processes first: they may still write to the folders.
+        if marks := {item for item in items if isinstance(item, int)}:
+            kill_marked(marks)
     finally:
         for item in items:
             if isinstance(item, str):

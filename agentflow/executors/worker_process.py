@@ -44,7 +44,7 @@ class ProcessDied(Exception):
 
 
 class WorkerProcess:
-    """A process that runs calls; it is killed if the program ends without `stop`.
+    """A process that runs calls; it is killed, with all that its calls started, if the program ends without `stop`.
 
     Parameters
     ----------
@@ -61,15 +61,19 @@ class WorkerProcess:
         self._is_ready = False
         self._connection, theirs = multiprocessing.Pipe()
         method = multiprocessing.get_start_method(allow_none=True)
+        self._mark = janitor.new_mark()
         self._process = get_context("loky").Process(
-            target=_serve, args=(theirs, method), name="agentflow-worker", env=thread_limits(processes)
+            target=_serve,
+            args=(theirs, method, self._mark),
+            name="agentflow-worker",
+            env=thread_limits(processes),
         )
         with starting_deaf(), theirs:
             self._process.start()
         self.pid: int = self._process.pid
         self._lock = threading.Lock()
         self._is_stopped = False
-        janitor.register(self.pid)
+        janitor.register(self._mark)
 
     def await_ready(self) -> bool:
         """Wait a moment for the process to start; return whether it has, or raise `ProcessDied`."""
@@ -116,7 +120,8 @@ class WorkerProcess:
             self._is_stopped = True
             self._process.join()
         self._connection.close()
-        janitor.unregister(self.pid)
+        janitor.kill_marked({self._mark})  # what has lost its parent is in no tree
+        janitor.unregister(self._mark)
 
     def _receive(self) -> bytes | None:
         """Return the next frame; None if none came for a moment."""
@@ -169,7 +174,8 @@ def _send(kind: int, body: bytes) -> None:
         _Program.connection.send_bytes(bytes([kind]) + body)
 
 
-def _serve(connection: Connection, start_method: str | None) -> None:
+def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
+    janitor.carry_mark(mark)
     start_as(start_method)
     # Jupyter sends an interrupt to the kernel's whole process group.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -186,6 +192,7 @@ def _serve(connection: Connection, start_method: str | None) -> None:
             _answer(birthplace, *pickle.loads(connection.recv_bytes()))
     except (EOFError, ConnectionError):
         # The program has ended. Threads and processes that tasks left behind must not keep this one alive.
+        janitor.kill_marked({mark})
         janitor.kill_tree(os.getpid())
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 
 from agentflow.cluster.processes.home import Home
+from agentflow.janitor import carry_mark
 
 # Windows cannot fork, and on macOS system libraries may crash in a forked process.
 if sys.platform == "linux":
@@ -16,4 +17,5 @@ else:
     from agentflow.server.spawned import start_nodes
 
 if __name__ == "__main__":
+    carry_mark(None)  # a home outlives whoever starts it, even a task
     start_nodes(Home(sys.argv[1]), sys.argv[2:])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import sys
@@ -19,6 +20,7 @@ from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId
 from agentflow.server.master import MasterProcess
 from agentflow.server.program_modules import ProgramModules
+from agentflow.server.task_programs import ending_programs_at_home
 from agentflow.server.until_ended import log_to_stderr, run_until_ended
 from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
@@ -84,7 +86,8 @@ def _run(home: Home, node_id: NodeId, lock: int) -> int:
                     process.end("it was told to")
 
         threading.Thread(target=await_request, name="agentflow-end-request", daemon=True).start()
-    return run_until_ended(process, begin, settings.linger_secs, look)
+    with ending_programs_at_home(lock, life) if node_id in settings.workers else contextlib.nullcontext():
+        return run_until_ended(process, begin, settings.linger_secs, look)
 
 
 def _process(home: Home, node_id: NodeId, settings: HomeSettings, life: int) -> MasterProcess | WorkerProcess:

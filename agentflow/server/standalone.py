@@ -29,6 +29,7 @@ from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.ids import NodeId
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
+from agentflow.server.task_programs import ending_programs
 from agentflow.server.until_ended import log_to_stderr, run_until_ended
 from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
@@ -249,7 +250,8 @@ def run_worker(
         ready(f"{name} works for {', '.join(found)}")
         _tell_pages(name, pages, ready)
 
-    return run_until_ended(worker, begin)
+    with ending_programs():
+        return run_until_ended(worker, begin)
 
 
 def _unusual(raft: RaftConfig) -> dict[str, Any]:
