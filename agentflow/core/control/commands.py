@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agentflow.core.control.graph import dependents, ranks
+from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.origin import Origin
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 
@@ -345,7 +346,7 @@ class ClientOp(msgspec.Struct, frozen=True, tag="client", array_like=True, gc=Fa
     command: LoggedCommand
 
 
-Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits
+Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits | BeginEra | DiskSeen
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -37,6 +37,7 @@ from agentflow.core.control.commands import (
     Waits,
     WorkerLost,
 )
+from agentflow.core.control.identity import BeginEra, ClusterIdentity
 from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
 from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.ranks import rank_all
@@ -93,6 +94,10 @@ class Plane(TaskLife):
                 self._lose(op)
             elif isinstance(op, Waits):
                 self._lend(op)
+            elif isinstance(op, BeginEra):
+                self._begin_era(op)
+            elif self.identity is not None:
+                self.identity = self.identity.after(op)
         while self._fed:
             self._feed(*self._fed.popleft())
         if self.queue.unsorted:
@@ -105,6 +110,13 @@ class Plane(TaskLife):
         effects = (self.starts, self.stops, self.changed)
         self.starts, self.stops, self.changed = [], [], {}
         return effects
+
+    def _begin_era(self, op: BeginEra) -> None:
+        # A log of an older release has no identity, but it may have values, which stay where they are.
+        is_founding = self.identity is None and not self._runs_made
+        identity = self.identity or ClusterIdentity(op.token, folder=op.token if is_founding else "")
+        self.identity = identity.after(op)
+        self._attempts_made = op.attempts_after(self._attempts_made, is_founding=is_founding)
 
     # --- clients' commands --------------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from agentflow.core.control.gate import HeldUp
+from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
@@ -18,10 +19,10 @@ from agentflow.core.control.tables import Live, Probe
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId
 
-VERSION = 3
+VERSION = 4
 
-READABLE = (2, VERSION)
-"""Format 2 lacks orders, costs and batches; their defaults describe a plane that has none."""
+READABLE = (2, 3, VERSION)
+"""Format 3 lacks the identity, format 2 also orders, costs and batches; their defaults describe a plane that has none."""
 
 
 class PlaneImage(msgspec.Struct, frozen=True):
@@ -45,6 +46,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
     probe: tuple[RunId, int, AttemptId] | None = None
     batches: list[tuple[AttemptId, AttemptId]] = []
     """The live attempts that are part of a batch, each with its batch."""
+    identity: ClusterIdentity | None = None
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -91,6 +93,7 @@ def save(plane: Plane) -> bytes:
             held_up=list(plane.gate.held_up.items()),
             probe=None if (probe := plane.probe) is None else (probe.run.id, probe.task, probe.attempt),
             batches=[(attempt, each.batch) for attempt, each in plane.live.items() if each.batch],
+            identity=plane.identity,
         )
     )
 
@@ -116,7 +119,7 @@ def load(data: bytes) -> Plane:
         )
     image = _decoder.decode(data)
     plane = Plane()
-    plane.at = image.at
+    plane.at, plane.identity = image.at, image.identity
     plane.runs = {run.id: run for run in image.runs}
     for taker in image.runs:
         for source, _ in taker.borrowed.values():

@@ -17,6 +17,7 @@ import msgspec
 from agentflow.core.control.batching import CALLS, note_costs
 from agentflow.core.control.commands import AttemptState, Completion, TaskOptions
 from agentflow.core.control.gate import Gate
+from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import POOLED, Lane, ReadyQueue, Waiting, WorkerState
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import note_end, note_value
@@ -81,6 +82,8 @@ class Tables:
     ----------
     at : float
         The time of the last command; it never goes back.
+    identity : ClusterIdentity or None
+        Which history this is; only masters that are processes give it one.
     runs, workers : dict
         The tables, by id.
     live : dict
@@ -94,6 +97,7 @@ class Tables:
 
     def __init__(self) -> None:
         self.at = 0.0
+        self.identity: ClusterIdentity | None = None
         self.runs: dict[RunId, RunState] = {}
         self.keys: dict[str, Any] = {}
         self.workers: dict[NodeId, WorkerState] = {}

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from agentflow.core.control.commands import Batch, ClientOp, Op, RegisterWorker, Report, Waits, WorkerLost
+from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.tables import Start
@@ -26,7 +27,7 @@ from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 QUEUE_SAMPLE_SECS = 0.02
 """The trace gets a sample of the queue no more often than this; what changes sooner is in a later one."""
 
-_NOBODY = (ClientOp, WorkerLost, Waits)
+_NOBODY = (ClientOp, WorkerLost, Waits, BeginEra, DiskSeen)
 """Ops that tell no worker anything."""
 
 
