@@ -21,6 +21,7 @@ import msgspec
 from agentflow.errors import Closed
 from agentflow.forks import in_children
 from agentflow.ids import NodeId
+from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.addresses import next_address_delay
 from agentflow.transport.tcp.credentials import Credentials
 from agentflow.transport.tcp.dialling import Dialler
@@ -31,6 +32,7 @@ from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests
 from agentflow.transport.tcp.wire import PROTOCOL, Hello, Version
+from agentflow.versions import versions_here
 
 __all__ = ["Connections"]
 
@@ -91,7 +93,8 @@ class Connections:
         self._rng = rng
         self._refusals = refusals
         self._turns = turns
-        hello = Hello(PROTOCOL, credentials.cluster, me.id, secrets.token_hex(8))
+        versions = {} if me.role is Role.MASTER else versions_here()  # masters never unpickle
+        hello = Hello(PROTOCOL, credentials.cluster, me.id, secrets.token_hex(8), versions=versions)
         self._hello = msgspec.msgpack.encode(hello)
         self._dialler = Dialler(self._call, self.connected, limits.retry_s, rng)
         self._links: set[Link] = set()
@@ -235,6 +238,7 @@ class Connections:
         elif len(self.connected) >= self._limits.peers and hello.id not in self.connected:
             reason = Reason.FULL
         else:
+            link.versions = hello.versions
             self._meet(link, Peer(hello.id, identity.role), hello.life)
             return
         link.refuse(reason)

@@ -114,6 +114,8 @@ class Link(asyncio.BufferedProtocol):
         """The link to the same peer that was there when this one was begun."""
         self.life = ""
         """What the other process calls this life of its."""
+        self.versions: dict[str, str] = {}
+        """Those of Python and of libraries in the other process."""
         self.address = ""
         self.closing = False
         self.settled = asyncio.Event()

@@ -139,6 +139,11 @@ class Links:
         """Return those that are connected now."""
         return tuple(link.peer for link in self._connected.values() if link.peer is not None)
 
+    def versions(self) -> dict[NodeId, dict[str, str]]:
+        """Return the versions of Python and of libraries that each connected worker has."""
+        links = self._connected.items()
+        return {name: link.versions for name, link in links if link.peer and link.peer.role is Role.WORKER}
+
     async def close(self) -> None:
         """End all connections, and wait a moment until others have what was sent."""
         await self._connections.close()

@@ -38,6 +38,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     cluster: str
     id: NodeId
     life: str
+    versions: dict[str, str] = {}
+    """Those of Python and of libraries; see `agentflow.versions`."""
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):
