@@ -25,6 +25,7 @@ from agentflow.core.nodes.worker import Worker
 from agentflow.errors import AgentflowError
 from agentflow.executors import Runner, runner_for
 from agentflow.ids import NodeId, RunId
+from agentflow.objects import DividedStore
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock, LockInfo
@@ -71,6 +72,10 @@ class WorkHere(Remembering):
             troubles=self._launcher.troubles,
             queued=self._launcher.queued,
             waits=self._launcher.waits,
+            unchecked=(
+                *(["the store of values"] if isinstance(self._bench.objects, DividedStore) else []),
+                *(["the database of locks"] if self._locks.is_external else []),
+            ),
         )
 
     def _leases(self, locks: Collection[str]) -> dict[str, LockInfo]:

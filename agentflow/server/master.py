@@ -15,6 +15,7 @@ import msgspec
 
 from agentflow.cluster.deploy.masters import master_config, nobody
 from agentflow.cluster.processes.operations import Change, Look, MasterSight, Sight
+from agentflow.cluster.processes.resources import free_bytes
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
@@ -31,6 +32,7 @@ from agentflow.server.announcer import Announcer, roster_of
 from agentflow.server.node import NodeProcess
 from agentflow.server.tables_watch import TablesWatch
 from agentflow.storage.base import Disk
+from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Limits, Peer, Roster
 
 __all__ = ["MasterProcess"]
@@ -75,7 +77,7 @@ class MasterProcess(NodeProcess):
         if self.id not in raft.peers:
             raft = dataclasses.replace(raft, join=True)
         config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)
-        config = msgspec.structs.replace(config, saves_members=self.saves_members)
+        config = msgspec.structs.replace(config, saves_members=self.saves_members, sees_connections=True)
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)
@@ -223,6 +225,7 @@ class MasterProcess(NodeProcess):
             image = save(machine.plane)
         return msgspec.structs.replace(
             sight,
+            free_bytes=free_bytes(self._disk.path.parent) if isinstance(self._disk, SqliteDisk) else None,
             master=MasterSight(
                 raft=report_of(raft),
                 last=log.last,

@@ -32,6 +32,7 @@ from agentflow.cluster.processes.operations import (
     pack,
     unpack_operation,
 )
+from agentflow.cluster.processes.resources import is_out_of_files
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.record import Record
@@ -319,4 +320,5 @@ class NodeProcess:
             refused=self.links.refused.tallies(),
             expires=self.links.expires,
             edition=self._edition,
+            is_out_of_files=is_out_of_files(),
         )

@@ -6,6 +6,7 @@ tasks when they ran. What the masters say of themselves is judged too, but never
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from dataclasses import dataclass, field
 
@@ -138,7 +139,11 @@ def no_acknowledged_run_is_lost(evidence):
 
 def given_up(evidence):
     """The failures that clusters promise: of a task during which three workers died, whoever killed them."""
-    return [note for note in evidence.noted("failed") if "workers died while they ran" in note["error"]]
+    return [
+        note
+        for note in evidence.noted("failed")
+        if re.search("workers (died|were lost) while they ran", note["error"])
+    ]
 
 
 def completions_are_applied_once(evidence):

@@ -9,7 +9,7 @@ is produced by a test, and no other is ever given.
 from agentflow.cluster.explaining.cluster_health import diagnose
 from agentflow.cluster.explaining.findings import CAUSES, Explanation, Finding
 from agentflow.cluster.explaining.messages import arrivals, explain_message
-from agentflow.cluster.explaining.situation import Situation
+from agentflow.cluster.explaining.situation import Machines, Situation
 from agentflow.cluster.explaining.tasks import explain_task, first_left, locks_of
 from agentflow.moved import former_names
 
@@ -17,6 +17,7 @@ __all__ = [
     "CAUSES",
     "Explanation",
     "Finding",
+    "Machines",
     "Situation",
     "arrivals",
     "diagnose",

@@ -10,6 +10,7 @@ from agentflow.cluster.explaining.findings import Explanation, Finding, listed, 
 from agentflow.cluster.explaining.masters import changing, heirs, missed, trouble, wires
 from agentflow.cluster.explaining.messages import dead_letters
 from agentflow.cluster.explaining.nested_runs import keepers, slots_kept
+from agentflow.cluster.explaining.processes import no_answer, silent_nodes
 from agentflow.cluster.explaining.ready_tasks import why_ready
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.control.placement import WorkerState
@@ -41,6 +42,7 @@ def _findings(situation: Situation) -> list[Finding]:
     if leader is not None:
         found += wires(situation)
     found += changing(situation)
+    found += silent_nodes(situation)
     # Without a master that is up, it is not known which workers had registered.
     known = any(situation.deployment.master(master) is not None for master in situation.deployment.master_ids)
     for worker_id in situation.deployment.worker_specs:
@@ -58,22 +60,36 @@ def _findings(situation: Situation) -> list[Finding]:
         left = tuple(situation.overdue.values())
         said = f"Given up, but still running in threads that cannot be stopped: {', '.join(left)}."
         found.append(Finding("leaked", said, {"leaked": tuple(sorted(situation.overdue))}))
-    if not found and leader is None:
-        found.append(_calm(situation))
-    elif not found:
-        count = sum(worker.alive for worker in situation.plane.workers.values())
-        waiting = sum(situation.plane.queue.depth)
-        retrying = sum(run.counts[StateCode.RETRYING] for run in situation.plane.runs.values())
-        later = f", {plural(retrying, 'task')} will be tried again" if retrying else ""
-        found.append(
-            Finding(
-                "well",
-                f"All is well: {leader} leads, {plural(count, 'worker')} {'is' if count == 1 else 'are'} "
-                f"registered, {plural(waiting, 'task waits', 'tasks wait') if waiting else 'no task waits'}{later}.",
-                {"leader": leader, "workers": count, "waiting": waiting},
-            )
-        )
-    return found
+    return found or [_with_scope(situation, _calm(situation) if leader is None else _led(situation, leader))]
+
+
+def _led(situation: Situation, leader: NodeId) -> Finding:
+    """Say that all is well in a cluster with a leader."""
+    count = sum(worker.alive for worker in situation.plane.workers.values())
+    waiting = sum(situation.plane.queue.depth)
+    retrying = sum(run.counts[StateCode.RETRYING] for run in situation.plane.runs.values())
+    later = f", {plural(retrying, 'task')} will be tried again" if retrying else ""
+    return Finding(
+        "well",
+        f"All is well: {leader} leads, {plural(count, 'worker')} {'is' if count == 1 else 'are'} "
+        f"registered, {plural(waiting, 'task waits', 'tasks wait') if waiting else 'no task waits'}{later}.",
+        {"leader": leader, "workers": count, "waiting": waiting},
+    )
+
+
+def _with_scope(situation: Situation, well: Finding) -> Finding:
+    """Add to "All is well" what else was checked, and what was not."""
+    unreached = (
+        f"{each} (the leader hears it, but this client has no connection to it)"
+        for each in situation.machines.unreached
+    )
+    checked, unchecked = situation.checked, (*unreached, *situation.unchecked)
+    said = well.said
+    if checked:
+        said += f" Also checked: {listed(checked)}."
+    if unchecked:
+        said += f" Not checked: {listed(unchecked)}."
+    return Finding(well.cause, said, {**well.facts, "checked": checked, "unchecked": unchecked})
 
 
 def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
@@ -130,6 +146,8 @@ def _worker(situation: Situation, worker_id: NodeId, leader: NodeId | None) -> l
     """Say why a worker does not take tasks."""
     state, worker = situation.state(worker_id), situation.plane.workers.get(worker_id)
     facts = {"worker": worker_id, "state": state}
+    if worker_id in situation.machines.unanswered:
+        return []  # `silent_nodes` names it
     if state != "up":
         paused = state == "paused"
         way = f"cluster.resume({worker_id!r})" if paused else situation.way_back(worker_id)
@@ -147,6 +165,10 @@ def _worker(situation: Situation, worker_id: NodeId, leader: NodeId | None) -> l
         heard = "" if silence is None else f" for {silence:.1f} s"
         said = f"{worker_id} has been silent{heard} and will be declared dead after {limit:g} s: {mend}"
         return [Finding("worker_cut", said, {**facts, "silence_s": silence, "leader": leader})]
+    if worker_id in situation.machines.unreached:
+        silence = situation.silence(worker_id)
+        if silence is not None and silence > situation.deployment.health.suspect_after_secs:
+            return [no_answer(situation, worker_id)]
     if worker.draining:
         running = len(worker.running)
         said = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."

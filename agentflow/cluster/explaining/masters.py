@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from agentflow.cluster.explaining.electability import Voter, missing_half, remedy, voter_of
 from agentflow.cluster.explaining.findings import Finding, listed, plural, some
+from agentflow.cluster.explaining.processes import last_errors, shortages
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import ConfState
@@ -21,15 +22,15 @@ STANDING: Final = (Role.CANDIDATE, Role.PRE_CANDIDATE)
 ROUNDS: Final = 5
 """An election that takes more rounds than this is reported as failing."""
 
-NO_ROOM: Final = "no space left"
-"""The error of a full disk: restarting its master helps only once there is room."""
+NO_ROOM: Final = ("no space left", "disk is full")
+"""How the system and SQLite report a full disk."""
 
 
 def trouble(situation: Situation) -> list[Finding]:
     """Say why commands are not decided, or only slowly; nothing if a leader serves."""
     if situation.closed:
         return [Finding("closed", situation.closed)]
-    found = _pace(situation)
+    found = [*_pace(situation), *shortages(situation), *last_errors(situation)]
     if situation.deployment.master_ids and situation.deployment.leader() is None:
         found += [_leaderless(situation), *wires(situation)]
     return found
@@ -86,7 +87,12 @@ def _missing(situation: Situation, masters: tuple[NodeId, ...]) -> str:
     """Say which masters take no part, and how each is."""
     found: dict[str, list[NodeId]] = {}
     for each in masters:
-        state = "silent with a failed disk" if _disk_failure(situation, each) else situation.state(each)
+        state = situation.state(each)
+        if failure := _disk_failure(situation, each):
+            # In one process the only faults of disks are injected ones, which their author knows.
+            state = "silent with a failed disk" + (
+                "" if situation.deployment.holds_nodes else f" ({failure})"
+            )
         found.setdefault(state, []).append(each)
     return " ".join(
         f"{listed(names)} {'is' if len(names) == 1 else 'are'} {state}." for state, names in found.items()
@@ -106,11 +112,17 @@ def _muster(situation: Situation) -> tuple[list[Voter], list[Voter]]:
 
 
 def _way_back(situation: Situation, node_id: NodeId) -> str:
-    """Write the call that brings a master back."""
+    """Write the call or the step that brings a master back."""
     failure = _disk_failure(situation, node_id)
     if situation.state(node_id) == "paused" and not failure:
         return f"cluster.resume({node_id!r})"
-    room = " (once its disk has room)" if NO_ROOM in failure else ""
+    is_full = any(words in failure for words in NO_ROOM)
+    if (
+        failure and not situation.deployment.holds_nodes
+    ):  # such a master opens its disk again every few seconds
+        repair = "" if is_full else ", or repairing it"
+        return f"making room on the disk of {node_id}{repair} (it retries by itself)"
+    room = " (once its disk has room)" if is_full else ""
     return f"{situation.way_back(node_id)}{room}"
 
 
@@ -165,7 +177,8 @@ def _next_election(situation: Situation, masters: list[Master], round_s: float) 
 def _disk_failure(situation: Situation, node_id: NodeId) -> str:
     """Return why the disk of a master failed, which silences the master; empty if the disk works."""
     machine = situation.deployment.master(node_id)
-    return "" if machine is None else machine.raft.failure or ""
+    failure = "" if machine is None else machine.raft.failure or ""
+    return failure.rpartition("; ")[0] or failure  # without the error's general advice
 
 
 def wires(situation: Situation) -> list[Finding]:
@@ -235,7 +248,7 @@ def missed(situation: Situation, leader: NodeId | None) -> list[Finding]:
             mend = "" if state == "starting" else f" {back}."
             found.append(Finding(cause, f"{node_id} is {state}{count}.{mend}", facts))
         elif reason:
-            said = f"{node_id} is silent because its disk failed ({reason}){count}. {back}."
+            said = f"{node_id} is silent because its disk failed ({reason}){count}. {back if deployment.holds_nodes else back[0].upper() + back[1:]}."
             found.append(Finding("master_disk", said, {**facts, "reason": reason}))
         else:
             said = f"{node_id} is cut off from the leader {leader}{count}. cluster.heal() reconnects it."

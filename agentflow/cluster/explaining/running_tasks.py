@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from agentflow.cluster.explaining.findings import Finding, plural
 from agentflow.cluster.explaining.nested_runs import waits_inside
+from agentflow.cluster.explaining.processes import no_answer
 from agentflow.cluster.explaining.ready_tasks import lock_held
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.control.commands import AttemptState
@@ -60,6 +61,8 @@ def _is_silent(situation: Situation, worker: NodeId) -> bool:
 def _silent(situation: Situation, name: TaskId, live: Live) -> list[Finding]:
     """Say that the worker is gone and has not been declared dead yet."""
     worker = live.worker.id
+    if worker in situation.machines.unanswered:
+        return [no_answer(situation, worker)]
     if not _is_silent(situation, worker):
         return []
     state, offline = situation.state(worker), situation.deployment.health.offline_after_secs

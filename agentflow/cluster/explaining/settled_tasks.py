@@ -5,7 +5,7 @@ from __future__ import annotations
 from agentflow.cluster.explaining.findings import Finding, error_words, plural, stopped
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.control.commands import AttemptState, TaskKind
-from agentflow.core.control.poison import POISON_DEATHS
+from agentflow.core.control.poison import POISON_DEATHS, STILL_CONNECTED
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.ids import AttemptId
 
@@ -60,11 +60,13 @@ def failed(situation: Situation, run: RunState, task: int) -> Finding:
     deaths = run.deaths.get(task, 0)
     if deaths >= POISON_DEATHS or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
+        is_silent = STILL_CONNECTED in said  # the error itself names the cause then
+        ask = "" if is_silent else " Does it use up memory, kill its process, or keep it from answering?"
+        why = error.message if error is not None and is_silent else said.removeprefix("TaskFailed: ")
         return Finding(
             "poison",
-            f"{name!r} failed: {stopped(said.removeprefix('TaskFailed: '))} Does it use up memory, kill its process, "
-            f"or keep it from answering? run.retry(tasks=[{name!r}]) tries again.",
-            {**facts, "deaths": deaths},
+            f"{name!r} failed: {stopped(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
+            {**facts, "deaths": deaths, "is_silent": is_silent},
         )
     after = f" after {plural(tries, 'try', 'tries')}" if tries else ""
     if last is not None and last.state is AttemptState.TIMED_OUT:

@@ -16,13 +16,40 @@ from agentflow.ids import AttemptId, NodeId, RunId
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
 
-__all__ = ["Situation"]
+__all__ = ["Machines", "Situation"]
 
 _STIRS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
 """Changes to nodes and the network; after one of them, elections have a new chance."""
 
 LOOK_BACK = 20_000
 """A change of leader is searched for in this many of the newest events."""
+
+
+class Machines(msgspec.Struct, frozen=True):
+    """What a client found out about the processes of a cluster and their machines.
+
+    Attributes
+    ----------
+    unanswered : collection of str
+        Nodes whose process exists, and which do not answer this client.
+    unreached : collection of str
+        Workers on other machines to which this client has no connection.
+    out_of_files : collection of str
+        Processes that have reached the limit of open files.
+    free_bytes : mapping
+        The free space on the disks of the masters that reported it.
+    unwritable : mapping
+        Folders of a home in which a test file could not be written, each with the error.
+    last_errors : mapping
+        Nodes of a home that are down, each with the error at the end of its log.
+    """
+
+    unanswered: Collection[NodeId] = ()
+    unreached: Collection[NodeId] = ()
+    out_of_files: Collection[str] = ()
+    free_bytes: Mapping[NodeId, int] = {}
+    unwritable: Mapping[str, OSError] = {}
+    last_errors: Mapping[NodeId, str] = {}
 
 
 class Situation(msgspec.Struct, frozen=True):
@@ -54,6 +81,10 @@ class Situation(msgspec.Struct, frozen=True):
         The locks that the explained task needs, and who holds them.
     expiring : mapping
         The nodes whose certificates expire soon, each with the Unix time of that.
+    machines : Machines
+        The state of nodes that are processes.
+    checked, unchecked : tuple of str
+        What was found in order besides the nodes, and what the cluster depends on that was not examined.
     """
 
     deployment: Deployment
@@ -69,6 +100,9 @@ class Situation(msgspec.Struct, frozen=True):
     waits: Mapping[AttemptId, tuple[RunId, bool]] = {}
     leases: Mapping[str, LockInfo] = {}
     expiring: Mapping[NodeId, float] = {}
+    machines: Machines = Machines()
+    checked: tuple[str, ...] = ()
+    unchecked: tuple[str, ...] = ()
 
     def state(self, node_id: NodeId) -> str:
         """Return a node's state; `removed` if there is no such node."""

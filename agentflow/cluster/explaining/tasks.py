@@ -202,7 +202,8 @@ def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
 
 def _suspected(situation: Situation, run: RunState, task: int, deaths: int) -> Finding:
     plane, name = situation.plane, run.ids[task]
-    died = f"{plural(deaths, 'worker')} died while they ran {name!r}"
+    how = "died" if situation.deployment.holds_nodes else "died or went silent"
+    died = f"{plural(deaths, 'worker')} {how} while they ran {name!r}"
     facts: dict[str, Any] = {"task": name, "deaths": deaths}
     probe = plane.probe
     if probe is None or probe.run is not run or probe.task != task:

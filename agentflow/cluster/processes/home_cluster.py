@@ -18,7 +18,7 @@ import msgspec
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.deploy.checks import check_parts, checked_masters
 from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WORKERS
-from agentflow.cluster.explaining import Situation
+from agentflow.cluster.explaining import Machines, Situation
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.agent_registry import AgentRegistry
 from agentflow.cluster.processes.founding import check_fits, founding_settings
@@ -27,6 +27,7 @@ from agentflow.cluster.processes.home_deployment import HomeDeployment
 from agentflow.cluster.processes.home_fleet import HomeFleet, certify
 from agentflow.cluster.processes.process_cluster import NO_OWN_NODES, ProcessCluster
 from agentflow.cluster.processes.process_host import ProcessHost
+from agentflow.cluster.processes.resources import NO_FILES, write_error
 from agentflow.cluster.processes.values import home_locks, home_values
 from agentflow.cluster.run_news import News
 from agentflow.cluster.run_retention import KEPT_RUNS
@@ -188,7 +189,27 @@ class HomeCluster(ProcessCluster):
 
     def _scene(self) -> Situation:
         scene = super()._scene()
-        return msgspec.structs.replace(scene, closed=f"{self._gone()}.") if self._fleet.is_gone else scene
+        if self._fleet.is_gone:
+            return msgspec.structs.replace(scene, closed=f"{self._gone()}.")
+        checked = (*scene.checked, "writing in the home")
+        return msgspec.structs.replace(scene, checked=checked, unchecked=("the database of locks",))
+
+    def _machines(self) -> Machines:
+        """Add what the home's folder shows: which processes exist, why others ended, and whether it can be written to."""
+        found, values = super()._machines(), self.home.folder / "values"
+        error = None if self._fleet.is_gone else write_error(values)
+        states = {node: self._fleet.state(node) for node in self._fleet.nodes}
+        return msgspec.structs.replace(
+            found,
+            unanswered=[node for node in (*found.unanswered, *found.unreached) if states[node] != "down"],
+            unreached=(),
+            unwritable={} if error is None or error.errno in NO_FILES else {str(values): error},
+            last_errors={
+                node: said
+                for node, state in states.items()
+                if state == "down" and (said := self._fleet.last_error(node))
+            },
+        )
 
     def _gone(self) -> str:
         return (
@@ -239,7 +260,9 @@ class HomeCluster(ProcessCluster):
         """Wait for a leader; where masters live that cannot elect one, whoever opens the cluster may mend that."""
         limit = time.monotonic() + patience_s
         while self.leader is None:
-            if time.monotonic() > limit:
+            if time.monotonic() > limit or (
+                patience_s == START_SECS and self.read(self._fleet.has_failed_to_start)
+            ):
                 if self._looks_on or (patience_s == ELECTION_SECS and self.masters_up()):
                     return
                 raise TimedOut(

@@ -5,6 +5,8 @@ Law: a process is `down` once nobody holds its lock, whoever ended it, and `up` 
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -39,6 +41,11 @@ BEGIN_SECS: Final = 1.0
 END_SECS: Final = 5.0
 """How long a process may take to end before it is killed."""
 
+LOG_TAIL_BYTES: Final = 4096
+
+_ERROR: Final = re.compile(r"(?:^(?:\w+\.)*|has ended: \S+ failed: )([A-Z]\w+: .+)")
+"""The last line of a traceback, or the line with which a node reports that it failed."""
+
 DAYS: Final = 3650.0
 """How long the certificates of a home are valid: they never leave its folder."""
 
@@ -65,6 +72,8 @@ class HomeFleet(ProcessFleet):
         self._launchers: list[subprocess.Popen[bytes]] = []
         self._begun: tuple[NodeId, ...] = ()
         self._told_to_end: set[NodeId] = set()
+        self._logged: dict[NodeId, int] = {}
+        """The size of each node's log when it was last started from here."""
         self.is_gone = False
         """Whether the folder was deleted or moved. What is at its place since is another cluster's, and is left alone."""
 
@@ -119,6 +128,33 @@ class HomeFleet(ProcessFleet):
         told = self.home.node(node_id)
         return 0 if told is None else told.life
 
+    def last_error(self, node_id: NodeId) -> str:
+        """Return the error in the last line of a node's log; empty if that line has none."""
+        try:
+            with self.home.log_of(node_id).open("rb") as log:
+                log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+                last = log.read().decode(errors="replace").strip().rpartition("\n")[2]
+        except OSError:  # it never ran
+            return ""
+        found = _ERROR.search(last)
+        return "" if found is None else found[1]
+
+    def has_failed_to_start(self) -> bool:
+        """Whether so many masters that were started have ended with an error that the others cannot elect a leader."""
+        masters = self.settings.masters
+        failed = [
+            each
+            for each in masters
+            if self.state(each) == "down"
+            and self._log_bytes(each) > self._logged.get(each, 0)
+            and self.last_error(each)
+        ]
+        return len(masters) - len(failed) < majority(masters)
+
+    def _log_bytes(self, node_id: NodeId) -> int:
+        log = self.home.log_of(node_id)
+        return log.stat().st_size if log.exists() else 0
+
     def disk(self, node_id: NodeId) -> Disk | None:
         """Return the disk of a master that is down."""
         if self.is_gone or node_id not in self.settings.masters or self.home.is_alive(node_id):
@@ -134,6 +170,7 @@ class HomeFleet(ProcessFleet):
         self._begun = nodes
         for node_id in nodes:
             self._certify(node_id)
+            self._logged[node_id] = self._log_bytes(node_id)
             self._mirrors.forget(node_id)
         command = [sys.executable, "-m", "agentflow.server", str(self.home.folder), *nodes]
         self._launchers = [each for each in self._launchers if each.poll() is None]

@@ -163,6 +163,11 @@ class Mirrors:
         found = self._seen.get(node_id)
         return None if found is None or found.sight is None else found.mirror
 
+    def is_late(self, node_id: NodeId) -> bool:
+        """Whether a node has not answered the last question in time."""
+        found = self._seen.get(node_id)
+        return found is not None and found.is_late
+
     def forget(self, node_id: NodeId) -> None:
         """Show a node no more: its process has ended, or another one begins."""
         self._seen.pop(node_id, None)

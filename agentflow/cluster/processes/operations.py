@@ -148,6 +148,10 @@ class Sight(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     """Unix time at which its certificate expires."""
     edition: Edition | None = None
     """That of `faults`; a node of an older release does not say it."""
+    is_out_of_files: bool = False
+    """Whether it has reached the limit of open files."""
+    free_bytes: int | None = None
+    """The free space on a master's disk, if that is known."""
 
 
 class Introduction(msgspec.Struct, frozen=True, tag="introduction", array_like=True):

@@ -18,7 +18,7 @@ from agentflow.check.masters_tables import judge_tasks
 from agentflow.cluster.base import CLIENT
 from agentflow.cluster.deploy.makers import Maker
 from agentflow.cluster.deploy.masters import master_config
-from agentflow.cluster.explaining import Situation
+from agentflow.cluster.explaining import Machines, Situation
 from agentflow.cluster.handles import WorkerHandle
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.fleet import ProcessFleet
@@ -27,6 +27,7 @@ from agentflow.cluster.processes.mirrors import Mirrors
 from agentflow.cluster.processes.process_deployment import ProcessDeployment
 from agentflow.cluster.processes.process_host import ProcessHost
 from agentflow.cluster.processes.relayed_bus import RelayedBus
+from agentflow.cluster.processes.resources import is_out_of_files
 from agentflow.cluster.processes.shared_runs import SharedRuns
 from agentflow.cluster.processes.shared_wires import SharedWires
 from agentflow.cluster.processes.size_limits import check_sizes
@@ -242,6 +243,34 @@ class ProcessCluster(SharedRuns):
             queued={attempt for sight in sights.values() for attempt in sight.queued},
             waits={attempt: run for sight in sights.values() for attempt, run in sight.waits.items()},
             expiring=self._expiring(),
+            machines=self._machines(),
+            checked=(
+                "the answers of the nodes",
+                "their certificates",
+                "their open files",
+                "the masters' disk space",
+            ),
+            unchecked=("the store of values", "the database of locks"),
+        )
+
+    def _machines(self) -> Machines:
+        """Collect which nodes answer, and what those that do report about their machines."""
+        connected = {peer.id for peer in self._links.peers()}
+        states = {node: self._fleet.state(node) for node in self._fleet.nodes}
+        late = [node for node in states if node in connected and self._mirrors.is_late(node)]
+        sights = {
+            node: sight
+            for node, sight in self._fleet.sights().items()
+            if node in connected and node not in late
+        }
+        starved = [node for node, sight in sights.items() if sight.is_out_of_files]
+        return Machines(
+            unanswered=[node for node in late if states[node] != "paused"],
+            unreached=[node for node, state in states.items() if state == "up" and node not in connected],
+            out_of_files=[*starved, "this program"] if is_out_of_files() else starved,
+            free_bytes={
+                node: sight.free_bytes for node, sight in sights.items() if sight.free_bytes is not None
+            },
         )
 
     def _expiring(self) -> dict[NodeId, float]:

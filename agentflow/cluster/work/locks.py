@@ -63,6 +63,8 @@ class ClusterLocks:
             dialect_for(url)  # what cannot work is refused now, not at the first lock
         self.tally = LockTally()
         self._url = url
+        self.is_external = url is not None
+        """Whether the user named the database."""
         self._guard = free_in_children(threading.Lock())
         self._folder: Path | None = None
         self._lock: DistributedLock | None = None

@@ -39,7 +39,7 @@ from agentflow.core.control.commands import (
 )
 from agentflow.core.control.identity import BeginEra, ClusterIdentity
 from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
-from agentflow.core.control.poison import POISON_DEATHS
+from agentflow.core.control.poison import POISON_DEATHS, poison_message
 from agentflow.core.control.ranks import rank_all
 from agentflow.core.control.retention import keep_value
 from agentflow.core.control.retry import unfinished
@@ -309,8 +309,7 @@ class Plane(TaskLife):
             deaths = run.deaths[task] = before + (blame and before == most)
             if blame and deaths >= POISON_DEATHS and len(lost) == 1:
                 run.errors[task] = ErrorReport(
-                    "TaskFailed",
-                    f"{deaths} workers died while they ran {run.ids[task]!r}, the last one {worker.id} ({reason})",
+                    "TaskFailed", poison_message(run.ids[task], deaths, worker.id, reason)
                 )
                 self._settle(run, task, StateCode.FAILED)
             elif live.batch:

@@ -10,6 +10,7 @@ from agentflow.core.control.lending import Lending
 from agentflow.core.control.placement import Waiting, WorkerState, demand_of
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Probe
+from agentflow.ids import NodeId, TaskId
 
 SUSPECT_DEATHS = 2
 """A task that was running on this many workers when they died is tried alone."""
@@ -17,8 +18,22 @@ SUSPECT_DEATHS = 2
 POISON_DEATHS = SUSPECT_DEATHS + 1
 """A task that died with this many workers, alone with the last, is failed instead of tried again."""
 
+STILL_CONNECTED = ", though its connection is open"
+"""How the reason for a worker's loss ends if the worker went silent and its process is not known to have ended."""
+
 PROBE_AGAIN_SECS = 1.0
 """How often a suspect that waits for another to settle is looked at."""
+
+
+def poison_message(task: TaskId, losses: int, worker: NodeId, reason: str) -> str:
+    """Say why a task is failed whose workers were lost; `worker` and `reason` are those of the last loss."""
+    if not reason.endswith(STILL_CONNECTED):
+        return f"{losses} workers died while they ran {task!r}, the last one {worker} ({reason})"
+    return (
+        f"{losses} workers were lost while they ran {task!r}; the last one, {worker}, went silent ({reason}). One long "
+        "call that holds the interpreter lock (GIL) does that. Use executor='processes' (`agentflow worker --executor "
+        "processes`), or at a home allow more time with health=af.HealthCheckConfig(offline_after_secs=...)"
+    )
 
 
 class Probing(Lending):

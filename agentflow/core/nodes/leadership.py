@@ -17,6 +17,7 @@ from agentflow.core.control.commands import Batch, ClientOp, Op, RegisterWorker,
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.tables import Start
 from agentflow.core.machine import Effect, Note, Send
 from agentflow.core.nodes.messages import Enrol, Greet, Order, Orders, Pulse, Stranger
@@ -119,11 +120,18 @@ class Leadership:
         self.departed = {worker: at + seconds for worker, at in self.departed.items()}
 
     def silent(
-        self, workers: Iterable[WorkerState], now: float, patience: float, grace: float
+        self,
+        workers: Iterable[WorkerState],
+        now: float,
+        patience: float,
+        grace: float,
+        *,
+        sees_connections: bool,
     ) -> tuple[list[WorkerLost], float]:
         """Name the workers that were not heard for too long, and say when to look again: no other can be before that.
 
         A silent process may be busy, so it has `patience` seconds. One that has departed has `grace` to connect again.
+        If the master `sees_connections`, a worker that has not departed is still connected.
         """
         lost, due = [], now + patience
         for worker in workers:
@@ -134,6 +142,8 @@ class Leadership:
             departed = self.departed.get(worker.id, math.inf)
             if departed + grace < limit:
                 limit, reason = departed + grace, f"its connection ended {now - departed:.2f} s ago"
+            elif sees_connections and departed == math.inf:
+                reason += STILL_CONNECTED
             if limit <= now:
                 lost.append(WorkerLost(worker.id, worker.epoch, reason))
             elif limit < due:

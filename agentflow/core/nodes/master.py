@@ -95,6 +95,8 @@ class MasterConfig(msgspec.Struct, frozen=True):
     saves_members : bool
         Whether the plane is saved at the first change of the members, and the log's first entry dropped. The log holds only
         changes: where masters may be told different founders, each must begin from a snapshot, which names the members.
+    sees_connections : bool
+        Whether the master is told of each worker whose connection has ended, and so can tell silence from death.
     """
 
     raft: RaftConfig
@@ -104,6 +106,7 @@ class MasterConfig(msgspec.Struct, frozen=True):
     patience: float = 0.0
     departed_after: float = 0.5
     saves_members: bool = False
+    sees_connections: bool = False
 
 
 class Master:
@@ -450,7 +453,11 @@ class Master:
         if lead.serving:
             buried = {op.worker for op in self._proposals.waiting if type(op) is WorkerLost}
             lost, due = lead.silent(
-                self.plane.workers.values(), now, self.config.offline_after, self.config.departed_after
+                self.plane.workers.values(),
+                now,
+                self.config.offline_after,
+                self.config.departed_after,
+                sees_connections=self.config.sees_connections,
             )
             self._proposals.waiting.extend(each for each in lost if each.worker not in buried)
         self._check_at = min([due, *self._commands.expire(now, self._effects)])

@@ -5,6 +5,7 @@
 
 import asyncio
 import copy
+import errno
 import functools
 import pickle
 import re
@@ -15,7 +16,7 @@ import msgspec
 import pytest
 
 import agentflow as af
-from agentflow.cluster.explaining import CAUSES, Finding
+from agentflow.cluster.explaining import CAUSES, Finding, Machines
 from agentflow.cluster.explaining.cluster_health import diagnose
 from agentflow.core.control.commands import DrainWorker
 from agentflow.notebook.reprs import cluster_text
@@ -1347,6 +1348,57 @@ def test_an_explanation_is_a_text_with_facts(sim):
     assert pickle.loads(pickle.dumps(lines)) == lines
     words = [Finding("lock", "No answer:\nthe database is gone.", {}), Finding("lock", "Look there.", {})]
     assert pickle.loads(pickle.dumps(af.Explanation(words))) == af.Explanation(words)
+
+
+def with_machines(sim, **facts):
+    """Diagnose a healthy simulation as if a client had found this about its processes."""
+    sim.run_for(1)
+    return diagnose(msgspec.structs.replace(sim._scene(), machines=Machines(**facts)))
+
+
+@shows("no_answer", "disk_full", "unwritable", "out_of_files", "node_failed")
+@pytest.mark.parametrize("node", ["master-1", "worker-1"])
+def test_trouble_of_a_process_or_its_machine_is_named_and_is_not_called_well(sim, node):
+    troubles = [
+        ("no_answer", f"{node} does not answer", {"unanswered": [node]}),
+        ("disk_full", f"The disk of {node} is full. Make room", {"free_bytes": {node: 4096}}),
+        (
+            "disk_full",
+            "The disk of /h is full (Quota)",
+            {"unwritable": {"/h": OSError(errno.EDQUOT, "Quota")}},
+        ),
+        (
+            "unwritable",
+            "Cannot write in /h (Read-only)",
+            {"unwritable": {"/h": OSError(errno.EROFS, "Read-only")}},
+        ),
+        ("out_of_files", f"Too many open files in {node}", {"out_of_files": [node]}),
+        ("node_failed", f"{node} ended with an error: OSError: no.", {"last_errors": {node: "OSError: no"}}),
+    ]
+    told = [with_machines(sim, **facts) for _, _, facts in troubles]
+    for said, (cause, beginning, _) in zip(told, troubles, strict=True):
+        assert said.causes == (cause,)
+        assert said.startswith(beginning)
+        assert "restart" not in said
+    return told
+
+
+def test_a_worker_that_only_the_leader_hears_is_named_as_not_checked_until_it_falls_silent(sim):
+    said = with_machines(sim, unreached=["worker-1"])
+    assert said.cause == "well"
+    assert "Not checked: worker-1 (the leader hears it" in said
+    sim.pause("worker-1")
+    sim.run_for(sim._deployment.health.suspect_after_secs)
+    scene = msgspec.structs.replace(sim._scene(), machines=Machines(unreached=["worker-1"]))
+    sim.resume("worker-1")
+    assert diagnose(msgspec.structs.replace(scene, now=scene.now + 1)).causes == ("no_answer",)
+
+
+def test_a_cluster_in_the_kernel_does_not_vouch_for_a_store_or_a_database_outside(tmp_path):
+    with af.Cluster(
+        masters=1, workers=1, objects=tmp_path, locks=f"sqlite:///{tmp_path}/locks.db"
+    ) as cluster:
+        assert cluster.read(cluster._scene).unchecked == ("the store of values", "the database of locks")
 
 
 def test_every_cause_of_the_table_is_produced_above():

@@ -14,7 +14,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
     WorkerLost,
 )
-from agentflow.core.control.poison import POISON_DEATHS, SUSPECT_DEATHS
+from agentflow.core.control.poison import POISON_DEATHS, STILL_CONNECTED, SUSPECT_DEATHS, poison_message
 from agentflow.core.control.runs import SETTLED, StateCode
 
 
@@ -175,3 +175,11 @@ def test_of_many_tasks_those_that_kill_are_failed_and_no_others(bench_type, pois
         assert bench.state(run, name) is (StateCode.FAILED if i in poison else StateCode.COMPLETED)
     # Whatever dies beside others makes one of them more suspect.
     assert deaths <= SUSPECT_DEATHS * len(names) + len(poison)
+
+
+def test_a_worker_that_went_silent_is_not_said_to_have_died():
+    assert poison_message("t", 3, "w1", "its connection ended 1.50 s ago").startswith("3 workers died")
+    silent = poison_message("t", 3, "w1", f"no heartbeat for 10.00 s{STILL_CONNECTED}")
+    assert "died" not in silent
+    assert "interpreter lock" in silent
+    assert "executor='processes'" in silent

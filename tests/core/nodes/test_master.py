@@ -1,5 +1,6 @@
 """The master, driven through its one door, alone and in a council of three."""
 
+import msgspec
 import pytest
 
 from agentflow.core.control.commands import (
@@ -344,6 +345,19 @@ def test_a_worker_whose_connection_has_ended_is_not_waited_for_as_long_as_one_th
     alone.pass_time(0.002)
     assert not worker.alive
     assert worker.reason == "its connection ended 0.50 s ago"
+
+
+@pytest.mark.parametrize("sees_connections", [True, False])
+def test_only_a_master_that_sees_connections_says_that_a_silent_worker_is_still_connected(
+    alone, sees_connections
+):
+    master = alone.masters["m1"]
+    master.config = msgspec.structs.replace(master.config, sees_connections=sees_connections)
+    alone.enrol("worker-1")
+    alone.pass_time(master.config.offline_after + 0.01)
+    reason = master.plane.workers["worker-1"].reason
+    assert reason.startswith("no heartbeat")
+    assert reason.endswith("its connection is open") == sees_connections
 
 
 def test_a_worker_that_is_connected_again_was_never_away(alone):
