@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sys
 import threading
 import weakref
 from socket import AF_INET, AF_INET6
@@ -22,6 +23,7 @@ from tornado.web import Application
 
 from agentflow.errors import InvalidConfig
 from agentflow.transport.tcp.addresses import read_address, spell
+from agentflow.transport.tcp.listener import Acceptor, ShortageLog
 from agentflow.transport.tcp.peer import Address
 
 __all__ = ["WebServer", "read_listen"]
@@ -101,8 +103,7 @@ class WebServer:
 
     def _serve(self, listening: socket.socket) -> None:
         asyncio.set_event_loop(self.loop)
-        listening.setblocking(False)
-        self.loop.call_soon(self._server.add_socket, listening)
+        self.loop.call_soon(self._server.accept_on, listening, f"the web server at {self.url}")
         try:
             self.loop.run_forever()
         finally:
@@ -127,6 +128,23 @@ class _Server(HTTPServer):
     def initialize(self, *args: Any, **options: Any) -> None:
         super().initialize(*args, **options)
         self.streams: weakref.WeakSet[IOStream] = weakref.WeakSet()
+        self._acceptor: Acceptor | None = None
+
+    def accept_on(self, listening: socket.socket, name: str) -> None:
+        """Serve the connections of a socket, without flooding the log when descriptors run out."""
+        if sys.platform == "win32":
+            listening.setblocking(False)
+            self.add_socket(listening)
+        else:
+            self._acceptor = Acceptor(listening, self._take, ShortageLog(name))
+
+    def _take(self, accepted: socket.socket, address: Any) -> None:
+        self.handle_stream(IOStream(accepted, max_buffer_size=self.max_buffer_size), address)
+
+    def stop(self) -> None:
+        super().stop()
+        if self._acceptor is not None:
+            self._acceptor.close()
 
     def handle_stream(self, stream: IOStream, address: tuple[Any, ...]) -> None:
         self.streams.add(stream)

@@ -27,7 +27,7 @@ from agentflow.cluster.processes.home_deployment import HomeDeployment
 from agentflow.cluster.processes.home_fleet import HomeFleet, certify
 from agentflow.cluster.processes.process_cluster import NO_OWN_NODES, ProcessCluster
 from agentflow.cluster.processes.process_host import ProcessHost
-from agentflow.cluster.processes.resources import NO_FILES, write_error
+from agentflow.cluster.processes.resources import write_error
 from agentflow.cluster.processes.values import home_locks, home_values
 from agentflow.cluster.run_news import News
 from agentflow.cluster.run_retention import KEPT_RUNS
@@ -42,6 +42,7 @@ from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.certificates import Role
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Credentials
+from agentflow.transport.tcp.listener import NO_FILES
 
 __all__ = ["HomeCluster", "Onlooker"]
 

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import shutil
 import tempfile
 from pathlib import Path
 from typing import Final
 
-__all__ = ["NO_FILES", "free_bytes", "is_out_of_files", "write_error"]
+from agentflow.transport.tcp.listener import NO_FILES
 
-NO_FILES: Final = (errno.EMFILE, errno.ENFILE)
-"""The errors of a process that cannot open another file."""
+__all__ = ["free_bytes", "is_out_of_files", "write_error"]
 
 PROBE_BYTES: Final = 8192
 """Too much for a file system to keep in the file's inode."""

@@ -28,6 +28,7 @@ from agentflow.transport.tcp.dialling import Dialler
 from agentflow.transport.tcp.frames import Kind, frame
 from agentflow.transport.tcp.limits import Limits
 from agentflow.transport.tcp.link import Link, Turns
+from agentflow.transport.tcp.listener import NO_FILES, Listener, ShortageLog
 from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests
@@ -106,7 +107,8 @@ class Connections:
         """For each name the life that began while an earlier one went on: it waits until that has gone."""
         self._strangers: dict[Link, None] = {}
         """Links that were called and have heard no hello, the oldest first."""
-        self._servers: list[asyncio.Server] = []
+        self._shortages = ShortageLog(me.id)
+        self._listener = Listener(self._be_called, self._shortages)
         self._closed = False
         _all.add(self)
 
@@ -115,10 +117,7 @@ class Connections:
     async def listen(self, host: str, port: int) -> Address:
         """Let others connect; return the address."""
         self._check_open()
-        server = await asyncio.get_running_loop().create_server(self._be_called, host, port)
-        self._servers.append(server)
-        name = server.sockets[0].getsockname()
-        return name[0], name[1]
+        return await self._listener.listen(host, port)
 
     def keep(self, peer: NodeId) -> None:
         """Connect to a peer now, and again whenever the connection is lost."""
@@ -134,8 +133,7 @@ class Connections:
     async def close(self) -> None:
         """End all links."""
         self._closed = True
-        for server in self._servers:
-            server.close()
+        await self._listener.close()
         await self._dialler.close()
         ended = [asyncio.ensure_future(link.ended.wait()) for link in self._links]
         for link in tuple(self._links):
@@ -175,6 +173,8 @@ class Connections:
                 )
                 await link.settled.wait()
         except (OSError, TimeoutError) as error:
+            if error.errno in NO_FILES:
+                self._shortages.add(error)
             _log.debug("%s could not connect to %s at %s: %s", self._me.id, peer, address, error)
         except (TypeError, ValueError, OverflowError):
             _log.exception(
@@ -330,7 +330,7 @@ class Connections:
 
     def descriptors(self) -> list[int]:
         """Return the descriptors of all sockets."""
-        listening = [sock.fileno() for server in self._servers for sock in server.sockets]
+        listening = self._listener.descriptors()
         return [fd for fd in (*listening, *(link.fileno() for link in self._links)) if fd >= 0]
 
     def _check_open(self) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Identity, Role, read_identity
+from agentflow.transport.tcp.listener import NO_FILES
 from agentflow.user_files.text import wide_encoding
 
 __all__ = ["Credentials"]
@@ -83,12 +84,15 @@ class Credentials:
         stamp = self._stamp_now()
         if stamp == self._stamp:
             return
-        self._stamp = stamp
         try:
             identity, expires, server, client = self._read()
-        except (OSError, ssl.SSLError, InvalidConfig) as error:
+        except (OSError, InvalidConfig) as error:
+            if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno in NO_FILES:
+                return  # the files may be in order, so the next connection reads them again
+            self._stamp = stamp
             _log.warning("the certificate in %s was changed and cannot be used yet: %s", self.folder, error)
             return
+        self._stamp = stamp
         if identity != self._identity:
             _log.warning(
                 "the certificate in %s is now for %s; this process stays %s until it is restarted",
