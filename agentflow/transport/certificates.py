@@ -96,6 +96,15 @@ class Identity(msgspec.Struct, frozen=True):
         return cls(cluster, Role(role), name)
 
 
+def check_name(name: str) -> None:
+    """Raise `InvalidConfig` unless a node can have this name."""
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        raise InvalidConfig(
+            f"name={name!r} cannot be a node's name in a certificate; use up to 63 letters, digits, '-' and '_'",
+            field="name",
+        )
+
+
 def make_authority(folder: Path | str, cluster: str) -> None:
     """Make the authority that vouches for the nodes of a cluster.
 
@@ -182,11 +191,7 @@ def issue(
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
     source, place = path_of(authority_folder, "authority_folder"), path_of(folder, "folder")
-    if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise InvalidConfig(
-            f"name={name!r} cannot be a node's name in a certificate; use up to 63 letters, digits, '-' and '_'",
-            field="name",
-        )
+    check_name(name)
     if role not in tuple(Role):
         raise InvalidConfig(f"there is no role {role!r}; take one of {', '.join(Role)}", field="role")
     if not isinstance(days, (int, float)) or not 0 < days <= AUTHORITY_DAYS:
