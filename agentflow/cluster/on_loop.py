@@ -30,7 +30,11 @@ class OnLoop(Facade):
     @property
     def now(self) -> float:
         """Seconds since the cluster began; it stops with the cluster."""
-        return self._last[3] if self._closed else self._driver.now
+        return self._last[3] if self._closed else self._now()
+
+    def _now(self) -> float:
+        """Return the present time as the masters' tables count it."""
+        return self._driver.now
 
     @property
     def speed(self) -> float:
@@ -107,7 +111,7 @@ class OnLoop(Facade):
                 super(OnLoop, self).plane(),
                 super(OnLoop, self).masters_up(),
                 super(OnLoop, self).heartbeat_ages(),
-                self._driver.now,
+                self._now(),
                 super(OnLoop, self).own_nodes(),
             )
         )

@@ -93,7 +93,7 @@ class Meter:
         leader = max(serving, key=lambda each: each.raft.term, default=None)
         samples = [*self._of_nodes(), *self._of_process()]
         if leader is not None:
-            samples += plane_samples(leader.plane, self._host.driver.now)
+            samples += plane_samples(leader.plane, self._host.driver.now + leader.clock.ahead)
         return Reading(tuple(samples), 0 if leader is None else leader.raft.term)
 
     def _forget(self) -> None:

@@ -3,7 +3,8 @@
 Law: a message is handed to the gateway once, when the wires' model lets it arrive. If the gateway has surely not sent it,
 the sender hears that nobody listens there.
 
-All processes of a cluster count their seconds from one instant, the cluster's beginning.
+A process reads the wall clock once, to count its seconds from the cluster's beginning, and then follows its monotonic clock.
+So the times of two processes may differ by any amount, and no duration may be computed from both.
 """
 
 from __future__ import annotations
@@ -49,10 +50,20 @@ class NetworkedDriver(RealtimeDriver):
 
     def __init__(self, host: Host, *, began: float, **settings: Any) -> None:
         super().__init__(host, **settings)
+        self._began = began
         self._base, self._mark = max(0.0, time.time() - began), self._loop.time()
         self._writes: dict[NodeId, OrderedWrites] = {}
         # A node is known under one name in all its lives, and the numbers of its messages tell them apart.
         host.performer.next_message = secrets.randbits(48)
+
+    @property
+    def wall_ahead(self) -> float:
+        """Seconds by which the wall clock is ahead of `now`: it was set, or the machine slept.
+
+        A wall clock that shows a time before the cluster's beginning is ignored.
+        """
+        wall = time.time() - self._began
+        return wall - self.now if wall >= 0 else 0.0
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
         """Write to a disk: on the loop, or in the disk's thread if it is slow."""

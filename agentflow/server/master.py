@@ -19,6 +19,7 @@ from agentflow.cluster.processes.resources import free_bytes
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
+from agentflow.core.nodes.plane_clock import DRIFT_SECS, WallClock
 from agentflow.core.raft import Campaign, RaftConfig, Stored, Transfer
 from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
@@ -77,7 +78,9 @@ class MasterProcess(NodeProcess):
         if self.id not in raft.peers:
             raft = dataclasses.replace(raft, join=True)
         config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)
-        config = msgspec.structs.replace(config, saves_members=self.saves_members, sees_connections=True)
+        config = msgspec.structs.replace(
+            config, saves_members=self.saves_members, sees_connections=True, shares_clock=False
+        )
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)
@@ -97,7 +100,13 @@ class MasterProcess(NodeProcess):
 
     def _keep_announcing(self) -> None:
         self._announce()
+        self._tell_wall_clock()
         self.driver.after(ANNOUNCE_SECS, self._keep_announcing)
+
+    def _tell_wall_clock(self) -> None:
+        machine, ahead = self.machine, self.driver.wall_ahead
+        if machine is not None and abs(ahead - machine.clock.wall_ahead) > DRIFT_SECS:
+            self.host.ask(self.id, WallClock(ahead), nobody)
 
     def _announce(self) -> None:
         """Know the members that its log names, and tell its peers."""
@@ -237,5 +246,6 @@ class MasterProcess(NodeProcess):
                 image_at=log.applied if image else 0,
                 tables_bytes=machine.compaction.image_bytes,
                 reads_asks=True,
+                tables_ahead=machine.clock.ahead + machine.clock.step(machine.plane, is_applied=True),
             ),
         )

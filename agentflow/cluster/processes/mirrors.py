@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Final, Protocol
 
@@ -28,6 +29,7 @@ from agentflow.core.control.snapshot import load
 from agentflow.core.nodes.backlog import Backlog
 from agentflow.core.nodes.leadership import Leadership
 from agentflow.core.nodes.master import Master, MasterConfig
+from agentflow.core.nodes.plane_clock import PlaneClock
 from agentflow.core.raft import Entry, RaftMachine
 from agentflow.core.raft.report import copy_of
 from agentflow.errors import AgentflowError
@@ -62,6 +64,7 @@ class MasterMirror(Master):
         self.config = config
         self.plane = plane
         self.lead = None
+        self.clock = PlaneClock(is_shared=False)
         self._backlog = Backlog(patience=0.0)  # the plane is complete as it comes
         self._held: tuple[Entry, ...] = ()
 
@@ -80,8 +83,9 @@ class MasterMirror(Master):
         base = self.report.base
         return self._held[index - base : max(0, self.report.applied - base)] if index >= base else ()
 
-    def take(self, sight: MasterSight, plane: Plane) -> bool:
-        """Show what the master told; return whether there is more of its log to ask for."""
+    def take(self, sight: MasterSight, plane: Plane, skew: float = 0.0) -> bool:
+        """Show what a master told whose clock is `skew` ahead of this process's; return whether it has more log."""
+        self.clock.ahead = skew + sight.tables_ahead
         base = sight.raft.base
         held = (*self._held, *sight.entries) if sight.follows else sight.entries
         if held and held[0].index <= base:
@@ -92,7 +96,8 @@ class MasterMirror(Master):
         self.lead = None
         if sight.heard or sight.serving:
             self.lead = Leadership(sight.raft.term)
-            self.lead.serving, self.lead.heard = sight.serving, sight.heard
+            self.lead.serving = sight.serving
+            self.lead.heard = {worker: at + sight.tables_ahead for worker, at in sight.heard.items()}
         return bool(sight.entries) and self.last.index < sight.last
 
 
@@ -123,6 +128,8 @@ class _Seen:
     def __init__(self) -> None:
         self.sight: Sight | None = None
         self.next_record = -1
+        self.skew = 0.0
+        """Its clock minus that of this process."""
         self.mirror: MasterMirror | None = None
         self.is_late = False
         self.answers = 0
@@ -140,9 +147,14 @@ class Mirrors:
         Gets what happened there.
     config : MasterConfig
         The masters' settings.
+    now : callable, optional
+        Reads this process's clock; without it all clocks are taken to agree.
     """
 
-    def __init__(self, links: Asking, trace: MergedTrace, config: MasterConfig) -> None:
+    def __init__(
+        self, links: Asking, trace: MergedTrace, config: MasterConfig, now: Callable[[], float] | None = None
+    ) -> None:
+        self._now = now
         self._links = links
         self._trace = trace
         self._config = config
@@ -194,8 +206,12 @@ class Mirrors:
             await self._look(donors[0], for_image=True)
         # What stands still or is down tells nothing more; what it did is put in its place when it goes on.
         seen = [self._seen.get(node) for node in nodes]
-        answered = [each.sight.now for each in seen if each and each.sight and not each.is_late]
-        self._trace.complete(min(answered, default=math.inf))
+        answered = [each.sight.now - each.skew for each in seen if each and each.sight and not each.is_late]
+        until = min(answered, default=math.inf)
+        mirrors = [each.mirror for each in seen if each and each.mirror and not each.is_late]
+        if leaders := [each for each in mirrors if each.is_serving]:
+            self._trace.date(until, max(leaders, key=lambda each: each.report.term).clock.ahead)
+        self._trace.complete(until)
 
     async def _look(self, node: NodeId, *, for_image: bool = False) -> None:
         """Ask one node, and wait until it has told all that is new or is late."""
@@ -222,6 +238,7 @@ class Mirrors:
         for _ in range(PAGES):
             last = Entry(0, 0) if seen.mirror is None else seen.mirror.last
             asked = Look(last.index, last.term, self.replica.applied if for_image else -1, seen.next_record)
+            asked_at = 0.0 if self._now is None else self._now()
             try:
                 answer = unpack_answer(await self._links.request(node, pack(asked), ANSWER_SECS))
             except AgentflowError:
@@ -236,12 +253,16 @@ class Mirrors:
                 # Another process: what was asked of it is of the one before.
                 asking, seen = seen.asking, _Seen()
                 seen.asking, self._seen[node] = asking, seen
-            elif not self._take(node, seen, answer):
+                continue
+            if self._now is not None:
+                # The node read its clock between the question and the answer.
+                seen.skew = min(max(seen.skew, answer.now - self._now()), answer.now - asked_at)
+            if not self._take(node, seen, answer):
                 return
 
     def _take(self, node: NodeId, seen: _Seen, sight: Sight) -> bool:
         """Show what a node told; return whether it has more to tell."""
-        count = self._trace.add(node, sight.records)
+        count = self._trace.add(node, sight.records, seen.skew)
         had = seen.next_record
         seen.sight, seen.next_record = sight, sight.next_record
         more = count >= sight.page and had >= 0
@@ -250,7 +271,7 @@ class Mirrors:
                 self.replica.install(sight.master.image, sight.master.image_at)
             if seen.mirror is None:
                 seen.mirror = MasterMirror(node, self._config, self.replica.plane)
-            more = seen.mirror.take(sight.master, self.replica.plane) or more
+            more = seen.mirror.take(sight.master, self.replica.plane, seen.skew) or more
         return more
 
     def _follow(self) -> list[NodeId]:

@@ -118,6 +118,8 @@ class MasterSight(msgspec.Struct, frozen=True, array_like=True):
     """The size of its last image."""
     reads_asks: bool = False
     """Whether it reads several commands in one message; a master of an older release does not say so."""
+    tables_ahead: float = 0.0
+    """The time of the tables minus the master's own."""
 
 
 class WorkerSight(msgspec.Struct, frozen=True, array_like=True):

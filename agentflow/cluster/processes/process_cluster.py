@@ -133,7 +133,7 @@ class ProcessCluster(SharedRuns):
                 turns=driver,
             )
             bus.connect(links, self._merged)
-            self._mirrors = Mirrors(links, self._merged, master_config(raft, health))
+            self._mirrors = Mirrors(links, self._merged, master_config(raft, health), lambda: driver.now)
             self._deployment = self._deploy(host)
             self._wires = SharedWires(wires, self._process, self._fleet, self._called_here)
             for node in self._fleet.nodes:
@@ -158,6 +158,9 @@ class ProcessCluster(SharedRuns):
         return node_id.removeprefix(f"{self._process}/")
 
     # --- reading --------------------------------------------------------------------------------------------
+
+    def _now(self) -> float:
+        return self._driver.now + self._merged.ahead
 
     def read(self, fn: Callable[[], _T]) -> _T:
         """Ask the nodes what they are, then call `fn` between two turns of the loop."""

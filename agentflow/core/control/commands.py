@@ -350,10 +350,15 @@ Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits | BeginE
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One log entry: the leader's time, and what happened by then."""
+    """One log entry: the leader's time, and what happened by then.
+
+    `step` is the part of the time since the last batch that did not pass: a clock was set, or the leader has another one.
+    Logs of disk format 1 have no steps.
+    """
 
     at: float
     ops: tuple[Op, ...] = ()
+    step: float = 0.0
 
 
 class Denied(msgspec.Struct, frozen=True, array_like=True):
@@ -376,7 +381,7 @@ def encode(batch: Batch) -> bytes:
     >>> decode(encode(Batch(at=1.5, ops=(WorkerLost("worker-1", 1),)))).ops[0].worker
     'worker-1'
     """
-    return _encoder.encode(batch)
+    return _encoder.encode(batch if batch.step else (batch.at, batch.ops))
 
 
 def check_writable(batch: Batch) -> None:

@@ -75,6 +75,13 @@ class Gate:
         """When locks may be asked for again."""
         return [held.until for held in self.held_up.values() if held.until > at]
 
+    def move(self, seconds: float) -> None:
+        """Move all times, when the plane's time steps."""
+        self.held_up = {
+            locks: HeldUp(held.since + seconds, held.until + seconds, held.reason)
+            for locks, held in self.held_up.items()
+        }
+
     def tidy(self, at: float) -> None:
         """Forget what nobody asked for again: the tasks that wanted it were cancelled."""
         for locks in [each for each, held in self.held_up.items() if held.until + FORGET_SECS <= at]:

@@ -364,6 +364,13 @@ class ReadyQueue:
                 lane.purge()
                 self.depth[priority] -= before - len(lane.tasks)
 
+    def move(self, seconds: float) -> None:
+        """Move all times of entry, when the plane's time steps."""
+        for lanes in self._lanes.values():
+            for lane in lanes.values():
+                moved = [msgspec.structs.replace(each, at=each.at + seconds) for each in lane.tasks]
+                lane.tasks = deque(sorted(moved, key=Waiting.place))  # rounding may make two times equal
+
     def oldest(self) -> float:
         """When the task entered that waits longest; `inf` if none waits."""
         first = self.eldest()

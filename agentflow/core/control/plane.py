@@ -15,6 +15,7 @@ import math
 from typing import Any, TypeAlias
 
 from agentflow.core.control.batching import BatchPlan, cost_of
+from agentflow.core.control.clock_steps import take_step
 from agentflow.core.control.commands import (
     AttemptState,
     Batch,
@@ -80,6 +81,8 @@ class Plane(TaskLife):
 
     def apply(self, batch: Batch) -> list[Applied]:
         """Apply one log entry; give the answers to clients' commands."""
+        if batch.step:
+            take_step(self, batch.step)
         self.at = at = max(self.at, batch.at)
         answers: list[Applied] = []
         self._fall_due(at)

@@ -22,7 +22,7 @@ from agentflow.ids import AttemptId, NodeId, RunId
 VERSION = 4
 
 READABLE = (2, 3, VERSION)
-"""Format 3 lacks the identity, format 2 also orders, costs and batches; their defaults describe a plane that has none."""
+"""Format 3 lacks the identity, steps and ticks, format 2 also orders, costs and batches; their defaults say there are none."""
 
 
 class PlaneImage(msgspec.Struct, frozen=True):
@@ -47,6 +47,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
     batches: list[tuple[AttemptId, AttemptId]] = []
     """The live attempts that are part of a batch, each with its batch."""
     identity: ClusterIdentity | None = None
+    steps: list[tuple[float, float]] = []
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -94,6 +95,7 @@ def save(plane: Plane) -> bytes:
             probe=None if (probe := plane.probe) is None else (probe.run.id, probe.task, probe.attempt),
             batches=[(attempt, each.batch) for attempt, each in plane.live.items() if each.batch],
             identity=plane.identity,
+            steps=plane.steps,
         )
     )
 
@@ -120,6 +122,7 @@ def load(data: bytes) -> Plane:
     image = _decoder.decode(data)
     plane = Plane()
     plane.at, plane.identity = image.at, image.identity
+    plane.at, plane.steps = image.at, image.steps
     plane.runs = {run.id: run for run in image.runs}
     for taker in image.runs:
         for source, _ in taker.borrowed.values():

@@ -84,6 +84,9 @@ class Tables:
         The time of the last command; it never goes back.
     identity : ClusterIdentity or None
         Which history this is; only masters that are processes give it one.
+        The time of the last command. It goes back only by a step, while no run is open.
+    steps : list
+        The steps that tasks in the queue or under way may have seen: the time before each, and its size.
     runs, workers : dict
         The tables, by id.
     live : dict
@@ -98,6 +101,7 @@ class Tables:
     def __init__(self) -> None:
         self.at = 0.0
         self.identity: ClusterIdentity | None = None
+        self.steps: list[tuple[float, float]] = []
         self.runs: dict[RunId, RunState] = {}
         self.keys: dict[str, Any] = {}
         self.workers: dict[NodeId, WorkerState] = {}

@@ -11,6 +11,7 @@ import msgspec
 
 from agentflow.core.control.added_tasks import add_items, graft, stream_items
 from agentflow.core.control.batching import LARGE_BYTES
+from agentflow.core.control.clock_steps import entered_at, move_before
 from agentflow.core.control.commands import (
     AttemptState,
     Completion,
@@ -85,7 +86,7 @@ class TaskLife(Probing):
         run, task = live.run, live.task
         run.tries[task] -= 1
         run.move(task, StateCode.READY)
-        self.queue.put_back(run, task, run.ready_at[task], live.order)
+        self.queue.put_back(run, task, entered_at(self, run, task), live.order)
         reason = "" if completion.error is None else completion.error.message
         if locks := run.option(task).locks:
             self.gate.turn_away(locks, self.at, reason)
@@ -155,7 +156,7 @@ class TaskLife(Probing):
             self._try_batched_again(run, task)
             return
         run.move(task, StateCode.READY)
-        self.queue.put_back(run, task, run.ready_at[task], live.order)
+        self.queue.put_back(run, task, entered_at(self, run, task), live.order)
 
     def _try_batched_again(self, run: RunState, task: int) -> None:
         """Run a task of a batch again. Its dependencies in the batch may be unfinished, failed, or unstored."""
@@ -311,6 +312,8 @@ class TaskLife(Probing):
     # --- running again ------------------------------------------------------------------------------------
 
     def _reopen(self, run: RunState, tasks: Iterable[int]) -> None:
+        if run.finished_at > self.at:
+            move_before(run, self.at)
         withdrawn, decisions = reopen(run, tasks, self.at, self._attempts_made)
         if withdrawn:
             self.queue.purge()

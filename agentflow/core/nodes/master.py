@@ -54,6 +54,7 @@ from agentflow.core.nodes.messages import (
     sendable,
 )
 from agentflow.core.nodes.open_commands import OpenCommands
+from agentflow.core.nodes.plane_clock import PlaneClock, WallClock
 from agentflow.core.nodes.proposals import Proposals
 from agentflow.core.raft import (
     Applied,
@@ -97,6 +98,8 @@ class MasterConfig(msgspec.Struct, frozen=True):
         changes: where masters may be told different founders, each must begin from a snapshot, which names the members.
     sees_connections : bool
         Whether the master is told of each worker whose connection has ended, and so can tell silence from death.
+    shares_clock : bool
+        Whether all nodes read one clock that outlives them. Processes do not; see `plane_clock.py`.
     """
 
     raft: RaftConfig
@@ -107,6 +110,7 @@ class MasterConfig(msgspec.Struct, frozen=True):
     departed_after: float = 0.5
     saves_members: bool = False
     sees_connections: bool = False
+    shares_clock: bool = True
 
 
 class Master:
@@ -133,9 +137,10 @@ class Master:
         self.config = config
         self.raft = RaftMachine(node_id, config.raft, stored=stored, seed=seed, now=now)
         self._backlog = Backlog(config.patience)
+        self._now = now
+        self.clock = PlaneClock(config.shares_clock)
         self.plane = self._install(stored.snapshot)
         self.lead: Leadership | None = None
-        self._now = now
         self._proposals = Proposals(config.raft.heartbeat_interval_ms / 1000)
         self._commands = OpenCommands()
         self._check_at = math.inf
@@ -162,13 +167,18 @@ class Master:
         idle = self._proposals.idle_from
         if idle == math.inf or self.lead is None or not self.lead.serving:
             return math.inf
-        due = self.plane.deadline
+        due = self.clock.due(self.plane)
         return due if due > idle else idle
 
     @property
     def is_serving(self) -> bool:
         """Whether it leads and has applied an entry of its own term."""
         return self.lead is not None and self.lead.serving
+
+    @property
+    def _knows_time(self) -> bool:
+        """Whether it can date a batch. With a clock of its own, it must have applied those of earlier leaders."""
+        return self.clock.is_shared or self.is_serving
 
     def handle(self, event: Event, now: float) -> None:
         """Take one event."""
@@ -197,17 +207,20 @@ class Master:
             self._manage(event)
         elif type(event) is Stalled:
             self.raft.handle(event, now)
+            self.clock.stall(event.seconds)
             if self.lead is not None:
                 self.lead.stall(event.seconds)
 
     def _manage(self, event: Local) -> None:
-        """Do what an operator asks (stand for election, hand leadership over, change who the masters are), or note who left."""
+        """Do what an operator asks (stand for election, hand leadership over, change who the masters are), or take note of a fact."""
         request = event.request
         try:
             if isinstance(request, Departed):
                 if self.lead is not None:
                     self.lead.departed.setdefault(request.worker, self._now)
                     self._check_at = self._now
+            elif isinstance(request, WallClock):
+                self.clock.wall_ahead = request.ahead
             elif isinstance(request, ConfigChange):
                 self.raft.handle(ProposeConfig(request), self._now)
             else:
@@ -221,7 +234,7 @@ class Master:
 
     def ready(self) -> list[Effect]:
         """Hand out what must be done: Raft's effects, then what was newly applied asks for."""
-        if self._proposals.waiting and self._proposals.has_room and self.raft.is_leader:
+        if self._proposals.waiting and self._proposals.has_room and self.raft.is_leader and self._knows_time:
             self._propose()
         raft = self.raft
         while raft.touched and (ready := raft.ready()) is not None:
@@ -236,7 +249,7 @@ class Master:
 
     def _propose(self) -> None:
         """Propose what waits; the sender of an op that cannot be put into the log is told."""
-        for op, flaw in self._proposals.propose(self.raft, max(self._now, self.plane.at), self._now):
+        for op, flaw in self._proposals.propose(self.raft, self.plane, self.clock, self._now):
             if isinstance(op, ClientOp):
                 self._commands.pop(op.client, op.number)
                 denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(flaw)}")
@@ -276,6 +289,7 @@ class Master:
         """Give the plane that a snapshot holds; an empty one holds a new plane."""
         plane = load(snapshot.data) if snapshot.data else Plane()
         plane.directing = False
+        self.clock.follow(plane, self._now)
         self.compaction = Compaction(len(snapshot.data))
         return plane
 
@@ -310,6 +324,9 @@ class Master:
                     self._answer(answers)
                 if lead is not None and lead.serving:
                     lead.acknowledge(batch, self._effects)
+                    self.clock.applied(batch.step)
+                else:
+                    self.clock.follow(plane, self._now)
             if lead is not None and not lead.serving and entry.term == self.raft.term:
                 self._serve(lead)
         last = entries[-1].index
@@ -348,6 +365,7 @@ class Master:
             self._check_at = self._now
             return
         self.lead = None
+        self.clock.resign()
         self.plane.directing = False
         self.plane.take_effects()
         self._check_at = math.inf
@@ -358,6 +376,8 @@ class Master:
     def _serve(self, lead: Leadership) -> None:
         """Begin to direct the workers: everything that earlier leaders committed is applied now."""
         lead.serving = True
+        if self._proposals.waiting and not self.clock.is_shared:
+            self._check_at = self._now  # for another turn, which proposes what has waited
         self._commands.settle()
         self.plane.directing = True
         for worker in self.plane.workers.values():
@@ -404,6 +424,8 @@ class Master:
         elif lead is None and type(message) is Enrol:
             self._effects.append(Send(source, Redirect(-1, self.raft.leader)))
         elif lead is not None and lead.serving:
+            if type(message) is Report:
+                message = self.clock.dated(message, self.plane, self._now)
             old = self._now - self.config.reorder_after
             lead.listen(
                 self.plane,

@@ -9,6 +9,8 @@ import math
 from collections import deque
 
 from agentflow.core.control.commands import Batch, Op, encode
+from agentflow.core.control.plane import Plane
+from agentflow.core.nodes.plane_clock import PlaneClock
 from agentflow.core.raft import Propose, RaftMachine
 from agentflow.errors import Refused
 from agentflow.ids import Index
@@ -49,22 +51,25 @@ class Proposals:
         """From when a batch without ops may be proposed; never while there are others, which tell the time as well."""
         return math.inf if self.waiting or self._under_way else self._held_until
 
-    def propose(self, raft: RaftMachine, at: float, now: float) -> list[tuple[Op, str]]:
-        """Propose what waits as one batch of the time `at`; return the ops that cannot be written, each with the reason."""
+    def propose(self, raft: RaftMachine, plane: Plane, clock: PlaneClock, now: float) -> list[tuple[Op, str]]:
+        """Propose what waits as one batch; return the ops that cannot be written, each with the reason."""
+        step = clock.step(plane, is_applied=not self._under_way)
+        at = max(now, plane.at) if clock.is_shared else now + clock.ahead + step
         unfit: list[tuple[Op, str]] = []
         try:
-            data = encode(Batch(at, tuple(self.waiting)))
+            data = encode(Batch(at, tuple(self.waiting), step))
         except UNFIT:
             flaws = [(op, _flaw_of(op)) for op in self.waiting]
             unfit = [(op, flaw) for op, flaw in flaws if flaw is not None]
             self.waiting = [op for op, flaw in flaws if flaw is None]
-            data = encode(Batch(at, tuple(self.waiting)))
+            data = encode(Batch(at, tuple(self.waiting), step))
         try:
             raft.handle(Propose((data,)), now)
         except Refused:
             # The uncommitted tail is full, or leadership is being handed over: the ops wait here.
             self._held_until = now + self._pause_s
         else:
+            clock.proposed(step)
             self._under_way.append(raft.last_index)
             self.waiting = []
         return unfit

@@ -36,3 +36,14 @@ def test_what_nobody_reads_is_bounded_in_number_and_in_bytes(monkeypatch):
     merged.complete(1100.0)
     assert [record.time for record in merged.trace][-20:] == list(range(1080, 1100))
     assert 1050 not in [record.time for record in merged.trace]
+
+
+def test_events_of_a_process_with_another_clock_are_put_in_order_and_dated_as_the_tables_are():
+    merged = MergedTrace(100, str)
+    merged.add("a", told(0, 3, "a"))
+    merged.add("b", told(3600, 3, "b"), skew=3599.5)
+    merged.date(0.7, 100.0)
+    merged.date(1.7, 200.0)
+    merged.complete(3.0)
+    assert "".join(record.payload for record in merged.trace) == "ababab"
+    assert [record.time for record in merged.trace] == [100.0, 100.5, 101.0, 101.5, 202.0, 202.5]

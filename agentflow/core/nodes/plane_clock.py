@@ -1,0 +1,134 @@
+"""The time that a master writes into the log, where every process has a clock of its own.
+
+Law: a duration is measured by one monotonic clock at a time. The time of a batch is also the date of its events, so it
+follows the leader's wall clock; whatever it moves for that reason is marked as the batch's `step`, and no deadline counts it.
+
+A master that does not lead continues from the last batch that it applied. That can only underestimate the time that has
+passed, so a deadline is never early. To limit the delay, a leader proposes empty batches while anything waits for a time.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import msgspec
+
+from agentflow.core.control.commands import Report
+from agentflow.core.control.plane import Plane
+from agentflow.ids import NodeId
+
+__all__ = ["DRIFT_SECS", "PlaneClock", "WallClock"]
+
+DRIFT_SECS: Final = 1.0
+"""How far the plane's time may differ from the leader's wall clock before it is stepped."""
+
+CHECKPOINT_SECS: Final = (1.0, 10.0)
+"""The least and the most time between two batches while anything waits: a restart can add this much to a deadline."""
+
+SUSPENDED_SECS: Final = 30.0
+"""A process that stood still this long was suspended. On some systems the monotonic clock runs on meanwhile."""
+
+WORKER_SKEW_SECS: Final = 0.05
+"""How far the times in a worker's report may be from possible ones before they are corrected."""
+
+
+class WallClock(msgspec.Struct, frozen=True):
+    """Tells a master by how many seconds the wall clock is ahead of the `now` of its events."""
+
+    ahead: float
+
+
+class PlaneClock:
+    """Converts a master's own time to the plane's.
+
+    Parameters
+    ----------
+    is_shared : bool
+        Whether all nodes read one clock, as in a kernel or a simulation. Then the two times are the same.
+
+    Attributes
+    ----------
+    ahead : float
+        The plane's time minus the master's.
+    wall_ahead : float
+        The wall clock's time minus the master's.
+    """
+
+    __slots__ = ("_is_new", "_unapplied", "_workers_ahead", "ahead", "is_shared", "wall_ahead")
+
+    def __init__(self, is_shared: bool) -> None:
+        self.is_shared = is_shared
+        self.ahead = self.wall_ahead = 0.0
+        self._is_new = True
+        """Whether it has proposed nothing since it followed another master."""
+        self._unapplied = 0.0
+        """The sum of the steps that it has proposed and not applied."""
+        self._workers_ahead: dict[NodeId, float] = {}
+
+    def follow(self, plane: Plane, now: float) -> None:
+        """Continue from the time of a batch or snapshot that an earlier leader made."""
+        if not self.is_shared:
+            self.ahead, self._is_new = plane.at - now, True
+
+    def stall(self, seconds: float) -> None:
+        """Leave out the time for which the process was suspended."""
+        if not self.is_shared and seconds >= SUSPENDED_SECS:
+            self.ahead -= seconds
+
+    def step(self, plane: Plane, *, is_applied: bool) -> float:
+        """Return how far the next batch must move the plane's time to reach the wall clock.
+
+        Time steps back only if everything proposed `is_applied` and no run is open, so no duration becomes negative.
+        """
+        step = self.wall_ahead - self.ahead
+        if step > (0.0 if self._is_new else DRIFT_SECS):
+            return step
+        if step < -DRIFT_SECS and is_applied and all(run.done for run in reversed(plane.runs.values())):
+            return step
+        return 0.0
+
+    def proposed(self, step: float) -> None:
+        """Note that a batch with this step is in the log."""
+        self.ahead += step
+        self._unapplied += step
+        self._is_new = False
+
+    def applied(self, step: float) -> None:
+        """Note that a batch of its own, with this step, is applied."""
+        self._unapplied -= step
+
+    def resign(self) -> None:
+        """Take back the steps that are not applied, at the end of a leadership: the log may lose them."""
+        self.ahead -= self._unapplied
+        self._unapplied, self._is_new = 0.0, True
+
+    def due(self, plane: Plane) -> float:
+        """Return when the plane needs a batch, in the master's time: for its next deadline, or to record the time."""
+        due = plane.deadline
+        if self.is_shared or (due == math.inf and not any(plane.queue.depth)):
+            return due
+        least, most = CHECKPOINT_SECS
+        due = min(due, plane.at + min(max(least, (due - plane.at) / 100), most))
+        return due - self.ahead + 1e-6  # rounding must not leave the batch just short of the deadline
+
+    def dated(self, report: Report, plane: Plane, now: float) -> Report:
+        """Convert a report from the worker's clock: an attempt runs after it was assigned and before it is reported."""
+        if self.is_shared or not report.completions:
+            return report
+        live, completions = plane.live, report.completions
+        least = max([each.finished for each in completions]) - (now + self.ahead)
+        most = min(
+            [each.started - live[each.attempt].assigned for each in completions if each.attempt in live],
+            default=math.inf,
+        )
+        ahead = self._workers_ahead.get(report.worker, 0.0)
+        if not least - WORKER_SKEW_SECS <= ahead <= most + WORKER_SKEW_SECS:
+            ahead = self._workers_ahead[report.worker] = least
+        if not ahead:
+            return report
+        moved = [
+            msgspec.structs.replace(each, started=each.started - ahead, finished=each.finished - ahead)
+            for each in completions
+        ]
+        return Report(report.worker, report.epoch, tuple(moved))
