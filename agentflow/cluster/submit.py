@@ -268,6 +268,7 @@ class Submitting(RunHome):
         payload = ("payload", key)
         mine = is_new or payload not in self._bench.objects
         if mine:
+            self._prepare_calls(table)
             self._bench.objects.put(payload, table)
         try:
             run_id, news = self._hand_over(command, timeout)
@@ -294,6 +295,9 @@ class Submitting(RunHome):
     def _sends_functions(self) -> bool:
         """Whether some tasks run in other processes, with copies of what their functions refer to."""
         return False
+
+    def _prepare_calls(self, table: CallTable) -> None:
+        """Add what the workers need to run these calls, or raise `Refused` if they cannot."""
 
     def _note_taking(self, run: Run, reuse: Run | None) -> None:
         """Note that a run takes values of others."""

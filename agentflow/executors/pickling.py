@@ -24,6 +24,7 @@ from agentflow.global_generators import global_generator, module_of_generator
 from agentflow.global_names import global_names, quoted_names
 from agentflow.late_annotations import cloud_pickler
 from agentflow.sent_classes import reading_calls, reduce_class
+from agentflow.versions import check_bytecode, python_here
 
 _DEPTH = 6
 _WIDTH = 1000
@@ -174,6 +175,26 @@ def can_travel(value: Any) -> bool:
     return True
 
 
+def has_bytecode(value: Any) -> bool:
+    """Whether the pickle of a value contains code, which only this release of Python can run.
+
+    Examples
+    --------
+    >>> has_bytecode([pow, 2]), has_bytecode([lambda: 2])
+    (False, True)
+    """
+    found = []
+
+    class Pickler(_pickler()):  # type: ignore[misc]
+        def reducer_override(self, obj: Any) -> Any:
+            if isinstance(obj, types.CodeType):
+                found.append(obj)
+            return super().reducer_override(obj)
+
+    Pickler(io.BytesIO(), buffer_callback=lambda _: False).dump(value)
+    return bool(found)
+
+
 def dumps(value: Any, buffer_callback: BufferCallback | None = None) -> bytes:
     """Pickle by cloudpickle, with whatever error that raises."""
     buffer = io.BytesIO()
@@ -199,7 +220,7 @@ def _pickler() -> Any:
 
     def reduce(code: types.CodeType) -> tuple[Any, ...]:
         make, given = plain[types.CodeType](code)
-        return _in_file, (make, given, code.co_filename, _cell(code.co_filename))
+        return _in_file, (make, given, code.co_filename, _cell(code.co_filename), python_here())
 
     class Pickler(cloud_pickler()):  # type: ignore[misc]
         dispatch_table = plain.new_child(
@@ -365,8 +386,13 @@ def _cell(name: str) -> list[str] | None:
 
 
 def _in_file(
-    make: Callable[..., types.CodeType], given: tuple[Any, ...], name: str, cell: list[str] | None = None
+    make: Callable[..., types.CodeType],
+    given: tuple[Any, ...],
+    name: str,
+    cell: list[str] | None = None,
+    python: str = "",
 ) -> types.CodeType:
+    check_bytecode(python, next(part for part in given if isinstance(part, bytes)))
     if cell is not None and name not in linecache.cache:
         linecache.cache[name] = sum(map(len, cell)), None, cell, name
     return make(*given).replace(co_filename=name)

@@ -152,7 +152,7 @@ def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) ->
     """Rebuild a value, or raise `Unpicklable` with what this process lacks for it."""
     try:
         return pickle.loads(pickled, buffers=buffers)
-    except (Damaged, MemoryError):
+    except (Damaged, MemoryError, Unpicklable):
         raise
     except ModuleNotFoundError as error:
         raise Unpicklable(

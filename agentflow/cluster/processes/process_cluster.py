@@ -31,21 +31,26 @@ from agentflow.cluster.processes.resources import is_out_of_files
 from agentflow.cluster.processes.shared_runs import SharedRuns
 from agentflow.cluster.processes.shared_wires import SharedWires
 from agentflow.cluster.processes.size_limits import check_sizes
+from agentflow.cluster.processes.worker_versions import WorkerVersions
 from agentflow.cluster.work.call_runner import CallRunner
+from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.cluster.work_here import WorkHere
 from agentflow.core.control.commands import ClientCommand
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig, Refused, Unpicklable
+from agentflow.executors.pickling import can_travel, has_bytecode
 from agentflow.forks import Birthplace
 from agentflow.ids import NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
+from agentflow.runtime.wait import wait_until
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Roster, Tally
+from agentflow.versions import versions_here
 
 if TYPE_CHECKING:
     from agentflow.cluster.agents.bus import Bus
@@ -67,6 +72,9 @@ NOT_TOLD: Final = (
 
 BACKGROUND_SECS: Final = 0.25
 """How often the mirrors are renewed while nobody reads."""
+
+HELLO_SECS: Final = 1.0
+"""How long the first submission waits for the connections to the workers, whose hellos name their versions."""
 
 RENEW_SECS: Final = 7 * 86400.0
 """Certificates that expire within this time are reported."""
@@ -107,6 +115,8 @@ class ProcessCluster(SharedRuns):
         self._process = f"{credentials.name}.{secrets.token_hex(4)}"
         """What the other processes call this one."""
         self._locks = locks
+        self._versions = WorkerVersions(versions_here())
+        self._has_submitted = False
         self._bench = CallRunner(values, max_result_bytes, clock=lambda: self._driver.now)
         self._remember(keep_bytes, keep_runs)
         wires = Network() if network is None else network
@@ -312,6 +322,20 @@ class ProcessCluster(SharedRuns):
 
     def _check_sizes(self, commands: Sequence[ClientCommand]) -> None:
         check_sizes(commands, self._mirrors.tables_bytes)
+
+    def _prepare_calls(self, table: CallTable) -> None:
+        def has_heard_all() -> bool:
+            workers = [
+                node
+                for node in self._deployment.worker_specs
+                if self._fleet.state(node) in ("up", "starting")
+            ]
+            return self._links.versions().keys() >= set(workers)
+
+        if not self._has_submitted and not self._driver.here:
+            wait_until(None, lambda: self._driver.call(has_heard_all), HELLO_SECS)
+        self._has_submitted = True
+        self._versions.check(self._links.versions(), lambda: can_travel(table) and has_bytecode(table))
 
     def _may_bundle(self) -> bool:
         return all(

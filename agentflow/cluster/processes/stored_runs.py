@@ -36,7 +36,10 @@ def read_run(objects: ObjectStore, state: RunState, home: Home) -> Run:
         return _bare_run(state, home)
     if not isinstance(table.about, bytes):
         return _bare_run(state, home)
-    flow, marks = unpack_flow(table.about, table.call_of, home)
+    try:
+        flow, marks = unpack_flow(table.about, table.call_of, home)
+    except Unpicklable:
+        return _bare_run(state, home)
     run = Run(state.id, flow, tuple(table.position), state.key, home, tuple(table.ends))
     run.marks = marks
     return run

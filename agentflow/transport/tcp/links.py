@@ -140,8 +140,8 @@ class Links:
         return tuple(link.peer for link in self._connected.values() if link.peer is not None)
 
     def versions(self) -> dict[NodeId, dict[str, str]]:
-        """Return the versions of Python and of libraries that each connected worker has."""
-        links = self._connected.items()
+        """Return the versions of Python and of libraries that each connected worker has; from any thread."""
+        links = self._connected.copy().items()
         return {name: link.versions for name, link in links if link.peer and link.peer.role is Role.WORKER}
 
     async def close(self) -> None:
