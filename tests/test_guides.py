@@ -25,6 +25,7 @@ ROOT = Path(agentflow.__file__).parent
         "cluster.deploy",
         "cluster.tables",
         "cluster.processes",
+        "cluster.backup",
         "runtime",
         "monitoring",
         "objects",

@@ -383,6 +383,60 @@ def stop(place: Annotated[str, _PLACE], tls: Annotated[Path | None, _TLS] = None
     return run_stop(place, tls)
 
 
+@app.command()
+@ending
+def backup(
+    place: Annotated[str, _PLACE],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The new file to write.")],
+    tls: Annotated[Path | None, _TLS] = None,
+    objects: Annotated[
+        str | None,
+        typer.Option(help="Where the values are, if you name masters; by default the workers tell it."),
+    ] = None,
+) -> int:
+    """Write the runs, values and keys of a cluster to a file, while it goes on working."""
+    from agentflow.cli.backups import run_backup
+
+    return run_backup(place, file, tls=tls, objects=objects)
+
+
+@app.command()
+@ending
+def restore(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `agentflow backup`.")],
+    target: Annotated[
+        Path,
+        typer.Argument(metavar="DIR", help="A new or empty folder: the home, or for the masters' disks."),
+    ],
+    masters: Annotated[
+        str | None, typer.Option(help="For several machines: the masters to write disks for, m1,m2,m3.")
+    ] = None,
+    objects: Annotated[
+        str | None, typer.Option(help="For several machines: a new place for the values.")
+    ] = None,
+) -> int:
+    """Make a cluster from a backup."""
+    from agentflow.cli.backups import run_restore
+
+    return run_restore(file, target, masters=masters, objects=objects)
+
+
+@app.command()
+@ending
+def recover(
+    place: Annotated[
+        Path, typer.Argument(metavar="DIR", help="A stopped home, or the --data folder of a stopped master.")
+    ],
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Do it. Without this, only say what may be lost.")
+    ] = False,
+) -> int:
+    """Make a working cluster from a surviving disk, when a majority of the masters is lost for good."""
+    from agentflow.cli.backups import run_recover
+
+    return run_recover(place, is_confirmed=yes)
+
+
 git = typer.Typer(
     help="Run workflows from git repositories.", no_args_is_help=True, pretty_exceptions_enable=False
 )

@@ -36,6 +36,8 @@ __all__ = ["Sqlite"]
 # unixepoch('now', 'subsec') needs SQLite 3.42 and is NULL, silently, before. 'now' is one value per statement,
 # read once the write lock is had.
 NOW: Final = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)"
+# No lock has the empty key. A home that was restored from a backup keeps there the token that all new ones must exceed.
+FIRST_TOKEN: Final = "1 + coalesce((SELECT fencing_token FROM distributed_locks WHERE lock_key = ''), 0)"
 TRUE: Final = frozenset({"1", "true", "t", "yes", "y", "on"})  # as SQLAlchemy reads them
 RETURNED: Final = f"fencing_token, acquired_at * 1000, expires_at * 1000, (expires_at - {NOW}) * 1000"
 
@@ -60,7 +62,7 @@ class Sqlite(Dialect):
     statements = Statements(
         acquire=text(f"""
             INSERT INTO distributed_locks (lock_key, owner, fencing_token, acquired_at, expires_at, metadata)
-            VALUES (:key, :holder, 1, {NOW}, {NOW} + :ttl, :metadata)
+            VALUES (:key, :holder, {FIRST_TOKEN}, {NOW}, {NOW} + :ttl, :metadata)
             ON CONFLICT (lock_key) DO UPDATE SET
               fencing_token = distributed_locks.fencing_token + (distributed_locks.owner IS NOT excluded.owner),
               owner = excluded.owner, acquired_at = excluded.acquired_at,
