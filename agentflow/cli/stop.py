@@ -26,7 +26,9 @@ def run_stop(place: str, tls: Path | None) -> int:
     """End every node."""
     screen = Screen(highlight=False, soft_wrap=True)
     if tls is None:
-        home = home_at(place)
+        home = Home(place)
+        if not home.living():  # what runs is ended whatever state the files are in
+            home_at(place, may_be_damaged=True)
         ended = _end_home(home)
         screen.print(
             f"{len(ended)} process{'' if len(ended) == 1 else 'es'} ended; the runs and values stay in {home.folder}"
@@ -48,7 +50,7 @@ def run_stop(place: str, tls: Path | None) -> int:
     return int(bool(warned))
 
 
-def home_at(place: str) -> Home:
+def home_at(place: str, *, may_be_damaged: bool = False) -> Home:
     """Return the home that a command names."""
     home = Home(place)
     if not home.exists and ":" in place:
@@ -56,7 +58,8 @@ def home_at(place: str) -> Home:
             f"{place!r} is not a home; if it is the address of a master, name your certificate too: --tls DIR",
             field="tls",
         )
-    home.settings()  # or what is wrong with it
+    if not (may_be_damaged and (home.folder / "disks").is_dir()):
+        home.settings()  # or what is wrong with it
     return home
 
 
@@ -73,7 +76,7 @@ def idle(home: Home) -> str:
 
 def _end_home(home: Home) -> list[NodeId]:
     """End every process of a home, whether or not a master leads; name them."""
-    alive = alive_at(home)
+    alive = home.living()
     for node in alive:
         home.signal(node, Signal.END)
         home.signal(node, Signal.RESUME)

@@ -99,7 +99,11 @@ class CertificateFolder:
                 f"{name!r} is the name of the authority's folder; name the node otherwise", field="name"
             )
         place = self.folder / name
-        if (place / CERTIFICATE).exists() and (had := read_identity(place / CERTIFICATE)[0]).role != role:
+        try:
+            had = read_identity(place / CERTIFICATE)[0]
+        except (FileNotFoundError, InvalidConfig):  # a damaged one is replaced
+            had = None
+        if had is not None and had.role != role:
             raise InvalidConfig(
                 f"{name} has a certificate as a {had.role} and cannot become a {role}; remove {place}, or take another name",
                 field="name",

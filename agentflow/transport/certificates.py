@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AUTHORITY",
+    "AUTHORITY_KEY",
     "CERTIFICATE",
+    "CLOCKS_DIFFER",
     "KEY",
     "Identity",
     "Role",
@@ -172,7 +174,7 @@ def issue(
     authority_folder : path
         What `make_authority` wrote.
     folder : path
-        Gets `ca.pem`, `cert.pem` and `key.pem`. A `ca.pem` that is there stays: it may name more authorities.
+        Gets `ca.pem`, `cert.pem` and `key.pem`. A `ca.pem` that is there and whole stays: it may name more authorities.
     name : str
         The node's name: letters, digits, `-` and `_`.
     role : Role or str
@@ -199,13 +201,19 @@ def issue(
     try:
         own = read_pem(source / AUTHORITY)
         signer = serialization.load_pem_private_key(read_pem(source / AUTHORITY_KEY), password=None)
+        authority = x509.load_pem_x509_certificate(own)
+    except ValueError:
+        raise InvalidConfig(
+            f"{AUTHORITY} or {AUTHORITY_KEY} in {source} is damaged; restore it from a backup. Nodes keep working with "
+            f"the certificates that they have, and each has a copy of {AUTHORITY}",
+            field="authority_folder",
+        ) from None
     except FileNotFoundError as error:
         raise InvalidConfig(
             f"{source} has no authority: {error.filename} is missing; make_authority makes one",
             field="authority_folder",
         ) from None
     assert isinstance(signer, ec.EllipticCurvePrivateKey)
-    authority = x509.load_pem_x509_certificate(own)
     identity = Identity(_uri_in(authority).removeprefix(_SCHEME), Role(role), name)
     key = ec.generate_private_key(ec.SECP256R1())
     made = (
@@ -224,7 +232,7 @@ def issue(
         )
     )
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not (place / AUTHORITY).exists():
+    if not _holds_certificates(place / AUTHORITY):
         replace_file(place / AUTHORITY, own)
     # Whoever reads between the two finds a key that does not fit, and goes on with what it had.
     replace_file(place / KEY, _key_pem(key))
@@ -245,7 +253,10 @@ def read_identity(certificate: Path) -> tuple[Identity, float]:
         read = x509.load_pem_x509_certificate(read_pem(certificate))
         identity = Identity.parse(_uri_in(read))
     except (ValueError, x509.ExtensionNotFound) as error:
-        raise InvalidConfig(f"{certificate} is not a node's certificate: {error}", field="folder") from None
+        raise InvalidConfig(
+            f"{certificate} is not a node's certificate: {error}; if it is damaged, make it again with `agentflow certs`",
+            field="folder",
+        ) from None
     if identity is None:
         raise InvalidConfig(
             f"{certificate} names no node of agentflow; `agentflow certs` makes certificates that do",
@@ -265,6 +276,15 @@ def read_pem(path: Path) -> bytes:
     """Return a PEM file as ASCII that ends in one line break, however an editor or a shell has saved it."""
     # Only comments outside the blocks can have other characters.
     return read_text(path, field="folder", fallback="latin-1").encode("ascii", "ignore").strip() + b"\n"
+
+
+def _holds_certificates(path: Path) -> bool:
+    from cryptography import x509
+
+    try:
+        return bool(x509.load_pem_x509_certificates(read_pem(path)))
+    except (FileNotFoundError, ValueError):
+        return False
 
 
 def _uri_in(certificate: x509.Certificate) -> str:
@@ -318,4 +338,6 @@ def replace_file(path: Path, text: bytes) -> None:
     fresh.unlink(missing_ok=True)
     with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(text)
+        file.flush()
+        os.fsync(file.fileno())  # else a power cut can leave the new name with an empty file
     fresh.replace(path)

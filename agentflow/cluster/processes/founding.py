@@ -1,4 +1,4 @@
-"""What a cluster at a home is made with, and whether what somebody asks for later fits it.
+"""What a cluster at a home is made with, and which of that can be changed later.
 
 Law: a home is made only with settings that can work: they are checked before the folder is touched.
 """
@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final
 
+import msgspec
+
 from agentflow.cluster.deploy.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.cluster.deploy.masters import master_names
 from agentflow.cluster.deploy.worker_spec import MAX_TASKS, Default
@@ -25,10 +27,20 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.numeric import seconds
 
-__all__ = ["check_fits", "founding_settings"]
+__all__ = ["changed_settings", "founding_settings"]
 
 LINGER_SECS: Final = 86_400.0
 """How long a cluster stays without a client and a run, unless something else is set."""
+
+
+FIXED: Final = {
+    "masters": "nodes can be added and removed then",
+    "workers": "nodes can be added and removed then",
+    "max_tasks": "workers with other slots can be added then",
+    "seed": "it only spreads the times of elections",
+    "locks": "another database would hand out the same fencing tokens again",
+}
+"""The arguments that cannot be changed for an existing home, each with the alternative or the reason."""
 
 
 def founding_settings(
@@ -95,10 +107,10 @@ def _checked_linger(linger_secs: Any) -> float:
     return float(limit)
 
 
-def check_fits(
+def changed_settings(
     home: os.PathLike[str], there: HomeSettings, wanted: HomeSettings, given: Mapping[str, Any]
-) -> None:
-    """Refuse settings that a home's cluster does not have.
+) -> tuple[HomeSettings, tuple[str, ...]]:
+    """Return a home's settings with the given arguments applied, and the names of those that change something.
 
     Parameters
     ----------
@@ -107,21 +119,34 @@ def check_fits(
     there, wanted : HomeSettings
         Those of the cluster, and those that it would have been made with now.
     given : mapping
-        The arguments that somebody gave; the others are the cluster's affair.
+        The arguments that somebody gave; the others stay as they are.
 
     Raises
     ------
     InvalidConfig
-        If one of them says something else than the cluster is.
+        If an argument differs that is fixed when a cluster is made.
     """
     made, asked = _arguments_of(there), _arguments_of(wanted)
-    for field, value in given.items():
-        if field in made and made[field] != asked[field]:
+    fields = tuple(field for field in given if field in made and made[field] != asked[field])
+    for field in fields:
+        if field in FIXED:
             raise InvalidConfig(
-                f"{os.fspath(home)} has a cluster that was made with {field}={made[field]!r}, not {value!r}. "
-                f"Leave {field}= out to open it; nodes can be added and removed then. Or name another home",
+                f"{os.fspath(home)} has a cluster that was made with {field}={made[field]!r}, not {given[field]!r}. "
+                f"Leave {field}= out to open it; {FIXED[field]}. Or name another home",
                 field=field,
             )
+        if field == "config":
+            changes: dict[str, Any] = {"raft": {**wanted.raft, "peers": there.raft["peers"]}}
+        elif field == "executor":
+            workers = {
+                name: msgspec.structs.replace(each, executor=asked[field])
+                for name, each in there.workers.items()
+            }
+            changes = {"asked": {**there.asked, field: asked[field]}, "workers": workers}
+        else:
+            changes = {field: getattr(wanted, field)}
+        there = msgspec.structs.replace(there, **changes)
+    return there, fields
 
 
 def _arguments_of(settings: HomeSettings) -> dict[str, Any]:

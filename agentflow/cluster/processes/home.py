@@ -6,6 +6,7 @@ Law: whether a node lives is told by its lock file alone; see `node_lock`. Files
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import secrets
 import shlex
@@ -18,13 +19,30 @@ import msgspec
 
 from agentflow.cluster.processes import node_lock
 from agentflow.errors import InvalidConfig, Refused
-from agentflow.ids import NodeId
+from agentflow.ids import NodeId, in_order
 from agentflow.portable_files import locked, retry_in_use
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
 FORMAT: Final = 2
 """The format of `cluster.json` and of the folder. Format 1 differs only in the format of the masters' disks."""
+
+
+SETTINGS: Final = "cluster.json"
+SETTINGS_COPY: Final = "cluster.copy.json"
+"""Is read when `cluster.json` is damaged. A home without it gets one when it is opened."""
+
+
+_ADVICE: Final[dict[int | None, str]] = {
+    **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), "make room on its disk, then open it again"),
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "close some files, or raise the limit (`ulimit -n`)"),
+}
+
+
+class _Format(msgspec.Struct, frozen=True):
+    """The one field that `cluster.json` has in every format."""
+
+    format: int
 
 
 class WorkerSettings(msgspec.Struct, frozen=True):
@@ -117,31 +135,52 @@ class Home:
     @property
     def exists(self) -> bool:
         """Whether a cluster was made here."""
-        return (self.folder / "cluster.json").is_file()
+        return (self.folder / SETTINGS).is_file()
 
     def settings(self) -> HomeSettings:
-        """Read what the cluster is."""
-        path = self.folder / "cluster.json"
+        """Read what the cluster is; from the copy, if `cluster.json` is damaged."""
+        path = self.folder / SETTINGS
         try:
-            data = _read(path)
+            return self.settings_in(path)
         except OSError as error:
+            if not isinstance(error, FileNotFoundError | NotADirectoryError):
+                raise InvalidConfig(f"{path} cannot be read: {error.strerror}", field="home") from None
             raise InvalidConfig(
                 f"there is no cluster at {self.folder} ({error.strerror}); af.Cluster(home=...) makes one",
                 field="home",
             ) from None
-        try:
-            found = msgspec.json.decode(data, type=HomeSettings)
         except msgspec.MsgspecError as error:
+            with contextlib.suppress(OSError, msgspec.MsgspecError):
+                return self.settings_in(self.folder / SETTINGS_COPY)
+            raise self.damaged(error) from None
+
+    def settings_in(self, path: Path) -> HomeSettings:
+        """Decode `cluster.json` or its copy, and refuse a newer format."""
+        data = _read(path)
+        if (found := msgspec.json.decode(data, type=_Format).format) > FORMAT:
             raise InvalidConfig(
-                f"{path} is not the description of a cluster ({error}); name another folder", field="home"
-            ) from None
-        if found.format > FORMAT:
-            raise InvalidConfig(
-                f"{self.folder} has format {found.format}, this agentflow supports up to {FORMAT}; use the agentflow "
+                f"{self.folder} has format {found}, this agentflow supports up to {FORMAT}; use the agentflow "
                 "that made it",
                 field="home",
             )
-        return found
+        try:
+            return msgspec.json.decode(data, type=HomeSettings)
+        except UnicodeDecodeError as error:
+            raise msgspec.DecodeError(str(error)) from None
+
+    def damaged(self, error: Exception) -> InvalidConfig:
+        """Make the error for a `cluster.json` that is damaged and has no usable copy."""
+        return InvalidConfig(
+            f"{self.folder / SETTINGS} is damaged ({error}) and has no usable copy. The runs are not in that file. "
+            f"Restore it from a backup; or run `agentflow stop {shlex.quote(str(self.folder))}`, delete the file, and "
+            "open the home with the arguments that it was made with",
+            field="home",
+        )
+
+    def write_settings(self, settings: HomeSettings) -> None:
+        """Store the settings and their copy; the caller is `alone`."""
+        for name in (SETTINGS_COPY, SETTINGS):
+            _replace(self.folder / name, msgspec.json.encode(settings))
 
     def check_release(self) -> None:
         """Refuse a home whose processes run a release that this one cannot talk to."""
@@ -163,7 +202,7 @@ class Home:
         """Change the settings, one process at a time; return the new ones."""
         with self.alone():
             made = change(self.settings())
-            _replace(self.folder / "cluster.json", msgspec.json.encode(made))
+            self.write_settings(made)
             return made
 
     def found(self, make: Callable[[], HomeSettings]) -> tuple[HomeSettings, bool]:
@@ -176,7 +215,7 @@ class Home:
                 if self.exists:
                     return self.settings(), False
                 made = make()
-                _replace(self.folder / "cluster.json", msgspec.json.encode(made))
+                self.write_settings(made)
                 return made, True
 
     @contextlib.contextmanager
@@ -185,8 +224,9 @@ class Home:
         try:
             yield
         except OSError as error:
+            advice = _ADVICE.get(error.errno, "name a folder that you may write to")
             raise InvalidConfig(
-                f"home={str(self.folder)!r} cannot be used: {error.strerror}; name a folder that you may write to",
+                f"home={str(self.folder)!r} cannot be used: {error.strerror}; {advice}",
                 field="home",
             ) from None
 
@@ -229,7 +269,7 @@ class Home:
         """Read what a node told of its process last; None if it never ran."""
         try:
             return msgspec.json.decode(_read(self.folder / "nodes" / f"{node_id}.json"), type=NodeFile)
-        except (OSError, msgspec.MsgspecError):
+        except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return None
 
     def address_of(self, node_id: NodeId) -> tuple[str, int] | None:
@@ -278,6 +318,11 @@ class Home:
         """Whether a node's process lives; one that is stopped does."""
         return node_lock.holder(self.lock_file(node_id)) is not None
 
+    def living(self) -> list[NodeId]:
+        """Name the nodes whose processes live, by their lock files alone: `cluster.json` may be damaged."""
+        nodes = sorted((path.stem for path in (self.folder / "nodes").glob("*.lock")), key=in_order)
+        return [node for node in nodes if self.is_alive(node)]
+
     def signal(self, node_id: NodeId, number: int) -> bool:
         """Send a `node_lock.Signal` to a node's process; False if it does not live."""
         return node_lock.send(self.lock_file(node_id), number)
@@ -321,8 +366,12 @@ def _replace(path: Path, data: bytes) -> None:
     """Write a file whole or not at all."""
     beside = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with open(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError:
+        beside.unlink(missing_ok=True)
+        raise
     retry_in_use(os.replace, beside, path)

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
@@ -19,12 +20,14 @@ from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.deploy.checks import check_parts, checked_masters
 from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.cluster.explaining import Machines, Situation
+from agentflow.cluster.explaining.findings import some
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.agent_registry import AgentRegistry
-from agentflow.cluster.processes.founding import check_fits, founding_settings
-from agentflow.cluster.processes.home import Home
+from agentflow.cluster.processes.founding import changed_settings, founding_settings
+from agentflow.cluster.processes.home import Home, HomeSettings
 from agentflow.cluster.processes.home_deployment import HomeDeployment
-from agentflow.cluster.processes.home_fleet import HomeFleet, certify
+from agentflow.cluster.processes.home_fleet import HomeFleet
+from agentflow.cluster.processes.home_repair import certify, repair_settings
 from agentflow.cluster.processes.process_cluster import NO_OWN_NODES, ProcessCluster
 from agentflow.cluster.processes.process_host import ProcessHost
 from agentflow.cluster.processes.resources import write_error
@@ -60,6 +63,9 @@ ELECTION_SECS: Final = 10.0
 
 LOOK_SECS: Final = 5.0
 """How long somebody who only looks waits for a leader: an election may be under way."""
+
+UNLESS_GIVEN: Final[dict[str, Any]] = {"executor": "threads", "lock_ttl_secs": 10.0}
+"""What a new home gets for these arguments. They default to None, so that a home can be changed back to these values."""
 
 WHY_NOT: Final = (
     "its nodes are processes that keep their values in the home, talk over TCP and go by the machine's clock"
@@ -105,19 +111,20 @@ class HomeCluster(ProcessCluster):
         trace_limit: int = 250_000,
         max_result_bytes: int | None = None,
         locks: str | None = None,
-        lock_ttl_secs: timedelta | float = 10.0,
+        lock_ttl_secs: timedelta | float | None = None,
         keep_bytes: int = KEPT_BYTES,
         keep_runs: int = KEPT_RUNS,
         linger_secs: float | None = None,
         replace: bool = False,
-        executor: Any = "threads",
+        executor: Any = None,
         **others: Any,
     ) -> None:
         _check_others(others)
-        self._check_executor(executor)
+        if executor is not None:
+            self._check_executor(executor)
         masters = checked_masters(masters)
         check_parts(config=config, health=health, network=network, name=name)
-        asked = {
+        asked: dict[str, Any] = {
             "masters": masters,
             "workers": workers,
             "max_tasks": max_tasks,
@@ -130,14 +137,17 @@ class HomeCluster(ProcessCluster):
             "locks": locks,
             "lock_ttl_secs": lock_ttl_secs,
         }
-        wanted, usual = founding_settings(**asked), signature_of(HomeCluster).parameters
+        usual = signature_of(HomeCluster).parameters
+        given = {field: value for field, value in asked.items() if value != usual[field].default}
+        wanted = founding_settings(**{**asked, **UNLESS_GIVEN, **given})
         self.home = Home(home)
         self._reopening = f"af.Cluster(home={str(self.home.folder)!r})"
+        repair_settings(self.home, wanted)
         settings, is_new = self.home.found(lambda: wanted)
+        changes: tuple[str, ...] = ()
         if not is_new:
             self.home.check_release()
-            given = {field: value for field, value in asked.items() if value != usual[field].default}
-            check_fits(self.home, settings, wanted, given)
+            settings, changes = changed_settings(self.home, settings, wanted, given)
         certify(self.home, settings.cluster, USER, Role.CLIENT)
         self._settings = settings
         self._open(
@@ -161,6 +171,8 @@ class HomeCluster(ProcessCluster):
             if self._looks_on:
                 self._find_leader(LOOK_SECS)
             else:
+                if changes:
+                    self._change(changes, lambda there: changed_settings(self.home, there, wanted, given)[0])
                 self._open_again()
             if is_new or network is not None:
                 self._rewire(lambda: None)
@@ -178,6 +190,26 @@ class HomeCluster(ProcessCluster):
 
     def _goes_on(self) -> bool:
         return not self._closed and not self.read(lambda: self._fleet.is_gone)
+
+    def _change(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
+        """Store other settings. Nodes read them when they start, so end those that run, unless that would interrupt a run."""
+        if self._fleet.has_majority:
+            self._find_leader(ELECTION_SECS)
+            if busy := self.read(lambda: [run.id for run in self.plane().runs.values() if not run.done]):
+                names = ", ".join(f"{field}=" for field in fields)
+                raise InvalidConfig(
+                    f"changing {names} restarts the processes of {self.home.folder}, which still work on {some(busy)}. "
+                    f"Wait for that, or run `agentflow stop {shlex.quote(str(self.home.folder))}` and open it again: "
+                    f"tasks that were running start again. Leave {names} out to open it as it is",
+                    field=fields[0],
+                )
+        self._end_processes()
+        with self.home.writing():
+            self.home.change(change)
+
+    def _end_processes(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._fleet.end_all(), self._loops.loop).result()
+        self._fleet.await_end()
 
     def _open_again(self) -> None:
         """Start it if it does not run, and wait for a leader."""
@@ -253,8 +285,7 @@ class HomeCluster(ProcessCluster):
     def _leave(self) -> list[str]:
         """Leave the nodes, which go on unless they are to end."""
         if self._ends and not self._fleet.is_gone:
-            asyncio.run_coroutine_threadsafe(self._fleet.end_all(), self._loops.loop).result()
-            self._fleet.await_end()
+            self._end_processes()
         return super()._leave()
 
     def _find_leader(self, patience_s: float) -> None:

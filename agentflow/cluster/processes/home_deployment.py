@@ -70,6 +70,7 @@ class HomeDeployment(ProcessDeployment):
 
     def _adopt(self, settings: HomeSettings) -> None:
         self._adopted = settings
+        self.health = HealthCheckConfig(**settings.health)
         self._know_here(settings.masters)
         self.worker_specs = {each: spec_of(worker) for each, worker in settings.workers.items()}
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 import time
@@ -21,16 +20,18 @@ import msgspec
 
 from agentflow.cluster.processes.fleet import ProcessFleet
 from agentflow.cluster.processes.home import Home, HomeSettings
+from agentflow.cluster.processes.home_repair import certify
 from agentflow.cluster.processes.mirrors import Mirrors
 from agentflow.cluster.processes.node_lock import Signal
 from agentflow.core.machine import Machine
 from agentflow.core.raft.messages import Stored, Write
 from agentflow.core.raft.quorum import majority
+from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.janitor import start_detached
 from agentflow.runtime.ports import Disk
 from agentflow.storage.sqlite import SqliteDisk
-from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, Role, issue, make_authority
+from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Links
 
 __all__ = ["HomeFleet"]
@@ -45,9 +46,6 @@ LOG_TAIL_BYTES: Final = 4096
 
 _ERROR: Final = re.compile(r"(?:^(?:\w+\.)*|has ended: \S+ failed: )([A-Z]\w+: .+)")
 """The last line of a traceback, or the line with which a node reports that it failed."""
-
-DAYS: Final = 3650.0
-"""How long the certificates of a home are valid: they never leave its folder."""
 
 
 class HomeFleet(ProcessFleet):
@@ -88,7 +86,10 @@ class HomeFleet(ProcessFleet):
 
     def follow(self) -> None:
         """Know the nodes that other clients added to the home, and not those that they removed."""
-        settings = self.home.settings() if self.home.exists and not self.is_gone else None
+        try:
+            settings = self.home.settings() if self.home.exists and not self.is_gone else None
+        except InvalidConfig:  # it cannot be read at the moment; the nodes that are known can still be used
+            return
         if settings is not None and settings.cluster == self.settings.cluster:
             self._take(settings)
         else:
@@ -176,11 +177,16 @@ class HomeFleet(ProcessFleet):
         self._launchers = [each for each in self._launchers if each.poll() is None]
         self._launchers.append(start_detached(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL))
 
-    def bring_up(self) -> bool:
-        """Start the cluster, or what it lacks if fewer masters are up than can elect a leader; return whether it did."""
+    @property
+    def has_majority(self) -> bool:
+        """Whether enough masters are up to elect a leader."""
         masters = self.settings.masters
         up = [each for each in masters if self.home.is_alive(each) and not self.home.is_stopped(each)]
-        if len(up) >= majority(masters):
+        return len(up) >= majority(masters)
+
+    def bring_up(self) -> bool:
+        """Start the cluster, or what it lacks if fewer masters are up than can elect a leader; return whether it did."""
+        if self.has_majority:
             return False
         self.start(*(each for each in self.nodes if not self.home.is_alive(each)))
         for node_id in self.nodes:
@@ -276,19 +282,3 @@ class RestingDisk:
         """Make one write durable, or raise."""
         with closing(self._open()) as disk:
             disk.save(write)
-
-
-def certify(home: Home, cluster: str, name: str, role: Role) -> None:
-    """Give a node or a client of a home a certificate, if it has none.
-
-    Several programs may open a new home at once, and a full disk may have ended one of them halfway.
-    """
-    authority, own = home.certificate_of("authority"), home.certificate_of(name)
-    if (own / CERTIFICATE).exists():
-        return
-    with home.writing(), home.alone():
-        if not (authority / AUTHORITY).exists():
-            shutil.rmtree(authority, ignore_errors=True)  # its key alone: it has signed nothing yet
-            make_authority(authority, cluster)
-        if not (own / CERTIFICATE).exists():
-            issue(authority, own, name, role, days=DAYS)

@@ -1,13 +1,16 @@
-"""What a cluster at a home is made with: settings that cannot work leave no folder, and others later are refused."""
+"""What a cluster at a home is made with: settings that cannot work leave no folder, and some can be changed later."""
 
 import datetime
 import math
+import os
+from contextlib import ExitStack
 
 import msgspec
 import pytest
 
 import agentflow as af
-from agentflow.cluster.processes.founding import check_fits, founding_settings
+from agentflow.cluster.processes import node_lock
+from agentflow.cluster.processes.founding import changed_settings, founding_settings
 from agentflow.cluster.processes.home import Home
 
 USUAL = {
@@ -67,16 +70,50 @@ def test_a_home_is_a_folder(home):
         ("masters", 5),
         ("workers", {"gpu": 4}),
         ("max_tasks", 1),
-        ("config", af.RaftConfig.fast()),
-        ("executor", "processes"),
-        ("linger_secs", 60),
-        ("lock_ttl_secs", datetime.timedelta(minutes=1)),
+        ("seed", 1),
+        ("locks", "sqlite:///other.db"),
     ],
 )
 def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, value):
     Home(tmp_path).found(lambda: founding_settings(**USUAL))
     with pytest.raises(af.InvalidConfig, match=f"made with {field}=.* Leave {field}= out to open it"):
         af.Cluster(home=tmp_path, **{field: value})
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("health", af.HealthCheckConfig(offline_after_secs=60)),
+        ("config", af.RaftConfig.fast()),
+        ("executor", "processes"),
+        ("linger_secs", 60),
+        ("max_result_bytes", 1000),
+        ("lock_ttl_secs", datetime.timedelta(minutes=1)),
+    ],
+)
+def test_a_changed_home_has_the_settings_of_one_that_was_made_so(tmp_path, field, value):
+    there, wanted = founding_settings(**USUAL), founding_settings(**{**USUAL, field: value})
+    changed, fields = changed_settings(tmp_path, there, wanted, {field: value})
+    assert fields == (field,)
+    assert changed == msgspec.structs.replace(wanted, cluster=there.cluster, began=there.began)
+    assert changed_settings(tmp_path, changed, there, {}) == (changed, ())
+
+
+def test_settings_of_a_running_home_change_unless_a_run_would_be_interrupted(tmp_path):
+    health = af.HealthCheckConfig(heartbeat_interval_secs=0.5, suspect_after_secs=1.5, offline_after_secs=77)
+    with af.Cluster(masters=1, workers=1, home=tmp_path, executor="processes") as first, ExitStack() as stack:
+        stack.callback(first.shutdown)
+        waiting = first.submit(int, group="nobody")
+        with pytest.raises(af.InvalidConfig, match=r"changing health= restarts .* still work on 'run-1'"):
+            af.Cluster(home=tmp_path, health=health)
+        assert first.home.settings().health["offline_after_secs"] == 10
+        waiting.cancel()
+        with af.Cluster(home=tmp_path, health=health, executor="threads") as second:
+            pid = second.submit(os.getpid).result(timeout=90)
+            assert pid == node_lock.holder(second.home.lock_file("worker-1"))
+            assert second.home.node("master-1").life == 2
+            assert first.read(lambda: first._deployment.health) == health
+            assert first.submit(abs, -1).result(timeout=90) == 1
 
 
 def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
@@ -87,9 +124,9 @@ def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
         "lock_ttl_secs": datetime.timedelta(seconds=5),
     }
     there, _ = Home(tmp_path).found(lambda: founding_settings(**made))
-    check_fits(tmp_path, there, founding_settings(**made), made)
+    assert changed_settings(tmp_path, there, founding_settings(**made), made) == (there, ())
     with pytest.raises(af.InvalidConfig, match=r"workers=.*gpu"):
-        check_fits(tmp_path, there, founding_settings(**USUAL), USUAL)
+        changed_settings(tmp_path, there, founding_settings(**USUAL), USUAL)
 
 
 def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_was_made_with(tmp_path):
@@ -104,7 +141,7 @@ def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_
 
     home = Home(tmp_path)
     home.found(of_an_older_release)
-    check_fits(tmp_path, home.settings(), founding_settings(**made), {"config": config})
+    assert changed_settings(tmp_path, home.settings(), founding_settings(**made), {"config": config})[1] == ()
 
 
 def test_masters_draw_time_outs_of_which_two_fit_into_twice_the_greatest(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster.processes import home as homes
 from agentflow.cluster.processes.home import Home, NodeFile
-from agentflow.cluster.processes.home_fleet import certify
+from agentflow.cluster.processes.home_repair import certify
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 
