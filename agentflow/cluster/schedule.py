@@ -1,7 +1,7 @@
 """Work that is submitted again and again, at times of the clock on the wall.
 
 Law: a time of a schedule has one run, however many programs keep the schedule, and however often they are started again:
-its idempotency key is made of the schedule's name and that time.
+its idempotency key is made of the schedule's name and that time, and the masters decide whether it starts; see `ticks`.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ import datetime as dt
 import logging
 import threading
 import time
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
+from agentflow.cells import current_cell
+from agentflow.cluster.schedule_names import Work, default_name, digest_of, is_same_work, plain_name
+from agentflow.cluster.submit import Submitting, flow_of
 from agentflow.cluster.work.caller_settings import CallerSettings
-from agentflow.core.scheduling import Workflow
+from agentflow.core.control.commands import Tick
+from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling.cron import Cron
-from agentflow.core.scheduling.task_options import name_of
-from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Unknown
-from agentflow.ids import RunId
+from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.numeric import seconds
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run
-    from agentflow.cluster.submit import Submitting
 
 __all__ = ["Schedule", "next_time"]
 
@@ -49,13 +49,10 @@ def next_time(after: float, every: float | None, cron: Cron | None, zone: dt.tzi
     """
     if cron is None:
         assert every is not None, "a schedule has one of the two"
-        return (after // every + 1) * every
-    wall = dt.datetime.fromtimestamp(after, zone).replace(tzinfo=None)
-    while True:
-        wall = cron.after(wall)
-        found = wall.replace(tzinfo=zone).timestamp()
-        if found > after:  # an hour that comes twice, when clocks are put back, counts once
-            return found
+        number = after // every + 1
+        # Rounding can give `after` itself, as with 0.1.
+        return number * every if number * every > after else (number + 1) * every
+    return cron.after(dt.datetime.fromtimestamp(after, zone or _LocalZone())).timestamp()
 
 
 class Schedule:
@@ -72,7 +69,7 @@ class Schedule:
     def __init__(
         self,
         cluster: Submitting,
-        work: Workflow | Callable[[], Any],
+        work: Work,
         *,
         every: Any,
         cron: str | None,
@@ -89,7 +86,10 @@ class Schedule:
             raise InvalidConfig(
                 f"every must be seconds or a timedelta, not {every!r}", field="every", value=every
             )
-        self.name = name or (work.name if isinstance(work, Workflow) else name_of(work))
+        self.name = name or default_name(work)
+        self._digest = "" if name else digest_of(work)
+        """Lets the masters notice other work under this name; empty if the caller chose the name."""
+        self._cell = current_cell()
         self.last: Run | None = None
         self._cluster, self._work = cluster, work
         self._settings = CallerSettings.capture()
@@ -124,6 +124,37 @@ class Schedule:
         """Stop without waiting for a submission that may be on its way to the masters."""
         self._end.set()
 
+    def is_successor_of(self, other: Schedule) -> bool:
+        """Whether the caller surely means this schedule to take the place of another one."""
+        if not self._digest:
+            return self.name == other.name
+        if self._cell and other._cell and self._cell[0] == other._cell[0] and self._cell != other._cell:
+            # The cell runs again, perhaps edited.
+            return self.name == other.name or (
+                bool(other._digest) and plain_name(self._work) == plain_name(other._work)
+            )
+        is_alike = (self.name, self._when(), self._zone) == (other.name, other._when(), other._zone)
+        return is_alike and is_same_work(other._work, self._work)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether it submits no more."""
+        return self._end.is_set()
+
+    def _when(self) -> str:
+        return f"every {self._every:g} s" if self._cron is None else self._cron.line
+
+    def _latest(self, now: float) -> float:
+        """Return the last of the times from `_due` to `now`: after a sleep, one run stands for all that were missed."""
+        span = 1.0
+        while (due := self._after(max(now - span, self._due))) > now:
+            if now - span <= self._due:
+                return self._due
+            span *= 2
+        while (following := self._after(due)) <= now:
+            due = following
+        return due
+
     def _after(self, moment: float) -> float:
         return next_time(moment, self._every, self._cron, self._zone)
 
@@ -135,6 +166,7 @@ class Schedule:
                 self._due = self._after(self._seen)
             if self._seen < self._due:
                 continue
+            self._due = self._latest(self._seen)
             try:
                 self.submit(self._due)
             except Closed:
@@ -151,39 +183,52 @@ class Schedule:
 
     def submit(self, due: float) -> Run | None:
         """Submit the run of a time, unless the one before it is still under way; asked again, it is the same run."""
+        cluster = self._cluster
+        cluster._check_open()
         moment = dt.datetime.fromtimestamp(due, dt.UTC).isoformat(timespec="milliseconds")
-        key = f"{self.name} at {moment}"
-        if self.last is None:
-            self.last = self._left_by_another()
-        if self.last is not None and not self.last.done and self.last.key != key:
-            _log.warning("schedule %r leaves out %s: %s is still under way", self.name, moment, self.last.id)
-            return None
-        self._cluster._check_open()
-        self.last = self._cluster._submit(self._flow(), key, None, settings=self._settings)
-        return self.last
-
-    def _flow(self) -> Workflow:
-        if isinstance(self._work, Workflow):
-            return self._work
-        flow = Workflow(name_of(self._work))
-        flow.add(self._work)
-        return flow
-
-    def _left_by_another(self) -> Run | None:
-        """Find a run under way that an earlier program submitted for this schedule."""
-
-        def look() -> list[RunId]:
-            runs = self._cluster.plane().runs.values()
-            return [run.id for run in runs if not run.done and run.key.startswith(f"{self.name} at ")]
-
-        found = self._cluster.read(look)
-        return self._cluster.attach(found[-1]) if found else None
+        key = key_of(self.name, moment)
+        # The masters would refuse it too, but only after its functions and arguments were stored.
+        before = cluster.read(lambda: open_run_of(cluster.plane(), self.name))
+        if before is not None and self.last is None:
+            self.last = cluster.attach(before.id)
+        is_known_done = (
+            before is not None and self.last is not None and self.last.id == before.id and self.last.done
+        )
+        if before is not None and before.key != key and not is_known_done:
+            reason = f"{before.id} is still under way"
+        else:
+            flow, tick = flow_of(self._work, (), {}), Tick(self.name, due, self._digest)
+            try:
+                self.last = cluster._submit(flow, key, None, settings=self._settings, tick=tick)
+            except Refused as error:
+                if not getattr(error, "is_left_out", False):
+                    raise
+                reason = str(error)
+            else:
+                return self.last
+        _log.warning("schedule %r leaves out %s: %s", self.name, moment, reason)
+        return None
 
     def __repr__(self) -> str:
-        when = f"every {self._every:g} s" if self._cron is None else self._cron.line
         last = "" if self.last is None else f", last {self.last.id}"
         state = "stopped" if self._end.is_set() else f"next {self.next:%Y-%m-%d %H:%M:%S}"
-        return f"<Schedule {self.name!r} ({when}): {state}{last}>"
+        return f"<Schedule {self.name!r} ({self._when()}): {state}{last}>"
+
+
+class _LocalZone(dt.tzinfo):
+    """The machine's time zone, with its changes of the clocks; `astimezone()` gives only the offset of one moment."""
+
+    def utcoffset(self, moment: dt.datetime | None) -> dt.timedelta | None:
+        return None if moment is None else moment.replace(tzinfo=None).astimezone().utcoffset()
+
+    def fromutc(self, moment: dt.datetime) -> dt.datetime:
+        return dt.datetime.fromtimestamp(moment.replace(tzinfo=dt.UTC).timestamp()).replace(tzinfo=self)
+
+    def dst(self, moment: dt.datetime | None) -> None:
+        return None
+
+    def tzname(self, moment: dt.datetime | None) -> None:
+        return None
 
 
 def _zone(name: str) -> ZoneInfo:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -32,7 +33,8 @@ class Scheduled(Submitting):
         """Submit work again and again, as long as this program keeps the cluster open.
 
         Each time has one run, also if several programs keep the same schedule of a cluster at a home or on several machines.
-        A time is left out while the run before it is under way, and so are times at which no program ran.
+        A time is left out while the run before it is under way, and so are times at which no program ran. After the
+        machine has slept, only the last of the missed times has a run.
 
         Parameters
         ----------
@@ -43,7 +45,9 @@ class Scheduled(Submitting):
         cron : str, optional
             A line of cron instead: `"30 6 * * mon-fri"` is 6:30 on weekdays.
         name : str, optional
-            By default that of the work. A schedule takes the place of an earlier one of its name.
+            A schedule takes the place of an earlier one of its name. By default it is the name of the work, with a digest
+            of code and arguments for a lambda or a partial. If a default name replaces other work or other times, there is
+            a warning, unless the notebook cell that made the earlier schedule is running again.
         timezone : str, optional
             Whose clock `cron` means, as in `"Europe/Berlin"`; by default this machine's.
 
@@ -65,11 +69,21 @@ class Scheduled(Submitting):
 
         self._check_open()
         made = Schedule(self, work, every=every, cron=cron, name=name, timezone=timezone)
-        for other in self._schedules:
-            if other.name == made.name:
-                other.stop()
+        running = [each for each in self._schedules if not each.is_stopped]
+        replaced = [each for each in running if made.is_successor_of(each)]
+        for other in running:
+            if other.name == made.name and other not in replaced:
+                warnings.warn(
+                    f"the new schedule stops {other!r}, which has the same name but other work or other times. "
+                    "To keep both, give each its own name=; to replace one without this warning, give both the same",
+                    RuntimeWarning,
+                    stacklevel=2,
+                )
+                replaced.append(other)
+        for other in replaced:
+            other.stop()
         made.start()
-        self._schedules = (*(each for each in self._schedules if each.name != made.name), made)
+        self._schedules = (*(each for each in running if each not in replaced), made)
         return made
 
     def _end_schedules(self) -> None:

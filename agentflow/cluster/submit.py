@@ -24,7 +24,7 @@ from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.cluster.work.slot_lending import level_here
 from agentflow.cluster.work.unchanged import is_other, marks_of
 from agentflow.cluster.work.wrappers import Wrapper
-from agentflow.core.control.commands import SubmitRun
+from agentflow.core.control.commands import SubmitRun, Tick
 from agentflow.core.control.placement import DEEPEST
 from agentflow.core.nodes.client import Watch
 from agentflow.core.scheduling import Workflow
@@ -94,16 +94,8 @@ class Submitting(RunHome):
             It may have been started; submit again with the same key to find out: the error has it as `key`.
         """
         self._check_open()
-        if isinstance(work, Workflow):
-            if args or kwargs:
-                raise InvalidConfig(
-                    f"submit({work!r}, ...) takes no further arguments; give them to the workflow's tasks",
-                    field="args",
-                )
-            flow = work
-        else:
-            flow = Workflow(name_of(work))
-            flow.add(work, *args, **kwargs)
+        flow = flow_of(work, args, kwargs)
+        if not isinstance(work, Workflow):
             mine = {
                 "idempotency_key": idempotency_key,
                 "commit_timeout": commit_timeout,
@@ -217,15 +209,16 @@ class Submitting(RunHome):
         keep: Keep = None,
         reuse: Run | None = None,
         settings: CallerSettings | None = None,
+        tick: Tick | None = None,
     ) -> Run:
         """Submit a workflow; its tasks get `settings`, by default those of this thread."""
         if self._can_only_await():
             later = functools.partial(
-                self._submit, flow, key, timeout, keep=keep, reuse=reuse, settings=settings
+                self._submit, flow, key, timeout, keep=keep, reuse=reuse, settings=settings, tick=tick
             )
             return cast("Run", Submission(later))
         spans = spans_here() if self._is_traced else None
-        begin = functools.partial(self._begin, flow, key, timeout, keep, reuse, settings)
+        begin = functools.partial(self._begin, flow, key, timeout, keep, reuse, settings, tick)
         run: Run = begin() if spans is None else spans.submit(flow.name, begin)
         return run
 
@@ -241,6 +234,7 @@ class Submitting(RunHome):
         keep: Keep,
         reuse: Run | None,
         settings: CallerSettings | None,
+        tick: Tick | None,
         traceparent: str = "",
     ) -> Run:
         if key is not None and (not isinstance(key, str) or not key):
@@ -263,6 +257,8 @@ class Submitting(RunHome):
             raise InvalidConfig(f"{task!r} declares locks, and {NO_LOCKS}", field="locks")
         if level := level_here():
             command = deeper(command, level)
+        if tick is not None:
+            command = msgspec.structs.replace(command, tick=tick)
         check_readable(command)
         warn_of_copied_generators(command, table, sends_functions=self._sends_functions())
         payload = ("payload", key)
@@ -352,6 +348,20 @@ class Submitting(RunHome):
     def runs(self) -> dict[RunId, Run]:
         """Every run submitted here, by id."""
         return dict(self._runs)
+
+
+def flow_of(work: Workflow | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:
+    """Return a workflow as it is, or make one whose only task calls a function."""
+    if not isinstance(work, Workflow):
+        flow = Workflow(name_of(work))
+        flow.add(work, *args, **kwargs)
+        return flow
+    if args or kwargs:
+        raise InvalidConfig(
+            f"submit({work!r}, ...) takes no further arguments; give them to the workflow's tasks",
+            field="args",
+        )
+    return work
 
 
 def deeper(command: SubmitRun, level: int) -> SubmitRun:

@@ -118,6 +118,14 @@ class TaskKind(IntEnum):
     """Collect the results of the items if all are still there. No task takes the list, so none is kept for it."""
 
 
+class Tick(msgspec.Struct, frozen=True, array_like=True):
+    """One time of a schedule, in seconds since 1970. `work` is a digest of what is scheduled, or empty for any work."""
+
+    schedule: str
+    due: float
+    work: str = ""
+
+
 class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict=True):
     """Start a run. Tasks are numbered by their position in `ids`.
 
@@ -135,6 +143,8 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     `order` gives each task its place, from 1, in the order in which the run's ready tasks start; without it they start
     as they became ready. `functions` numbers the function of each task, and is empty if all have the same. `streams` pairs
     the gatherer of a map with the expander of a map over it. Logs of disk format 1 have none of the three.
+
+    `tick` says that a schedule submits the run; see `ticks`.
     """
 
     key: str
@@ -154,6 +164,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     order: tuple[int, ...] = ()
     functions: tuple[int, ...] = ()
     streams: tuple[tuple[int, int], ...] = ()
+    tick: Tick | None = None
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:

@@ -47,6 +47,7 @@ from agentflow.core.control.retry import unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
 from agentflow.core.control.tables import Live, Start, Stop, is_plain
 from agentflow.core.control.task_life import TaskLife
+from agentflow.core.control.ticks import decide_tick
 from agentflow.ids import AttemptId, NodeId, RunId
 
 DONE = Settlement.COMPLETED
@@ -166,6 +167,8 @@ class Plane(TaskLife):
                 return self._remove(worker)
 
     def _submit(self, client: NodeId, command: SubmitRun) -> Any:
+        if command.tick is not None and (refusal := decide_tick(self, command.tick, command.key)):
+            return refusal
         if command.key and command.key in self.run_of_key:
             known = self.runs[self.run_of_key[command.key]]
             return known.id if known.begins_with(command.ids) else _other_work(command, known)

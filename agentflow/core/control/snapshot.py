@@ -48,6 +48,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
     """The live attempts that are part of a batch, each with its batch."""
     identity: ClusterIdentity | None = None
     steps: list[tuple[float, float]] = []
+    ticks: dict[str, list[tuple[float, str]]] = {}
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -96,6 +97,7 @@ def save(plane: Plane) -> bytes:
             batches=[(attempt, each.batch) for attempt, each in plane.live.items() if each.batch],
             identity=plane.identity,
             steps=plane.steps,
+            ticks=plane.ticks,
         )
     )
 
@@ -146,6 +148,7 @@ def load(data: bytes) -> Plane:
     plane.sessions.of = image.sessions
     plane.refused_completions = image.refused_completions
     plane.run_of_key = image.run_of_key
+    plane.ticks = image.ticks
     plane.made = image.made
     plane.delayed = [(at, order, plane.runs[run], task) for at, order, run, task in image.delayed]
     plane.timeouts = image.timeouts

@@ -91,6 +91,8 @@ class Tables:
         The tables, by id.
     live : dict
         Attempts under way, by number.
+    ticks : dict
+        For each schedule, its latest times that were decided, each with the digest of its work.
     takers : dict
         Who takes values from a run, by its id.
     directing : bool
@@ -115,6 +117,7 @@ class Tables:
         self.stops: list[Stop] = []
         self.changed: dict[RunId, RunState] = {}
         self.run_of_key: dict[str, RunId] = {}
+        self.ticks: dict[str, list[tuple[float, str]]] = {}
         self.takers: dict[RunId, dict[RunId, None]] = {}
         self._runs_made = 0
         self._attempts_made = 0

@@ -1,4 +1,4 @@
-"""When something that repeats is next due: every so many seconds, or at the times of a line of cron.
+"""Cron expressions, evaluated by `cronsim` as Debian's cron does.
 
 Law: nothing here reads a clock. The next time is always after the one that was asked about.
 """
@@ -8,13 +8,13 @@ from __future__ import annotations
 import datetime as dt
 from typing import Final
 
+from cronsim import CronSim, CronSimError
+
 from agentflow.errors import InvalidConfig
 
 __all__ = ["Cron"]
 
 _FIELDS: Final = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
-_MONTHS: Final = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
-_DAYS: Final = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"]
 _SHORT: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -24,15 +24,15 @@ _SHORT: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-_YEARS: Final = 9
-"""Between two 29ths of February lie eight years at most."""
+_SOME_DAY: Final = dt.datetime(2000, 1, 1)
 
 
 class Cron:
     """A line of cron: minute, hour, day of the month, month, day of the week.
 
     Each is `*`, a number, a range `1-5`, a list `1,15` or a step `*/10`; months and weekdays also have names. If both
-    days are given, one of them suffices, as in every cron.
+    days are given, one of them suffices, as in every cron. `L` is the last day of the month, `5L` its last Friday, and
+    `mon#2` its second Monday.
 
     Parameters
     ----------
@@ -64,59 +64,53 @@ class Cron:
                 field="cron",
                 value=line,
             )
-        minutes, hours, days, months, weekdays = (
-            self._read(part, *field) for part, field in zip(parts, _FIELDS, strict=True)
-        )
-        self._times = [dt.time(hour, minute) for hour in sorted(hours) for minute in sorted(minutes)]
-        self._days, self._months, self._weekdays = days, months, {day % 7 for day in weekdays}
-        self._either = not parts[2].startswith("*") and not parts[4].startswith("*")
-        self.after(dt.datetime(2000, 1, 1))
+        self._expression = " ".join(parts)
+        for field, text in enumerate(parts):
+            for part in text.split(","):
+                if not _is_valid(field, part):
+                    raise InvalidConfig(
+                        f"{line!r} has no valid {_FIELDS[field][0]}: {_flaw_of(field, part)}", field="cron"
+                    )
+        self.after(_SOME_DAY)
 
     def after(self, moment: dt.datetime) -> dt.datetime:
-        """Return the next time that it names, by the clock on the wall: without a time zone, as `moment` is."""
-        day = moment.date()
-        for _ in range(366 * _YEARS):
-            if self._has(day):
-                for time in self._times:
-                    if (found := dt.datetime.combine(day, time)) > moment:
-                        return found
-            day += dt.timedelta(days=1)
-        raise InvalidConfig(f"{self.line!r} names a day that no year has", field="cron", value=self.line)
+        """Return the next time that it names, in the time zone of `moment` if that has one.
 
-    def _has(self, day: dt.date) -> bool:
-        if day.month not in self._months:
-            return False
-        in_month, in_week = day.day in self._days, day.isoweekday() % 7 in self._weekdays
-        return in_month or in_week if self._either else in_month and in_week
-
-    def _read(self, text: str, field: str, least: int, most: int) -> set[int]:
-        """Read one field into the numbers that it allows."""
-        found: set[int] = set()
-        for part in text.lower().split(","):
-            span, _, step = part.partition("/")
-            first, dash, last = span.partition("-")
-            if span == "*":
-                begin, end = least, most
-            else:
-                begin = self._number(first, field, least, most)
-                end = self._number(last, field, least, most) if dash else most if step else begin
-            by = self._number(step, field, 1, most) if "/" in part else 1
-            if end < begin:
-                raise InvalidConfig(
-                    f"{self.line!r} has no valid {field}: {part!r} ends before it begins", field="cron"
-                )
-            found.update(range(begin, end + 1, by))
-        return found
-
-    def _number(self, text: str, field: str, least: int, most: int) -> int:
-        names = _MONTHS if field == "month" else _DAYS if field == "weekday" else []
-        if text in names:
-            return names.index(text) + least
-        if not (text.isascii() and text.isdigit()) or not least <= int(text) <= most:
-            raise InvalidConfig(
-                f"{self.line!r} has no valid {field}: {text!r} is not within {least} and {most}", field="cron"
+        When the clocks change, a fixed time such as `30 2 * * *` comes once: at 3:00 if 2:30 is skipped. An expression
+        whose minute or hour begins with `*` follows the clock, also through a repeated hour.
+        """
+        try:
+            # In the second pass of a repeated hour, cronsim starts with the fixed times of the first.
+            return next(
+                found
+                for found in CronSim(self._expression, moment)
+                if moment.tzinfo is None or found.timestamp() > moment.timestamp()
             )
-        return int(text)
+        except (CronSimError, StopIteration):
+            raise InvalidConfig(
+                f"{self.line!r} names a day that no year has", field="cron", value=self.line
+            ) from None
 
     def __repr__(self) -> str:
         return f"Cron({self.line!r})"
+
+
+def _is_valid(field: int, text: str) -> bool:
+    """Whether cronsim accepts a text in one field."""
+    try:
+        CronSim(" ".join(text if each == field else "*" for each in range(len(_FIELDS))), _SOME_DAY)
+    except CronSimError:
+        return False
+    return True
+
+
+def _flaw_of(field: int, part: str) -> str:
+    """Say what is wrong with an item of a field; cronsim names only the field."""
+    _, least, most = _FIELDS[field]
+    span, _, step = part.partition("/")
+    if _is_valid(field, span):
+        return f"{step!r} is not a step; use a whole number from 1"
+    for end in span.split("-", 1):
+        if end == "*" or not _is_valid(field, end):
+            return f"{end!r} is not within {least} and {most}"
+    return f"{part!r} ends before it begins"
