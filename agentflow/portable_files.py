@@ -9,10 +9,12 @@ Law: a lock is held until its descriptor is closed or its process dies. On POSIX
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import sys
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
 from agentflow.errors import Refused
@@ -21,9 +23,11 @@ __all__ = [
     "AFTER_LOCK",
     "lock",
     "locked",
+    "make_folder",
     "open_descriptor",
     "read_at",
     "retry_in_use",
+    "sync_file",
     "sync_folder",
     "try_lock",
     "unlock",
@@ -63,14 +67,37 @@ def write_at(descriptor: int, data: bytes | memoryview, position: int) -> int:
     return os.pwrite(descriptor, data, position)
 
 
+def sync_file(descriptor: int) -> None:
+    """Make what was written to a file durable."""
+    if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
+        import fcntl
+
+        with contextlib.suppress(OSError):  # not every file system has it; `fsync` reports a failing disk too
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+    os.fsync(descriptor)
+
+
 def sync_folder(folder: str | os.PathLike[str]) -> None:
-    """Make the names in a folder durable. Windows cannot sync a folder; NTFS journals the names."""
+    """Make the names in a folder durable. Windows and some network file systems have no such operation."""
     if sys.platform != "win32":
         descriptor = os.open(folder, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            sync_file(descriptor)
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.ENOTSUP):
+                raise
         finally:
             os.close(descriptor)
+
+
+def make_folder(folder: Path, mode: int = 0o700) -> None:
+    """Create a folder and its missing parents durably; `mode` is that of the folder itself."""
+    missing = [each for each in (folder, *folder.parents) if not each.is_dir()]
+    folder.mkdir(mode=mode, parents=True, exist_ok=True)
+    for each in missing:
+        if os.access(each.parent, os.R_OK):  # a folder that cannot be read cannot be synced
+            sync_folder(each.parent)
 
 
 def retry_in_use(operation: Callable[Given, Returned], *args: Given.args, **kwargs: Given.kwargs) -> Returned:

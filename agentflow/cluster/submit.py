@@ -29,7 +29,7 @@ from agentflow.core.control.placement import DEEPEST
 from agentflow.core.nodes.client import Watch
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
-from agentflow.errors import InvalidConfig, NoSuchTask, Refused, Unknown
+from agentflow.errors import InvalidConfig, NoSuchTask, Refused, StorageFailed, Unknown
 from agentflow.ids import RunId
 
 if TYPE_CHECKING:
@@ -92,6 +92,8 @@ class Submitting(RunHome):
             Nothing was started: the workflow is wrong, or no majority of masters can be reached (`NoQuorum`).
         Unknown
             It may have been started; submit again with the same key to find out: the error has it as `key`.
+        StorageFailed
+            Nothing was started: its functions and arguments could not be stored, for example on a full disk.
         """
         self._check_open()
         flow = flow_of(work, args, kwargs)
@@ -263,9 +265,13 @@ class Submitting(RunHome):
         warn_of_copied_generators(command, table, sends_functions=self._sends_functions())
         payload = ("payload", key)
         mine = is_new or payload not in self._bench.objects
-        if mine:
+        if mine or self._are_calls_stale(key):
             self._prepare_calls(table)
-            self._bench.objects.put(payload, table)
+            try:
+                self._bench.objects.put(payload, table)
+            except StorageFailed as error:
+                error.add_note(f"{flow.name!r} was not submitted")
+                raise
         try:
             run_id, news = self._hand_over(command, timeout)
         except Unknown as error:
@@ -287,6 +293,10 @@ class Submitting(RunHome):
         if flow.sources or reuse is not None:
             self._note_taking(run, reuse)
         return run
+
+    def _are_calls_stale(self, key: str) -> bool:
+        """Whether the calls stored under an idempotency key are to be replaced: a crash may have left them."""
+        return False
 
     def _sends_functions(self) -> bool:
         """Whether some tasks run in other processes, with copies of what their functions refer to."""

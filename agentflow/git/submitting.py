@@ -19,9 +19,8 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.core.origin import Origin
-from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, Unknown
+from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, StorageFailed, Unknown
 from agentflow.janitor import kill_detached, start_detached
-from agentflow.objects.base import StoreUnavailable
 
 __all__ = ["Order", "Outcome", "Place", "Submitter", "open_cluster"]
 
@@ -144,7 +143,7 @@ def submit(order: Order, on_loaded: Callable[[], object] = lambda: None) -> Outc
     try:
         with open_cluster(order.place) as cluster:
             return Outcome(run=cluster.submit(flow, idempotency_key=order.key).id)
-    except (Unknown, NoQuorum, NoResponders, StoreUnavailable, OSError) as error:
+    except (Unknown, NoQuorum, NoResponders, StorageFailed, OSError) as error:
         return Outcome(error=f"{type(error).__name__}: {error}")
     except AgentflowError as error:
         return Outcome(error=str(error), is_final=True)

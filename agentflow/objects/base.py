@@ -17,7 +17,7 @@ Key: TypeAlias = str | tuple[str | int, ...]
 
 
 class StoreUnavailable(StorageFailed):
-    """The service that holds the values did not answer for too long; they may still be there."""
+    """The service or folder that holds the values cannot be reached; they may still be there."""
 
 
 class StoreStats(msgspec.Struct, frozen=True):
@@ -66,7 +66,21 @@ class ObjectStore(Protocol):
         ...
 
 
+def is_irreplaceable(key: Key) -> bool:
+    """Return whether a key names functions and arguments, which unlike results cannot be computed again."""
+    return key[0] == "payload"
+
+
+def is_intact(store: ObjectStore, key: Key) -> bool:
+    """Return whether a store has a value as it was written; a store of files reads all of it to answer."""
+    return bool(getattr(store, "is_intact", store.__contains__)(key))
+
+
 def lost(key: Key, fact: str = "is not in the store") -> ObjectLost:
     """Make the error for a value that is not there."""
     name = key if isinstance(key, str) else " ".join(map(str, key))
+    if is_irreplaceable(key):
+        return ObjectLost(
+            f"the run's file of functions and arguments ({name}) {fact}; submit the work again", key=key
+        )
     return ObjectLost(f"the value of {name} {fact}; run what made it again", key=key)

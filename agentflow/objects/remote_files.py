@@ -12,21 +12,32 @@ import functools
 import os
 import shutil
 import threading
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from tempfile import SpooledTemporaryFile, TemporaryDirectory
+from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
 from typing import IO, Any, Final
 
 from agentflow.errors import ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats, lost
+from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
+from agentflow.objects.folder_writes import NO_ROOM, write_failed
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name
 from agentflow.objects.shared_memory import Pages
 from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.url_files import UrlFiles, open_url
-from agentflow.objects.value_files import Damaged, Dumps, pack_value, pickle_value, plain_dumps, read_value
+from agentflow.objects.value_files import (
+    Damaged,
+    Dumps,
+    is_whole,
+    pack_value,
+    pickle_value,
+    plain_dumps,
+    read_value,
+)
+from agentflow.portable_files import make_folder
 
 __all__ = ["RemoteFiles"]
 
@@ -77,10 +88,18 @@ class RemoteFiles:
     def __contains__(self, key: Key) -> bool:
         return self._files.exists(self._path(key))
 
+    def is_intact(self, key: Key) -> bool:
+        """Return whether a value is there as it was written; this reads all of it."""
+        try:
+            with _local_copy(self._files, self._path(key)) as copy:
+                return is_whole(copy)
+        except FileNotFoundError:
+            return False
+
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return how many bytes that are."""
         data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
-        self._files.write(self._path(key), data)
+        self._files.write(self._path(key), data, is_durable=is_irreplaceable(key))
         self._remembered.forget(key)
         self._count("puts")
         return len(data)
@@ -117,6 +136,11 @@ class RemoteFiles:
         if self._files.is_in_memory or key not in self:
             return None
         return Reference(self._files, self._path(key), key)
+
+    def forget(self, key: Key) -> None:
+        """Count a value as lost, because a reader did not find it as it was written."""
+        self._remembered.forget(key)
+        self._count("lost")
 
     def forget_values(self) -> None:
         """Read every value anew when it is wanted next: the classes of some may have another definition now."""
@@ -175,7 +199,7 @@ class RemoteFiles:
         try:
             value, size, pages = _fetch(self._files, self._path(key))
         except (FileNotFoundError, Damaged) as error:
-            self._count("lost")
+            self.forget(key)
             raise _lost(key, error) from None
         # The pages are named until the end: `keep` finds in them what need not be copied.
         made = keep(value, size)
@@ -194,7 +218,7 @@ def _prepare(files: UrlFiles) -> None:
     """Make the folder if it is a local one, and check that files can be written."""
     if files.is_local:
         with suppress(FileExistsError):
-            Path(files.root).mkdir(mode=0o700, parents=True)
+            make_folder(Path(files.root))
     files.probe(files.root)
 
 
@@ -217,12 +241,24 @@ def _read_again(files: UrlFiles, path: str, key: Key) -> Any:
 
 def _fetch(files: UrlFiles, path: str) -> tuple[Any, int, Pages | None]:
     """Read a value by way of a file here: large arrays are mapped from it and take no memory twice."""
-    # A folder, because Windows cannot open a `NamedTemporaryFile` a second time.
-    with TemporaryDirectory(prefix="agentflow-value-", ignore_cleanup_errors=True) as folder:
-        copy = os.path.join(folder, "value")
-        files.retry(files.fs.get_file, path, copy)
+    with _local_copy(files, path) as copy:
         value, file, pages = read_value(copy)
         return value, file.st_size, pages
+
+
+@contextmanager
+def _local_copy(files: UrlFiles, path: str) -> Iterator[str]:
+    """Download a file, and give the path of the copy."""
+    try:
+        # A folder, because Windows cannot open a `NamedTemporaryFile` a second time.
+        with TemporaryDirectory(prefix="agentflow-value-", ignore_cleanup_errors=True) as folder:
+            copy = os.path.join(folder, "value")
+            files.retry(files.fs.get_file, path, copy)
+            yield copy
+    except OSError as error:
+        if error.errno in NO_ROOM:
+            raise write_failed(gettempdir(), error) from error
+        raise
 
 
 def _lost(key: Key, error: Exception) -> ObjectLost:

@@ -4,6 +4,8 @@ Law: a value is there as soon as `put` has returned, for every process, and is r
 damaged or gone counts as lost. A task gets its own copy, as from `MemoryStore`; for that a process reads a value once,
 and remembers it as long as its file stays the same. Small results of tasks are many in one file: see `small_values`.
 
+Law: functions and arguments are synced before `put` returns. Results are not: one that a power cut loses is computed again.
+
 The checksums find damage, not malice: reading a pickle can run code, so the folder must be the cluster's alone.
 """
 
@@ -13,17 +15,16 @@ import io
 import os
 import shutil
 import threading
-import time
 from contextlib import suppress
 from hashlib import blake2b
-from itertools import count
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats, lost
+from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
+from agentflow.objects.folder_writes import NEW, check_folder, create_small_file, write_failed, write_file
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_memory import version_of
@@ -32,20 +33,20 @@ from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.value_files import (
     Damaged,
     Dumps,
+    is_whole,
     pack_value,
     pickle_value,
     plain_dumps,
     read_value,
     unpickle,
 )
-from agentflow.portable_files import open_descriptor, retry_in_use
+from agentflow.portable_files import make_folder, open_descriptor, retry_in_use
 
 __all__ = ["REMEMBERED_BYTES", "SharedFiles"]
 
 REMEMBERED_BYTES: Final = 1 << 28
 """How many bytes of values a process remembers, unless it is told otherwise."""
 
-_NEW: Final = ".new-"
 _SMALL: Final = ".small-1"
 """The folder of the small values. Another format of them will have another number."""
 
@@ -98,7 +99,7 @@ class SharedFiles:
     ) -> None:
         self.folder = Path(folder).absolute()
         try:
-            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_folder(self.folder)
             self._remove_remains()
         except OSError as error:
             raise InvalidConfig(f"{self.folder} cannot hold values: {error}", field="folder") from error
@@ -108,7 +109,6 @@ class SharedFiles:
         self._lock = free_in_children(threading.Lock())
         self._known: Remembered[Key, _Remembered] = Remembered(remembered_bytes)
         self._puts = self._gets = self._deletes = self._lost = 0
-        self._numbers = count()
 
     def __repr__(self) -> str:
         return f"<SharedFiles {self.folder}>"
@@ -116,18 +116,27 @@ class SharedFiles:
     def __contains__(self, key: Key) -> bool:
         return self._small_value(key) is not None or self._has_file(key)
 
+    def is_intact(self, key: Key) -> bool:
+        """Return whether a value is there as it was written; this reads all of it."""
+        if self._small_value(key) is not None or is_whole(self._path(key)):
+            return True
+        check_folder(str(self.folder))
+        return False
+
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Write a value; return how many bytes that took."""
+        """Write a value; return how many bytes that took. Functions and arguments are synced, results are not.
+
+        Raises
+        ------
+        StorageFailed
+            The disk is full or fails, or the folder is gone.
+        """
         pickled, buffers = pickle_value(plain_value(value), self._dumps)
-        attempt = _attempt_of(key)
-        if attempt is not None and len(pickled) <= SMALL_BYTES and not buffers:
-            length = self._small.put(attempt, pickled)
-        else:
-            parts = pack_value(pickled, buffers)
-            length = sum([memoryview(part).nbytes for part in parts])
-            path = self._path(key)
-            if length > _ONE_PAGE or not _create(path, b"".join(parts)):
-                self._replace(path, parts)
+        try:
+            length = self._write(key, pickled, buffers)
+        except OSError as error:
+            check_folder(str(self.folder))
+            raise write_failed(str(self.folder), error) from error
         with self._lock:
             self._puts += 1
         self._known.forget(key)
@@ -171,6 +180,7 @@ class SharedFiles:
             self.forget_deleted()
             value, file, pages = read_value(path)
         except (FileNotFoundError, Damaged) as error:
+            check_folder(str(self.folder))
             self.forget(key)
             raise _lost(key, error) from None
         if not remember:
@@ -228,7 +238,7 @@ class SharedFiles:
         with os.scandir(self.folder) as files:
             for each in files:
                 with suppress(FileNotFoundError):
-                    if not each.name.startswith((_NEW, _SMALL)):
+                    if not each.name.startswith((NEW, _SMALL)):
                         sizes.append(each.stat().st_size)
         with self._lock:
             return StoreStats(
@@ -258,19 +268,15 @@ class SharedFiles:
         except FileNotFoundError:
             return False
 
-    def _replace(self, path: str, parts: list[bytes | memoryview]) -> None:
-        """Write a file beside, and give it its name when it is complete."""
-        new = f"{self._root}{_NEW}{os.getpid()}-{next(self._numbers)}"
-        try:
-            with open(new, "xb", opener=open_descriptor) as file:
-                for part in parts:
-                    file.write(part)
-            _stamp(new)
-            retry_in_use(os.replace, new, path)
-        except BaseException:
-            with suppress(FileNotFoundError):
-                os.unlink(new)
-            raise
+    def _write(self, key: Key, pickled: bytes, buffers: list[memoryview]) -> int:
+        attempt = _attempt_of(key)
+        if attempt is not None and len(pickled) <= SMALL_BYTES and not buffers:
+            return self._small.put(attempt, pickled)
+        parts, path, is_durable = pack_value(pickled, buffers), self._path(key), is_irreplaceable(key)
+        length = sum([memoryview(part).nbytes for part in parts])
+        if is_durable or length > _ONE_PAGE or not create_small_file(path, b"".join(parts)):
+            write_file(path, parts, is_durable=is_durable)
+        return length
 
     def _path(self, key: Key) -> str:
         if type(key) is tuple and key[0] in _NUMBERED and type(key[1]) is int:
@@ -279,10 +285,10 @@ class SharedFiles:
 
     def _remove_remains(self) -> None:
         """Remove what processes of this machine had begun to write when they died."""
-        for path in self.folder.glob(f"{_NEW}*"):
+        for path in self.folder.glob(f"{NEW}*"):
             from psutil import pid_exists
 
-            writer = int(path.name.removeprefix(_NEW).partition("-")[0])
+            writer = int(path.name.removeprefix(NEW).partition("-")[0])
             if not pid_exists(writer):
                 path.unlink(missing_ok=True)
 
@@ -322,36 +328,9 @@ def _read(path: str, key: Key) -> Any:
     try:
         return read_value(path)[0]
     except (FileNotFoundError, Damaged) as error:
+        check_folder(os.path.dirname(path))
         raise _lost(key, error) from None
 
 
 def _lost(key: Key, error: Exception) -> ObjectLost:
     return lost(key, f"is damaged: {error}" if isinstance(error, Damaged) else "is not in the store")
-
-
-def _create(path: str, data: bytes) -> bool:
-    """Write a small file at once; return False if there is one.
-
-    What fits into one page is written whole or not at all. That takes a third of the time of giving it its name later.
-    """
-    try:
-        file = open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
-    except FileExistsError:
-        return False
-    try:
-        try:
-            os.write(file, data)
-            if os.utime in os.supports_fd:
-                _stamp(file)
-        finally:
-            os.close(file)
-    except BaseException:
-        os.unlink(path)
-        raise
-    return True
-
-
-def _stamp(file: int | str) -> None:
-    """Give a file a time of its own: the system's is the same for all that are written within some milliseconds."""
-    now = time.time_ns()
-    os.utime(file, ns=(now, now))

@@ -159,7 +159,8 @@ class SmallValues:
 
     def _begin(self) -> _File:
         """Begin a file, which gets its name once its lock is held."""
-        os.makedirs(self._folder, mode=0o700, exist_ok=True)
+        with suppress(FileExistsError):
+            os.mkdir(self._folder, 0o700)  # not its parents: the store may be on a disk that is not mounted
         descriptor, path = mkstemp(prefix=_NEW, dir=self._folder)
         mine = _File(os.path.join(self._folder, os.path.basename(path).removeprefix(_NEW)), descriptor)
         lock(descriptor)

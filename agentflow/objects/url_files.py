@@ -1,5 +1,7 @@
 """Files under a URL that fsspec knows, on a service that may be unavailable for a while.
 
+A local folder that is gone, or whose disk is unmounted, counts as an outage.
+
 Law: an outage shorter than `OUTAGE_SECS_MAX` only delays a call; a longer one raises `StoreUnavailable`. Removing a file
 never waits for an outage, because event loops do it. Every operation is idempotent, so it is safe to repeat.
 """
@@ -22,6 +24,7 @@ from typing import Any, Final, TypeVar
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.forks import free_in_children, in_children
 from agentflow.objects.base import StoreUnavailable
+from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.paths import url_of
 
 __all__ = ["UrlFiles", "open_url"]
@@ -135,6 +138,8 @@ class UrlFiles:
         protocols = {fs.protocol} if isinstance(fs.protocol, str) else set(fs.protocol)
         self.is_local = "file" in protocols
         self.is_in_memory = "memory" in protocols
+        self._is_mounted = self.is_local and os.path.ismount(root)
+        """Whether the folder is a mount point, which stays as an empty folder when its disk is unmounted."""
         self._id = token_hex(8)
         self._closed = threading.Event()
         self._lock = free_in_children(threading.Lock())
@@ -158,8 +163,17 @@ class UrlFiles:
         self.fs.pipe_file(path, b"")
         self.fs.rm_file(path)
 
-    def write(self, path: str, data: bytes) -> None:
-        """Write a file; an earlier removal of it that is still pending does not affect it."""
+    def write(self, path: str, data: bytes, *, is_durable: bool = False) -> None:
+        """Write a file; an earlier removal of it that is still pending does not affect it.
+
+        A local file is synced if it `is_durable`; a bucket answers only when the file is durable.
+        """
+        if self.is_local:
+            try:
+                self.retry(self._write_local, path, data, is_durable)
+            except OSError as error:
+                raise write_failed(self.root, error) from error
+            return
         removal = self._removals.get(path)
         if removal is not None and not removal.cancel():
             wait([removal])
@@ -206,7 +220,7 @@ class UrlFiles:
             try:
                 result = operation(*args)
             except Exception as error:
-                if not is_transient(error):
+                if not is_transient(error) and not (isinstance(error, OSError) and self._is_folder_away()):
                     raise
                 waited_secs = time.monotonic() - began
                 if waited_secs >= OUTAGE_SECS_MAX or self._closed.is_set():
@@ -225,6 +239,16 @@ class UrlFiles:
         with self._lock:
             for removal in self._removals.values():
                 removal.cancel()
+
+    def _is_folder_away(self) -> bool:
+        return self.is_local and not (os.path.ismount if self._is_mounted else os.path.isdir)(
+            self.root or "/"
+        )
+
+    def _write_local(self, path: str, data: bytes, is_durable: bool) -> None:
+        if self._is_mounted and self._is_folder_away():
+            raise FileNotFoundError(errno.ENOENT, "its disk is not mounted", self.root)
+        write_file(path, [data], is_durable=is_durable)
 
     def _remove_now(self, path: str) -> bool:
         try:

@@ -26,6 +26,7 @@ __all__ = [
     "Damaged",
     "Dumps",
     "contents_of",
+    "is_whole",
     "pack_value",
     "pickle_value",
     "plain_dumps",
@@ -35,11 +36,19 @@ __all__ = [
 ]
 
 _MAGIC: Final = b"agentfl1"
+_MAGIC_WITH_BUFFERS: Final = b"agentfl2"
+"""Format 2 differs from format 1 only in the checksums of buffers, so only files with buffers have it."""
+
 _HEAD: Final = struct.Struct("<8sIIQ")
 """Magic, checksum of what follows to the end of the pickle, number of buffers, length of the pickle."""
 
 _BUFFER: Final = struct.Struct("<QQ")
 """Length and checksum of a buffer."""
+
+_WORDS_AT_ONCE: Final = 1 << 16
+"""So many words stay in the processor's cache between the two passes of a checksum."""
+
+_ODD: Final = 0x9E3779B97F4A7C15
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -83,7 +92,7 @@ def pack_value(
     table = b"".join([_BUFFER.pack(each.nbytes, _checksum(each) if checked else 0) for each in buffers])
     checksum = zlib.crc32(pickled, zlib.crc32(table))
     parts: list[bytes | memoryview] = [
-        _HEAD.pack(_MAGIC, checksum, len(buffers), len(pickled)),
+        _HEAD.pack(_MAGIC_WITH_BUFFERS if buffers else _MAGIC, checksum, len(buffers), len(pickled)),
         table,
         pickled,
     ]
@@ -132,11 +141,26 @@ def contents_of(file: io.BufferedReader, size: int) -> Any:
 
 def unpack_value(data: Any, *, checked: bool = True) -> Any:
     """Rebuild a value from the bytes of its file, in which its large arrays then lie; errors are those of `read_value`."""
+    return unpickle(*_parts(data, checked))
+
+
+def is_whole(path: str) -> bool:
+    """Return whether there is a value's file and all its checksums are right; nothing is unpickled."""
+    try:
+        with open(path, "rb") as file:
+            _parts(contents_of(file, os.fstat(file.fileno()).st_size), checked=True)
+    except (FileNotFoundError, Damaged):
+        return False
+    return True
+
+
+def _parts(data: Any, checked: bool) -> tuple[memoryview, list[memoryview]]:
+    """Return the pickle and the buffers in the bytes of a file, or raise `Damaged`."""
     whole = memoryview(data).cast("B")
     if len(whole) < _HEAD.size:
         raise Damaged("it is cut short")
     magic, checksum, count, length = _HEAD.unpack_from(whole)
-    if magic != _MAGIC:
+    if magic not in (_MAGIC, _MAGIC_WITH_BUFFERS):
         raise Damaged("it does not begin as a value does")
     end = _HEAD.size + count * _BUFFER.size + length
     if end > len(whole) or (not count and end != len(whole)):
@@ -145,7 +169,7 @@ def unpack_value(data: Any, *, checked: bool = True) -> Any:
     if zlib.crc32(body) != checksum:
         raise Damaged("its checksum is another")
     table = list(_BUFFER.iter_unpack(body[: count * _BUFFER.size]))
-    return unpickle(body[count * _BUFFER.size :], _buffers(whole, end, table, checked))
+    return body[count * _BUFFER.size :], list(_buffers(whole, end, table, checked, magic))
 
 
 def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) -> Any:
@@ -169,7 +193,7 @@ def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) ->
 
 
 def _buffers(
-    whole: memoryview, end: int, table: list[tuple[int, int]], checked: bool
+    whole: memoryview, end: int, table: list[tuple[int, int]], checked: bool, magic: bytes
 ) -> Iterator[memoryview]:
     for length, checksum in table:
         begin = end + -end % ALIGNED
@@ -177,15 +201,21 @@ def _buffers(
         part = whole[begin:end]
         if part.nbytes != length:
             raise Damaged("it is cut short")
-        if checked and _checksum(part) != checksum:
+        if checked and _checksum(part, counts_words=magic != _MAGIC) != checksum:
             raise Damaged("the checksum of an array is another")
         yield part
 
 
-def _checksum(data: memoryview) -> int:
-    """Add up a large buffer in words of eight bytes, as fast as memory can be read; a CRC would take ten times as long."""
+def _checksum(data: memoryview, *, counts_words: bool = True) -> int:
+    """Add up a large buffer in words of eight bytes, and count those that are not zero; a CRC takes several times as long.
+
+    The sum alone, as in format 1, misses pages that a power cut filled with zeros: four times the float 2.0 add up to 0.
+    """
     import numpy as np
 
-    words = data.nbytes // 8
-    total = int(np.add.reduce(np.frombuffer(data, np.uint64, words)))
-    return (total + zlib.crc32(data[words * 8 :])) % (1 << 64)
+    words = np.frombuffer(data, np.uint64, data.nbytes // 8)
+    total = zlib.crc32(data[words.nbytes :])
+    for start in range(0, len(words), _WORDS_AT_ONCE):
+        part = words[start : start + _WORDS_AT_ONCE]
+        total += int(np.add.reduce(part)) + (_ODD * int(np.count_nonzero(part)) if counts_words else 0)
+    return total % (1 << 64)

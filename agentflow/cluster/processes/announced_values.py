@@ -12,6 +12,7 @@ from agentflow.cluster.work.shared_values import remote_values
 from agentflow.errors import Refused
 from agentflow.ids import NodeId
 from agentflow.objects import Key, ObjectStore, StoreStats
+from agentflow.objects.base import is_intact
 from agentflow.objects.lending import Kept
 
 __all__ = ["AnnouncedValues"]
@@ -74,6 +75,10 @@ class AnnouncedValues:
 
     def __contains__(self, key: Key) -> bool:
         return key in self._found()
+
+    def is_intact(self, key: Key) -> bool:
+        """Return whether a value is there as it was written."""
+        return is_intact(self._found(), key)
 
     def stats(self) -> StoreStats:
         """Return counts and sizes; none while no worker has told where values are."""

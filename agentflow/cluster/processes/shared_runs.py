@@ -14,6 +14,7 @@ from agentflow.cluster.processes.stored_runs import read_run
 from agentflow.core.control.commands import KeyGet
 from agentflow.core.nodes.client import Watch
 from agentflow.ids import RunId
+from agentflow.objects.base import is_intact
 from agentflow.runtime.wait import wait_until
 
 if TYPE_CHECKING:
@@ -30,6 +31,18 @@ class SharedRuns(Cluster):
 
     def _sends_functions(self) -> bool:
         return True
+
+    def _are_calls_stale(self, key: str) -> bool:
+        """Whether the stored calls are damaged or of no run: a power cut can tear a write, or undo a deletion."""
+
+        def is_taken() -> bool:
+            return self.read(lambda: key in self.plane().run_of_key)
+
+        if not is_taken():
+            self._command(CLIENT, KeyGet(""))  # the masters that told of their runs may be behind the leader
+            if not is_taken():
+                return True
+        return not is_intact(self._bench.objects, ("payload", key))
 
     def attach(self, run_id: RunId) -> Run:
         """Give a run that was submitted before, by whatever process.

@@ -30,6 +30,7 @@ from agentflow.errors import (
     NotYet,
     ObjectLost,
     ResultTooLarge,
+    StorageFailed,
     TaskSkipped,
     Unpicklable,
 )
@@ -365,7 +366,7 @@ class CallRunner:
             return _told_by_task(order, outcome, error, stdout)
         report = report_of(error, retry=self._worth_retrying(order, error))
         if keep and not isinstance(error, StoreUnavailable):
-            with contextlib.suppress(StoreUnavailable):  # the report has its type, text and traceback
+            with contextlib.suppress(StorageFailed):  # the report has its type, text and traceback
                 # Kept as it is: an exception is raised, and not changed.
                 self.objects.put(("error", order.attempt), Kept(without_frames(error)))
         return Completion(
