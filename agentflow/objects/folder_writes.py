@@ -14,13 +14,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from secrets import token_hex
-from typing import Final
+from typing import IO, Final
 
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import StoreUnavailable
 from agentflow.portable_files import open_descriptor, retry_in_use, sync_file, sync_folder
 
-__all__ = ["NEW", "NO_ROOM", "check_folder", "create_small_file", "write_failed", "write_file"]
+__all__ = ["NEW", "NO_ROOM", "check_folder", "chunks_of", "create_small_file", "write_failed", "write_file"]
 
 NEW: Final = ".new-"
 """How the name of an incomplete file begins; the writer's process id follows."""
@@ -61,6 +61,11 @@ def write_file(path: str, parts: Iterable[bytes | memoryview], *, is_durable: bo
         with suppress(FileNotFoundError):
             os.unlink(new)
         raise
+
+
+def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
+    """Read the rest of a file in parts for `write_file`."""
+    return iter(lambda: file.read(1 << 20), b"")
 
 
 def create_small_file(path: str, data: bytes) -> bool:

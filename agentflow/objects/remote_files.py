@@ -21,7 +21,7 @@ from typing import IO, Any, Final
 from agentflow.errors import ObjectLost
 from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
-from agentflow.objects.folder_writes import NO_ROOM, write_failed
+from agentflow.objects.folder_writes import NO_ROOM, chunks_of, write_failed, write_file
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name
@@ -175,6 +175,9 @@ class RemoteFiles:
 
         def upload() -> None:
             packed.seek(0)
+            if self._files.is_local:
+                write_file(self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key))
+                return
             with self._files.fs.open(self._path(key), "wb") as file:
                 shutil.copyfileobj(packed, file)
 

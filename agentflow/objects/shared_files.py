@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 import threading
 from contextlib import suppress
 from hashlib import blake2b
@@ -24,7 +23,14 @@ from urllib.parse import quote
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
-from agentflow.objects.folder_writes import NEW, check_folder, create_small_file, write_failed, write_file
+from agentflow.objects.folder_writes import (
+    NEW,
+    check_folder,
+    chunks_of,
+    create_small_file,
+    write_failed,
+    write_file,
+)
 from agentflow.objects.lending import Kept, keep
 from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_memory import version_of
@@ -40,7 +46,7 @@ from agentflow.objects.value_files import (
     read_value,
     unpickle,
 )
-from agentflow.portable_files import make_folder, open_descriptor, retry_in_use
+from agentflow.portable_files import make_folder, retry_in_use
 
 __all__ = ["REMEMBERED_BYTES", "SharedFiles"]
 
@@ -229,8 +235,7 @@ class SharedFiles:
 
     def put_packed(self, key: Key, packed: IO[bytes]) -> None:
         """Write a value from `open_packed`, into a store that nobody reads yet."""
-        with open(self._path(key), "wb", opener=open_descriptor) as file:
-            shutil.copyfileobj(packed, file)
+        write_file(self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key))
 
     def stats(self) -> StoreStats:
         """Return what the folder holds, and what this process has done."""

@@ -5,13 +5,15 @@ value of an attempt is written once.
 
 Each process appends to a file of its own and begins another when that is full. It holds a lock on the file as long as it
 may add to it, so the others know which files they need not look at again. A reader notes where each value lies. To delete
-one is to strike out its checksum in its place, which every process sees; a file without values is removed.
+one is to strike out its checksum in its place, which every process sees; a file without values is removed. After bytes
+that a power cut has zeroed, a reader searches for the next record by its checksum.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import re
 import struct
 import sys
 import threading
@@ -25,7 +27,9 @@ from agentflow.portable_files import lock, open_descriptor, read_at, try_lock, w
 
 __all__ = ["SMALL_BYTES", "SmallValues"]
 
-SMALL_BYTES: Final = 0 if sys.platform == "win32" else 4096
+_LONGEST: Final = 4096
+
+SMALL_BYTES: Final = 0 if sys.platform == "win32" else _LONGEST
 """A longer pickle gets a file of its own. On Windows each does: a file that is open cannot be renamed or removed."""
 
 OPEN_AT_MOST: Final = 32
@@ -37,6 +41,9 @@ _AT_ONCE: Final = 1 << 18
 _HEAD: Final = struct.Struct("<4sIQ")
 """Checksum, or zeros once it is deleted; length of the pickle that follows, attempt."""
 
+_LENGTH: Final = re.compile(rb"(?=(?:[^\x00][\x00-\x0f]|\x00[\x01-\x10])\x00\x00)")
+"""Finds what may be the length in a head: 1 to `_LONGEST`."""
+
 _STRUCK_OUT: Final = bytes(4)
 _NEW: Final = ".new-"
 
@@ -44,7 +51,7 @@ _NEW: Final = ".new-"
 class _File:
     """One of the files."""
 
-    __slots__ = ("descriptor", "end", "is_complete", "left", "path")
+    __slots__ = ("descriptor", "end", "is_complete", "is_torn", "left", "path")
 
     def __init__(self, path: str, descriptor: int = -1) -> None:
         self.path = path
@@ -56,6 +63,8 @@ class _File:
         """How many values it holds."""
         self.is_complete = False
         """Whether nobody adds to it any more."""
+        self.is_torn = False
+        """Whether `end` lies in damaged bytes, so that the next record must be searched for."""
 
     def open(self) -> int:
         """Return its descriptor."""
@@ -107,7 +116,9 @@ class SmallValues:
         """Write the value of an attempt; return how many bytes that took."""
         record = _HEAD.pack(_checksum(attempt, pickled), len(pickled), attempt) + pickled
         with self._lock:
-            mine = self._mine or self._begin()
+            mine = self._mine
+            if mine is None or not os.fstat(mine.descriptor).st_nlink:  # nobody finds a deleted file
+                mine = self._begin()
             written = os.write(mine.descriptor, record)
             mine.end += written
             if written < len(record) or mine.end >= _FULL:
@@ -213,6 +224,14 @@ class SmallValues:
             at, end = 0, len(data) - size
             while at <= end:
                 checksum, length, attempt = _HEAD.unpack_from(data, at)
+                if file.is_torn or not 0 < length <= _LONGEST:
+                    found = _next_record(data, at)
+                    file.is_torn = found is None
+                    if found is None:
+                        at = max(at, end - _LONGEST)  # a record may begin there and end after `data`
+                        break
+                    at = found
+                    continue
                 if at + length > end:
                     break
                 if checksum != _STRUCK_OUT:
@@ -230,6 +249,18 @@ class SmallValues:
             with suppress(FileNotFoundError):
                 os.unlink(os.path.join(self._folder, name))
             self._recent.pop(self._files.pop(name), None)
+
+
+def _next_record(data: bytes, start: int) -> int | None:
+    """Return where the first whole record with a right checksum begins, from `start` on."""
+    for match in _LENGTH.finditer(data, start + len(_STRUCK_OUT)):
+        at = match.start() - len(_STRUCK_OUT)
+        body = at + _HEAD.size
+        if body <= len(data):
+            checksum, length, attempt = _HEAD.unpack_from(data, at)
+            if body + length <= len(data) and checksum == _checksum(attempt, data[body : body + length]):
+                return at
+    return None
 
 
 def _checksum(attempt: int, pickled: bytes) -> bytes:

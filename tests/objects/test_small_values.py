@@ -1,10 +1,14 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
+import random
 
 import psutil
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from agentflow.objects import small_values
 from agentflow.objects.small_values import SmallValues
@@ -90,3 +94,33 @@ def test_a_file_that_could_not_get_its_name_takes_no_values(store, tmp_path, mon
             store.put(1, b"one")
     store.put(1, b"one")
     assert SmallValues(str(tmp_path)).get(1) == b"one"
+
+
+@given(
+    lengths=st.lists(st.sampled_from([1, 5, 255, 256, 1000, 4096]), min_size=1, max_size=100),
+    first=st.integers(0, 20),
+    pages=st.integers(1, 80),
+)
+def test_zeroed_pages_lose_only_the_values_in_them(tmp_path_factory, lengths, first, pages):
+    folder = tmp_path_factory.mktemp("small")
+    writer, hole = SmallValues(str(folder)), range(first * 4096, (first + pages) * 4096)
+    values = [random.Random(attempt).randbytes(length) for attempt, length in enumerate(lengths)]
+    ends = list(itertools.accumulate((writer.put(*each) for each in enumerate(values)), initial=0))
+    (path,) = folder.iterdir()
+    with path.open("r+b") as file:
+        file.seek(hole.start)
+        file.write(bytes(len(hole))[: max(0, ends[-1] - hole.start)])
+    reader = SmallValues(str(folder))
+    for attempt, value in enumerate(values):
+        is_spared = ends[attempt + 1] <= hole.start or ends[attempt] >= hole.stop
+        assert reader.get(attempt) in ([value] if is_spared else [value, None])
+    writer.put(1000, b"later")
+    assert reader.get(1000) == b"later"
+
+
+@pytest.mark.parametrize("harm", [os.unlink, lambda path: os.truncate(path, 0)], ids=["removed", "emptied"])
+def test_values_are_found_that_were_written_after_their_file_was_lost(store, tmp_path, harm):
+    store.put(1, b"one")
+    harm(*tmp_path.iterdir())
+    store.put(2, b"two")
+    assert [SmallValues(str(tmp_path)).get(attempt) for attempt in (1, 2)] == [None, b"two"]
