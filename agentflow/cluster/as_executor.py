@@ -23,6 +23,7 @@ from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from agentflow.cluster.call_window import CallWindow, Place
+from agentflow.cluster.lost_results import ResultReader
 from agentflow.cluster.submit import Spread
 from agentflow.cluster.tracing.here import spans_here
 from agentflow.cluster.work.batches import InBatches, as_yielded
@@ -370,13 +371,15 @@ class ClusterExecutor(Executor):
         batch.seen += len(settled)
         ended = [(at, each) for at in settled if (each := batch.running.pop(run._ids[at], None))]
         self._leave([each for _, each in ended])
+        reader = ResultReader(run, [at for at, _ in ended])
+        endings = [_ending(each.future, reader, at) for at, each in ended]  # a lost result needs its call
         if run.ok:  # the calls of a run that failed stay, for `run.rerun` and `run.retry`
             flow = run.flow
             self._cluster._release_calls(run)
             # A workflow refers to itself, so it would hold the arguments until the next garbage collection.
             vars(flow).update(vars(run.flow))
-        for at, each in ended:
-            _end(each.future, run, at)
+        for end in endings:
+            end()
         if batch.running and not is_over:
             self._follow(batch)
         elif batch.running:
@@ -407,17 +410,17 @@ class ClusterExecutor(Executor):
                 call.future.set_exception(error)
 
 
-def _end(future: Future[Any], run: Run, at: int) -> None:
-    """End a future as its task did; an exception of the function's is the future's own."""
+def _ending(future: Future[Any], reader: ResultReader, at: int) -> Callable[[], None]:
+    """Return a call that ends a future as its task did; an exception of the function's is the future's own."""
     try:
-        value = run._outcome(at)
+        return functools.partial(future.set_result, reader.outcome(at))
     except TaskFailed as error:
         raised = error.__cause__
-        future.set_exception(error if raised is None else raised.with_traceback(error.__traceback__))
+        return functools.partial(
+            future.set_exception, error if raised is None else raised.with_traceback(error.__traceback__)
+        )
     except Exception as error:
-        future.set_exception(error)
-    else:
-        future.set_result(value)
+        return functools.partial(future.set_exception, error)
 
 
 # --- map --------------------------------------------------------------------------------------------------

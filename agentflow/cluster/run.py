@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from agentflow.cluster.explaining import Explanation
+from agentflow.cluster.lost_results import ResultReader
 from agentflow.cluster.names_elsewhere import OF_RUN
 from agentflow.cluster.run_progress import Cancelled
 from agentflow.cluster.run_waiting import RunWaiting
@@ -101,6 +102,9 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
             If its function raised; the exception is the cause.
         UpstreamFailed, TaskSkipped, TaskCancelled
             If it never ran, had nothing to do, or was cancelled.
+        ObjectLost
+            If its value was released, or is lost and cannot be computed again. A cluster of processes computes a lost
+            value again, and this call waits for it.
         TimedOut
             If the time is over; the run goes on.
         """
@@ -112,14 +116,15 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
             return self._results_of([self._find(each.id) for each in task], timeout, shown)
         at = self._find(name)
         self._check_is_not_in(at)
+        reader = ResultReader(self, (at,), timeout)
         self._wait(lambda: self._done or self._state[at] in SETTLED, timeout, repr(name), shown=shown)
         if self._lost is not None and self._state[at] not in SETTLED:
             raise self._lost
-        return self._outcome(at)
+        return reader.outcome(at)
 
     def _results_of(self, tasks: list[int], timeout: float | None, shown: str | None) -> list[Any]:
         """Wait for several tasks at once, or for the first in their order that has no value; give what they returned."""
-        ended = 0
+        ended, reader = 0, ResultReader(self, tasks, timeout)
 
         def is_over() -> bool:
             nonlocal ended
@@ -133,7 +138,7 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         self._wait(is_over, timeout, lambda: repr(self._ids[tasks[ended]]), shown=shown)
         if self._lost is not None and ended < len(tasks) and self._state[tasks[ended]] not in SETTLED:
             raise self._lost
-        return [self._outcome(each) for each in tasks]
+        return [reader.outcome(each) for each in tasks]
 
     def results(
         self,
@@ -161,21 +166,24 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         """
         if errors not in ("raise", "skip", "return"):
             raise InvalidConfig(f"errors must be 'raise', 'skip' or 'return', not {errors!r}", field="errors")
+        reader = ResultReader(self, None, timeout)
         self.wait(timeout, progress=progress)
-        return self._known(errors)
+        return self._known(errors, reader, range(len(self._ids)))
 
     def values_so_far(self) -> dict[TaskId, Any]:
         """Give the values of the tasks that have completed, without waiting for more."""
-        return self._known("skip")
+        settled = [at for at, state in enumerate(bytes(self._state)) if state in SETTLED]
+        return self._known("skip", ResultReader(self, waits=False), settled)
 
-    def _known(self, errors: Literal["raise", "skip", "return"]) -> dict[TaskId, Any]:
-        """The values of what has settled, without waiting for more."""
+    def _known(
+        self, errors: Literal["raise", "skip", "return"], reader: ResultReader, tasks: Iterable[int]
+    ) -> dict[TaskId, Any]:
+        """Read the values of tasks that have settled."""
         found: dict[TaskId, Any] = {}
-        for at, name in enumerate(self._ids):
-            if self._state[at] not in SETTLED:
-                continue
+        for at in tasks:
+            name = self._ids[at]
             try:
-                found[name] = self._outcome(at)
+                found[name] = reader.outcome(at)
             except (TaskFailed, UpstreamFailed, TaskCancelled, ObjectLost) as error:
                 if errors == "raise":
                     raise
@@ -218,6 +226,8 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
                     f"the value of {name!r} of {self.id} is gone: {self._home.why_gone(self.id, name)}",
                     key=name,
                 ) from None
+        if state not in SETTLED:
+            raise ObjectLost(f"{name!r} of {self.id} is being computed again; wait for it", key=name)
         if state == StateCode.CANCELLED:
             raise TaskCancelled(f"{name!r} of {self.id} was cancelled before it finished", task=name)
         if state == StateCode.SKIPPED:

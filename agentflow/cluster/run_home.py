@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from agentflow.cluster.base import CLIENT
@@ -44,6 +44,10 @@ class RunHome(Diagnosis, TableSource):
             if was_done:
                 self._ask(CLIENT, Watch(run.id, len(run), have), run._hear)
         return int(count)
+
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Have those of the values computed again that the store has lost; only a cluster of processes does."""
+        return ()
 
     def forget(self, run: RunId) -> None:
         """Drop a finished run's values and tables."""
@@ -96,6 +100,9 @@ class RunHome(Diagnosis, TableSource):
 
     def discard(self, attempt: AttemptId) -> None:
         """Let go of the value that an attempt returned."""
+        self._delete_value(attempt)
+
+    def _delete_value(self, attempt: AttemptId) -> None:
         self._bench.objects.delete(("value", attempt))
 
     def perform_here(self, run: RunProgress, at: int) -> Callable[[], Any]:
@@ -114,7 +121,10 @@ class RunHome(Diagnosis, TableSource):
     def error_of(self, attempt: AttemptId) -> Raised | None:
         """Give what an attempt raised, if it is still kept."""
         key = ("error", attempt)
-        return self._bench.objects.get(key) if key in self._bench.objects else None
+        try:
+            return self._bench.objects.get(key) if key in self._bench.objects else None
+        except ObjectLost:  # its file is damaged; the masters have its type, text and traceback
+            return None
 
     def run_frames(self, run: RunProgress) -> RunFrames:
         """Give a run's tables."""

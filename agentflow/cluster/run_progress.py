@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from agentflow.cluster.explaining.findings import plural
@@ -72,8 +72,12 @@ class Home(Protocol):
         """Run tasks again; give how many."""
         ...
 
-    def discard(self, attempt: AttemptId) -> None:
-        """Let go of the value that an attempt returned."""
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Have those of the values computed again that the store has lost; return their tasks."""
+        ...
+
+    def _delete_value(self, attempt: AttemptId) -> None:
+        """Delete the value that an attempt returned."""
         ...
 
     def perform_here(self, run: RunProgress, at: int) -> Callable[[], Any]:
@@ -238,7 +242,7 @@ class RunProgress:
         self._roots.update(news.roots)
         for task in news.released:
             self._released.add(task)
-            self._home.discard(self._value[task])
+            self._home._delete_value(self._value[task])
         self._done = news.done
 
     def _resume(self, version: int, tasks: Iterable[int]) -> int:

@@ -88,7 +88,7 @@ def worker_launcher(
             objects.forget_values()
             _log.info("%s imports its program's modules anew: %s was edited", name, ", ".join(names))
 
-    bench = CallRunner(objects, max_result_bytes, clock=clock, prepare=renew)
+    bench = CallRunner(objects, max_result_bytes, clock=clock, is_store_shared=True, prepare=renew)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     if executor == "threads":
         return RunnerLauncher(bench, make, locks, tell=tell)

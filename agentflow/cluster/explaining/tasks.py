@@ -178,9 +178,11 @@ def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
     error = None if last is None else last.error
     if last is not None and _is_postponed(run, task):
         why = f": {stopped(error.message)}" if error is not None and error.message else "."
+        is_outage = error is not None and error.type == "StoreUnavailable"
+        fact = "waits for the store of values" if is_outage else "says that it is too early"
         return Finding(
             "not_yet",
-            f"{name!r} says that it is too early{why} It is called again in {max(0.0, due - situation.now):.1f} s, "
+            f"{name!r} {fact}{why} It is called again in {max(0.0, due - situation.now):.1f} s, "
             f"at t={due:.1f} s; so far it was called {plural(last.number, 'time')}.",
             {"task": name, "until": due, "calls": last.number},
         )

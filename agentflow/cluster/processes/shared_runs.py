@@ -5,22 +5,29 @@ Law: a run is said not to be there only once the leader has been heard.
 
 from __future__ import annotations
 
+import logging
 import math
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 from agentflow.cluster.base import CLIENT
 from agentflow.cluster.cluster import Cluster
+from agentflow.cluster.explaining.findings import plural
 from agentflow.cluster.processes.stored_runs import read_run
-from agentflow.core.control.commands import KeyGet
+from agentflow.core.control.commands import KeyGet, RetryRun
 from agentflow.core.nodes.client import Watch
-from agentflow.ids import RunId
+from agentflow.errors import NoSuchTask, ObjectLost
+from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import is_intact
 from agentflow.runtime.wait import wait_until
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run
+    from agentflow.cluster.run_progress import RunProgress
 
 __all__ = ["SharedRuns"]
+
+_log = logging.getLogger("agentflow")
 
 FIRST_NEWS_SECS: Final = 2.0
 """How long attaching or listing runs waits for the state of their tasks."""
@@ -28,6 +35,8 @@ FIRST_NEWS_SECS: Final = 2.0
 
 class SharedRuns(Cluster):
     """The part of a cluster of processes that knows runs, whoever submitted them."""
+
+    _discarded: frozenset[AttemptId] = frozenset()
 
     def _sends_functions(self) -> bool:
         return True
@@ -43,6 +52,58 @@ class SharedRuns(Cluster):
             if not is_taken():
                 return True
         return not is_intact(self._bench.objects, ("payload", key))
+
+    def discard(self, attempt: AttemptId) -> None:
+        """Let go of the value that an attempt returned; reading it does not compute it again."""
+        self._discarded |= {attempt}
+        super().discard(attempt)
+
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Have those of the values computed again that the store has lost; return their tasks.
+
+        Values that this program deleted are not, and none is where the caller cannot wait for the masters.
+
+        Raises
+        ------
+        ObjectLost
+            The run's functions and arguments are gone too.
+        """
+        if self._closed or self._driver.here or run.id not in self._shelf:
+            return ()
+        objects = self._bench.objects
+        lost = {
+            task: attempt
+            for task, attempt in values.items()
+            if not (
+                attempt in self._discarded
+                or self._is_gone(run.id, attempt)
+                or is_intact(objects, ("value", attempt))
+            )
+        }
+        if not lost:
+            return ()
+        if not is_intact(objects, ("payload", run.key)):
+            if not self.read(lambda: self._is_in_tables(run.id)):
+                return ()  # another program has released it
+            raise ObjectLost(
+                "cannot be computed again: the run's functions and arguments are gone too; submit the work again"
+            )
+        try:
+            version, count, _ = self._command(
+                CLIENT, RetryRun(run.id, tuple(lost), lost=tuple(lost.values()))
+            )
+        except NoSuchTask:
+            return ()
+        if count:
+            fact = "%s has lost %s, as after a power cut; computing again, beginning with %r"
+            _log.warning(fact, run.id, plural(count, "result"), next(iter(lost)))
+        with self._adopting:
+            if run.done and run._heard < version:
+                self._follow_again(run)
+        return lost
+
+    def _follow_again(self, run: RunProgress) -> None:
+        self._ask(CLIENT, Watch(run.id, len(run), run._resume(0, ())), run._hear)
 
     def attach(self, run_id: RunId) -> Run:
         """Give a run that was submitted before, by whatever process.
@@ -88,7 +149,7 @@ class SharedRuns(Cluster):
         with self._adopting:
             state = self.read(lambda: self.plane().runs.get(run.id)) if run.done else None
             if state is not None and len(state.changes) > run._heard:
-                self._ask(CLIENT, Watch(run.id, len(run), run._resume(0, ())), run._hear)
+                self._follow_again(run)
 
     @property
     def runs(self) -> dict[RunId, Run]:

@@ -36,7 +36,7 @@ from agentflow.errors import (
 )
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, TaskId
-from agentflow.objects.base import Key, ObjectStore, StoreUnavailable
+from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
 from agentflow.objects.copying import Copying
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
@@ -87,6 +87,9 @@ class InputsLost(Exception):
 BELIEVED_SECS: Final = 0.01
 """How long the calls of a run count as there once they were seen: many tasks begin within that time."""
 
+OUTAGE_PAUSE_SECS: Final = 2.0
+"""How long a task waits before its next attempt if the store was unavailable."""
+
 
 class GivenBack(Exception):
     """The worker returns an order of a batch that it has not begun."""
@@ -122,6 +125,8 @@ class CallRunner:
         Called before the calls of a run are read.
     speed : callable
         Gives the cluster's seconds per real second.
+    is_store_shared : bool
+        Whether the store is that of a cluster of processes. A task then waits while it is unavailable, and does not fail.
     """
 
     def __init__(
@@ -131,7 +136,10 @@ class CallRunner:
         clock: Callable[[], float] = time.monotonic,
         prepare: Callable[[], object] = lambda: None,
         speed: Callable[[], float] = lambda: 1.0,
+        *,
+        is_store_shared: bool = False,
     ) -> None:
+        self._is_store_shared = is_store_shared
         self.objects = objects
         self.clock = clock
         self.speed = speed
@@ -351,16 +359,14 @@ class CallRunner:
         if isinstance(error, ObjectLost):
             error = self._lost_elsewhere(order, error)
         if isinstance(error, InputsLost):
+            return self._without_inputs(order, outcome, error.tasks)
+        if isinstance(error, StoreUnavailable) and self._is_store_shared:
             report = ErrorReport(
-                "ObjectLost", "values that it takes were no longer in the store; they are computed again"
+                "StoreUnavailable", sendable(f"{error.path} is unavailable ({error.reason})")
             )
+            times = outcome.started, outcome.finished
             return Completion(
-                order.attempt,
-                Settlement.FAILED,
-                outcome.started,
-                outcome.finished,
-                error=report,
-                lost=error.tasks,
+                order.attempt, Settlement.POSTPONED, *times, error=report, pause=OUTAGE_PAUSE_SECS
             )
         if isinstance(error, NotYet) or (isinstance(error, TaskSkipped) and error.task is None):
             return _told_by_task(order, outcome, error, stdout)
@@ -378,6 +384,28 @@ class CallRunner:
             0,
             report,
             stdout,
+        )
+
+    def _without_inputs(self, order: Order, outcome: CallOutcome, lost: tuple[int, ...]) -> Completion:
+        """Report lost inputs. A power cut damages many files, so a shared store is searched for all of them at once."""
+        values: dict[int, AttemptId] = {}
+        if self._is_store_shared:
+            noticed, first_of_batch = set(lost), order.batch or order.attempt
+            for task, maker in order.inputs:
+                if task + order.base in noticed or (
+                    maker < first_of_batch and not is_intact(self.objects, ("value", maker))
+                ):
+                    values[task + order.base] = maker
+        return Completion(
+            order.attempt,
+            Settlement.FAILED,
+            outcome.started,
+            outcome.finished,
+            error=ErrorReport(
+                "ObjectLost", "values that it takes were no longer in the store; they are computed again"
+            ),
+            lost=tuple(values) or lost,
+            lost_values=tuple(values.values()),
         )
 
     def _store(self, order: Order, outcome: CallOutcome, stdout: str, keep: bool) -> Completion:

@@ -28,6 +28,7 @@ from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunne
 from agentflow.executors.base import Call, CallOutcome, perform
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects import MemoryStore
+from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.throttle import Throttle
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class WorkerRunner:
             else:
                 self._start_alone(first, orders[1:])
         except Exception as error:
-            if not first.batch:
+            if not first.batch and not isinstance(error, StoreUnavailable):
                 self.orders.pop(first.attempt, None)
                 raise
             self._fail(orders, error)

@@ -201,11 +201,15 @@ class RetryRun(msgspec.Struct, frozen=True, tag="retry", array_like=True):
 
     The answer is how many changes of the run there are then, how many tasks were asked for, and every task
     that changed.
+
+    `lost` has, for each named task, the attempt whose value a reader did not find. Then a task runs again only if that is
+    still its value, so that many readers cause one computation.
     """
 
     run: RunId
     tasks: tuple[TaskId, ...] = ()
     everything: bool = False
+    lost: tuple[AttemptId, ...] = ()
 
 
 class ForgetRun(msgspec.Struct, frozen=True, tag="forget", array_like=True):
@@ -276,7 +280,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     `items` is the number of items an expander found, -1 for every other task. `lost` names dependencies
     whose values were not there; the attempt failed for no other reason. `grown` are tasks that it added.
     `pause` is how many seconds a postponed task waits. `is_unstored` says that the value never reached the store,
-    because a later task of the batch consumed it.
+    because a later task of the batch consumed it. `lost_values` has the attempts that made the values in `lost`; only
+    workers of a cluster of processes tell them, and logs of disk format 1 have none.
     """
 
     attempt: AttemptId
@@ -292,6 +297,7 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     grown: Grown | None = None
     pause: float = 0.0
     is_unstored: bool = False
+    lost_values: tuple[AttemptId, ...] = ()
 
     @property
     def has_value(self) -> bool:

@@ -43,7 +43,7 @@ from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState,
 from agentflow.core.control.poison import POISON_DEATHS, poison_message
 from agentflow.core.control.ranks import rank_all
 from agentflow.core.control.retention import keep_value
-from agentflow.core.control.retry import unfinished
+from agentflow.core.control.retry import still_lost, unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
 from agentflow.core.control.tables import Live, Start, Stop, is_plain
 from agentflow.core.control.task_life import TaskLife
@@ -214,16 +214,21 @@ class Plane(TaskLife):
             for name in command.tasks:
                 if name not in position:
                     return _unknown_task(run.id, name)
-                if run.state[position[name]] not in SETTLED:
+                if run.state[position[name]] not in SETTLED and not command.lost:
                     return Denied("Refused", f"{name!r} of {run.id} is under way; wait for its end")
             tasks = [position[name] for name in command.tasks]
+            if command.lost:
+                tasks = still_lost(run, tasks, command.lost)
+                run.recomputed.clear()  # the limit is against loops, and a reader has one of its own
+                self._recompute_sources(run, tasks)
             for task in tasks:
                 keep_value(run, task)  # who names a task wants its value
         else:
             tasks = unfinished(run, command.everything)
-        run.cancelled = False
         before = len(run.changes)
-        self._reopen(run, tasks)
+        if tasks or not command.lost:
+            run.cancelled = False
+            self._reopen(run, tasks)
         version = len(run.changes)
         return [version, len(tasks), run.changes[before:version]]
 

@@ -7,7 +7,7 @@ times: a value that will not stay is an error, not a loop.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from agentflow.core.control.commands import ErrorReport, TaskKind
 from agentflow.core.control.retention import note_need
@@ -109,11 +109,18 @@ def recount(run: RunState, task: int) -> Decision:
     return decide(rule, len(needs), tally.succeeded, tally.failed, tally.skipped)
 
 
-def beyond_recovery(run: RunState, lost: Iterable[int]) -> ErrorReport | None:
-    """Count another loss of these tasks' values; say so if it was one too many."""
+def still_lost(run: RunState, tasks: Sequence[int], values: Sequence[AttemptId]) -> list[int]:
+    """Return those of the tasks that have completed and, if their lost `values` are known, have no newer one."""
+    if values:
+        tasks = [task for task, value in zip(tasks, values, strict=False) if run.value[task] == value]
+    return [task for task in tasks if run.state[task] == StateCode.COMPLETED]
+
+
+def beyond_recovery(run: RunState, lost: Iterable[int], *, asks_sources: bool) -> ErrorReport | None:
+    """Count another loss of these tasks' values; say so if it was one too many, or no other run is asked for its value."""
     for task in lost:
         name = run.ids[task]
-        if task in run.borrowed:
+        if task in run.borrowed and not asks_sources:
             return ErrorReport(
                 "ObjectLost", f"the value of {name!r} came from another run and is gone; submit the work anew"
             )

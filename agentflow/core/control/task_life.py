@@ -25,7 +25,7 @@ from agentflow.core.control.placement import DEEPEST
 from agentflow.core.control.poison import Probing
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
-from agentflow.core.control.retry import beyond_recovery, recount, reopen
+from agentflow.core.control.retry import beyond_recovery, recount, reopen, still_lost
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally
 from agentflow.core.control.tables import COMPLETED, Live, Stop
 from agentflow.core.control.triggers import Decision, decide
@@ -139,7 +139,7 @@ class TaskLife(Probing):
             self._try_batched_again(live.run, live.task)
         elif completion.lost:
             live = self._end(completion.attempt, AttemptState.LOST, completion)
-            self._recover(live.run, live.task, completion.lost)
+            self._recover(live.run, live.task, completion.lost, completion.lost_values)
         else:
             live = self._end(completion.attempt, AttemptState.FAILED, completion)
             self._retry_or_fail(live.run, live.task, completion.error)
@@ -178,16 +178,32 @@ class TaskLife(Probing):
             self._ready(run, task)
         return ""
 
-    def _recover(self, run: RunState, task: int, lost: tuple[int, ...]) -> None:
+    def _recover(
+        self, run: RunState, task: int, lost: tuple[int, ...], values: tuple[AttemptId, ...]
+    ) -> None:
         """Make again the values that an attempt did not find, and then run its task."""
-        gone = [each for each in lost if run.state[each] == StateCode.COMPLETED]
-        error = beyond_recovery(run, [each for each in gone if each not in run.released])
+        gone = still_lost(run, lost, values)
+        error = beyond_recovery(
+            run, [each for each in gone if each not in run.released], asks_sources=bool(values)
+        )
         if error is not None:
             run.errors[task] = error
             self._settle(run, task, StateCode.FAILED)
             return
+        if values:
+            self._recompute_sources(run, gone)
         run.released.update(dict.fromkeys(gone))
         self._reopen(run, [task])
+
+    def _recompute_sources(self, run: RunState, lost: Iterable[int]) -> None:
+        """Have other runs compute again the lost values that this one took from them."""
+        for task in lost:
+            source_id, name = run.borrowed.get(task, ("", ""))
+            if (source := self.runs.get(source_id)) is not None:
+                gone = still_lost(source, [source.ids.index(name)], [run.value[task]])
+                if gone:
+                    self._recompute_sources(source, gone)
+                    self._reopen(source, gone)
 
     def _retry_or_fail(self, run: RunState, task: int, error: ErrorReport | None) -> None:
         failures = run.failures[task] = run.failures.get(task, 0) + 1

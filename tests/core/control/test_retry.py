@@ -357,6 +357,49 @@ def test_a_name_that_is_taken_fails_the_task_that_brought_it(bench):
     assert bench.state(run, "a") is StateCode.FAILED
 
 
+def test_a_late_report_of_a_lost_value_does_not_lose_its_replacement(bench):
+    bench.workers(slots=8)
+    run = bench.submit({"a": [], **{f"b{i}": ["a"] for i in range(LINEAGE_LIMIT + 2)}})
+    (a,) = bench.take()
+    bench.report(a)
+    again = []
+    for reader in bench.take():
+        bench.report(reader, Settlement.FAILED, lost=(0,), lost_values=(a.attempt,))
+        again += finish(bench, run)
+    assert again.count("a") == 1
+    assert bench.plane.runs[run].counts[StateCode.COMPLETED] == LINEAGE_LIMIT + 3
+
+
+def test_many_readers_of_a_lost_result_cause_one_computation(bench):
+    bench.workers()
+    run = bench.submit({"a": []})
+    finish(bench, run)
+    request = RetryRun(run, ("a",), lost=(bench.plane.runs[run].value[0],))
+    assert [bench.client(request)[1] for _ in range(2)] == [1, 0]
+    assert finish(bench, run) == ["a"]
+    assert bench.client(request)[1] == 0
+    assert bench.plane.runs[run].finished_at >= 0
+
+
+@pytest.mark.parametrize(("is_released", "again"), [(False, ["a", "c"]), (True, [])])
+def test_a_lost_value_of_another_run_is_computed_again_there(bench, is_released, again):
+    bench.workers()
+    first = bench.submit({"a": []})
+    finish(bench, first)
+    second = bench.submit({"in": [], "c": ["in"]}, sources=((0, first, "a"),))
+    tables = bench.plane.runs[second]
+    finish(bench, second)
+    if is_released:
+        bench.client(ForgetRun(first))
+    bench.client(RetryRun(second, ("c",), lost=(tables.value[1],)))
+    bench.report(bench.take()[0], Settlement.FAILED, lost=(0,), lost_values=(tables.value[0],))
+    assert finish(bench, second) == again
+    assert tables.done
+    assert [error.message for error in tables.errors.values()] == [
+        "run-1 was released, and 'a' with it"
+    ] * is_released
+
+
 # --- runs that feed runs -----------------------------------------------------------------------------------------------
 
 
