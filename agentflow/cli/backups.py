@@ -35,9 +35,16 @@ def run_backup(place: str, file: Path, *, tls: Path | None, objects: str | None)
     else:
         plane, absent = back_up_home(home_at(place), file)
     print(f"{file} has {_contents(plane)}; {file.stat().st_size:,} bytes")
-    if absent:
-        count = plural(sum(map(len, absent.values())), "value")
-        print(f"Not in the cluster's store, and so not in the backup: {count} of {some(absent)}")
+    # Clients routinely delete the functions and arguments of runs that have ended.
+    missed = [
+        run
+        for run, items in absent.items()
+        for item in items
+        if item.key[0] == "value" or not plane.runs[run].done
+    ]
+    if missed:
+        count, runs = plural(len(missed), "value"), some(dict.fromkeys(missed))
+        print(f"Not in the cluster's store, and so not in the backup: {count} of {runs}")
     return 0
 
 

@@ -11,7 +11,9 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from agentflow.cluster.deploy.masters import master_config
 from agentflow.cluster.processes.merged_trace import MergedTrace
@@ -37,7 +39,7 @@ CATCH_UP_SECS: Final = 300.0
 """How long their tables may take to arrive after that."""
 
 
-class Reading(NamedTuple):
+class Reading(msgspec.Struct, frozen=True):
     """The tables after the log's entry `index`."""
 
     plane: Plane
@@ -101,7 +103,7 @@ def read_index(leaders: Collection[RaftReport], terms: Mapping[NodeId, Term]) ->
     return None
 
 
-class Survivor(NamedTuple):
+class Survivor(msgspec.Struct, frozen=True):
     """A disk that can be read: its tables after its whole log, which ends at `index`, and its latest term.
 
     An entry past a disk's commit index may have been acknowledged, because that index lags behind.
@@ -114,7 +116,7 @@ class Survivor(NamedTuple):
     term: Term
 
 
-class Survivors(NamedTuple):
+class Survivors(msgspec.Struct, frozen=True):
     """The disks of one incarnation that can be read, and what is wrong with each of the others."""
 
     disks: list[Survivor]
