@@ -9,6 +9,8 @@ import heapq
 import time
 from itertools import count
 
+from process_flows import TIMEOUT_S
+
 import agentflow as af
 from agentflow.runtime.nemesis import LEADER
 
@@ -24,9 +26,14 @@ DRAWN = {
     "disk": (af.Nemesis("fail_disk", every=(2.5, 6.0), seconds=(1.0, 2.0)), "masters"),
     "certificate": (af.Nemesis("crash", every=(4.5, 7.0), seconds=(2.5, 4.0)), "masters"),
     "client": (af.Nemesis("crash", every=(2.5, 6.0), seconds=(0.1, 0.5)), "clients"),
+    "clock": (af.Nemesis("loss", every=(1.9, 4.0), seconds=(0.1, 0.2)), "masters"),
+    "bucket": (af.Nemesis("loss", every=(3.0, 9.0), seconds=(1.0, 2.9)), "masters"),
     "amnesia": (af.Nemesis("crash", every=(2.0, 3.0), seconds=(0.1, 0.5)), "masters"),
 }
 """For each sort of fault how often it comes, and whom it strikes."""
+
+OFFSETS_S = (8 * 3600, -1800, 3 * 3600, 0, 1800)
+"""How far the wall clock is ahead after each step, in turn. Certificates are valid at all of these times."""
 
 STARTING_S = 15.0
 """How long a process may take to start on a busy machine."""
@@ -56,7 +63,7 @@ class Storm:
 
     Parameters
     ----------
-    nodes : KernelNodes or ProcessNodes
+    nodes : Nodes
         Whom it strikes.
     landed : Counter
         Gets how many of each sort had an effect.
@@ -159,6 +166,22 @@ class Storm:
             self.nodes.kill_client(name)
             self.landed["client"] += 1
         return lambda: [self.nodes.start_client(name) for name in struck]
+
+    def clock(self, struck, fault):
+        """Step the wall clock of all processes, as NTP does, or a laptop's sleep; it stays so until the next step."""
+        before = time.time()
+        self.nodes.machine.set_clock(OFFSETS_S[self.landed["clock"] % len(OFFSETS_S)])
+        self.landed["clock"] += abs(time.time() - before) > TIMEOUT_S
+
+    def bucket(self, struck, fault):
+        """Have the bucket fail every request."""
+        self.nodes.away.touch()
+
+        def mend():
+            self.landed["bucket"] += self.nodes.away.stat().st_size > 0
+            self.nodes.away.unlink()
+
+        return mend
 
     # --- wires --------------------------------------------------------------------------------------------
 

@@ -1,7 +1,8 @@
 """Workflows whose values are known beforehand, and whose tasks note each execution.
 
 A value is a pair: the number that the function must give, and the name of the execution that gave it. So whoever takes
-a value tells which execution's completion was applied.
+a value tells which execution's completion was applied. The numbers depend on the run's key, so the value of another run
+is recognised. Some values have ballast as a third part, which gives them a file of their own in the store.
 
 Every third workflow is on data instead: chains of brief tasks that change large arrays in place and keep only their
 totals. These run in batches, and most of their values are never stored.
@@ -15,6 +16,7 @@ import random
 import sys
 import time
 import uuid
+import zlib
 
 import cloudpickle
 import numpy as np
@@ -26,10 +28,13 @@ EXECUTIONS = "executions"
 
 CHAINS, STEPS, LENGTH = 8, 6, 1 << 17
 
+TIMEOUT_S = 900.0
+"""The timeout of tasks. No fault lasts that long, and every step of the wall clock is longer."""
+
 
 def perform(folder, key, task, seconds, salt, *inputs):
     """Compute a value, and note it with the executions that its inputs come from."""
-    value = number(salt, *(given for given, _ in inputs))
+    value = number(salt, *(given for given, *_ in inputs))
     time.sleep(seconds)
     return noted(folder, key, task, value, inputs)
 
@@ -38,16 +43,21 @@ def noted(folder, key, task, value, inputs=()):
     """Note an execution; return its value with its name."""
     act = uuid.uuid4().hex[:12]
     said = {"what": "executed", "key": key, "task": task, "act": act, "value": value, "pid": os.getpid()}
-    line = json.dumps({**said, "took": [taken for _, taken in inputs]}) + "\n"
+    line = json.dumps({**said, "at": time.monotonic(), "took": [each[1] for each in inputs]}) + "\n"
     # One write of an appended file: lines of several workers do not mix, and a kill loses none that was made.
     with open(f"{folder}/{EXECUTIONS}.notes", "ab", buffering=0) as notes:
         notes.write(line.encode())
-    return value, act
+    return (value, act, bytes(5000)) if value % 4 == 0 else (value, act)
 
 
 def number(salt, *values):
     """What a task computes; it depends on all before it."""
-    return (salt * 31 + sum(values) * 17) % 1_000_003
+    return (salt * 31 + sum(values) * 17) % 1_000_000_007
+
+
+def salt_of(key):
+    """The input that only the run of this key has."""
+    return zlib.crc32(key.encode())
 
 
 def advance(array, step):
@@ -75,13 +85,13 @@ def submit(cluster, key, folder):
 def results_of(run, key, timeout):
     """Wait for the values that a run keeps."""
     run.wait(timeout)
-    return {task: run.result(task) for task in expected(key)}
+    return {task: run.result(task, timeout=timeout)[:2] for task in expected(key)}
 
 
 def data_flow(key, folder):
     """Chains whose totals also take the first array of the next chain, which has two readers therefore."""
     flow = af.Workflow("data")
-    sources = [flow.add(np.full, LENGTH, chain) for chain in range(CHAINS)]
+    sources = [flow.add(np.full, LENGTH, salt_of(key) + chain) for chain in range(CHAINS)]
     for chain, array in enumerate(sources):
         for step in range(STEPS):
             array = flow.add(advance, array, step)
@@ -91,9 +101,9 @@ def data_flow(key, folder):
 
 def flow_of(key, folder):
     flow, handles = af.Workflow("faults"), []
-    for salt, (inputs, seconds) in enumerate(shape(key)):
-        taken = (handles[each] for each in inputs)
-        handles.append(flow.add(perform, str(folder), key, f"t{salt}", seconds, salt, *taken, id=f"t{salt}"))
+    for at, (inputs, seconds) in enumerate(shape(key)):
+        given = (str(folder), key, f"t{at}", seconds, salt_of(key) + at, *(handles[each] for each in inputs))
+        handles.append(flow.add(perform, *given, id=f"t{at}", timeout=TIMEOUT_S))
     return flow
 
 
@@ -107,10 +117,11 @@ def inputs_of(key):
 def expected(key):
     """The numbers that its tasks must give."""
     if is_on_data(key):
-        return {f"t{i}": LENGTH * (i + sum(range(STEPS)) + (i + 1) % CHAINS) for i in range(CHAINS)}
+        common = 2 * salt_of(key) + sum(range(STEPS))
+        return {f"t{i}": LENGTH * (common + i + (i + 1) % CHAINS) for i in range(CHAINS)}
     numbers = []
-    for salt, (inputs, _) in enumerate(shape(key)):
-        numbers.append(number(salt, *(numbers[each] for each in inputs)))
+    for at, (inputs, _) in enumerate(shape(key)):
+        numbers.append(number(salt_of(key) + at, *(numbers[each] for each in inputs)))
     return {f"t{salt}": value for salt, value in enumerate(numbers)}
 
 

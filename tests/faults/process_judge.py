@@ -6,9 +6,11 @@ tasks when they ran. What the masters say of themselves is judged too, but never
 
 from __future__ import annotations
 
+import math
 import re
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import process_flows
 
@@ -64,9 +66,20 @@ class Evidence:
     def noted(self, *kinds):
         return [note for note in self.notes if note["what"] in kinds]
 
-    def history(self):
-        """What clients saw of the keys; a position in it is an instant."""
-        told = sorted(self.noted(*TOLD), key=lambda note: (note["at"], note["what"] != "invoke"))
+    def is_doubtful(self, note):
+        """Whether a rollback may have undone what a note says: it came after the backup began, and before the restore."""
+        return any(each["safe_until"] <= note["at"] <= each["at"] for each in self.rollbacks)
+
+    @cached_property
+    def rollbacks(self):
+        return self.noted("rollback")
+
+    def history(self, notes=None):
+        """What clients saw of the keys, by default up to a rollback; a position in it is an instant."""
+        if notes is None:
+            end = min((each["at"] for each in self.rollbacks), default=math.inf)
+            notes = [note for note in self.noted(*TOLD) if note["at"] < end]
+        told = sorted(notes, key=lambda note: (note["at"], note["what"] != "invoke"))
         return History.from_records(
             (
                 Record(at, note["at"], note["process"], note["what"], payload=note)
@@ -87,7 +100,12 @@ def clients_see_one_order(evidence):
 def no_acknowledged_write_is_lost(evidence):
     """The last read of a key gives the last write, or one that may have come after it."""
     promise = "no acknowledged write lost"
-    for key, operations in evidence.history().partition().items():
+    # The outcome of a write that a rollback may have undone is as good as unknown.
+    told = [
+        {**note, "what": "info"} if note["what"] == "return" and evidence.is_doubtful(note) else note
+        for note in evidence.noted(*TOLD)
+    ]
+    for key, operations in evidence.history(told).partition().items():
         writes = [each for each in operations if is_write(each)]
         reads = [each for each in operations if each.function == "get" and not each.is_pending]
         last = max(reads, key=lambda each: each.invoked, default=None)
@@ -96,6 +114,8 @@ def no_acknowledged_write_is_lost(evidence):
         before = [each for each in writes if each.returned < last.invoked]
         newest = max(before, key=lambda each: each.invoked, default=None)
         seen = next((each for each in writes if written(each) == last.result), None)
+        if seen is None and last.result is not None:
+            return violated(promise, f"{key} was read as {last.result!r}, which nobody wrote there", last)
         if newest is not None and (seen is None or seen.returned < newest.invoked):
             words = (
                 f"{key} was read as {last.result!r} after the write of {written(newest)!r} was acknowledged"
@@ -119,21 +139,33 @@ def written(operation: Operation):
 
 
 def no_acknowledged_run_is_lost(evidence):
-    """Every run that the masters took has an end, under one name."""
+    """Every run that the masters took has one name, and gives its results to all who ask."""
     promise = "no acknowledged run lost"
-    ended = {note["key"] for note in [*evidence.noted("results"), *given_up(evidence)]}
-    names = {}
-    for note in evidence.noted("submitted", "results"):
+    excused, names, last = {note["key"] for note in given_up(evidence)}, {}, {}
+    for note in sorted(evidence.noted("submitted", "results", "failed"), key=lambda note: note["at"]):
+        if evidence.is_doubtful(note):
+            continue
+        if last.setdefault(note["key"], note)["what"] != "failed" and note["what"] != "submitted":
+            last[note["key"]] = note
         first = names.setdefault(note["key"], note)
         if first["run"] != note["run"]:
             words = f"{note['key']} was taken as {first['run']} and again as {note['run']}"
             return violated(promise, words, note, (first,))
-    for key, note in names.items():
-        if key not in ended:
-            failed = [each for each in evidence.noted("failed") if each["key"] == key]
-            said = f": {failed[-1]['error']}" if failed else ""
-            words = f"{note['run']} ({key}) was taken, and nobody ever got its results{said}"
-            return violated(promise, words, note, failed)
+    for key, note in last.items():
+        if note["what"] != "results" and key not in excused:
+            said = (
+                f"somebody got no results: {note['error']}" if "error" in note else "nobody got its results"
+            )
+            return violated(promise, f"{note['run']} ({key}) was taken, and {said}", note, (names[key],))
+    return Verdict(promise)
+
+
+def earlier_chapters_stay(evidence):
+    """Keys and runs that were read at the end of an earlier chapter have the same values."""
+    promise = "old keys and runs keep their values"
+    for note in evidence.noted("witness"):
+        if note["found"] != note["before"]:
+            return violated(promise, f"{note['name']} was {note['before']!r}, and is {note['found']!r}", note)
     return Verdict(promise)
 
 
@@ -147,17 +179,20 @@ def given_up(evidence):
 
 
 def completions_are_applied_once(evidence):
-    """All who take a task's value take that of one execution, which was really made."""
+    """All who take a task's value take that of one execution, which was really made.
+
+    A value may be computed again after a power cut or a rollback, which can have lost it.
+    """
     promise = "each completion applied once"
     executions = {note["act"]: note for note in evidence.noted("executed")}
-    applied = {}
+    applied, losses = {}, [note["at"] for note in evidence.noted("power cut", "rollback")]
     for key, task, act, note in taken_values(evidence, executions):
         made = executions.get(act)
         if made is None or (made["key"], made["task"]) != (key, task):
             return violated(
                 promise, f"{key}/{task} has a value of {act}, which is none of its executions", note
             )
-        first, other = applied.setdefault((key, task), (act, note))
+        first, other = applied.setdefault((key, task, sum(at < made["at"] for at in losses)), (act, note))
         if first != act:
             words = f"{key}/{task} was completed by execution {first}, and again by {act}"
             return violated(promise, words, note, (other,))
@@ -259,6 +294,7 @@ JUDGES = (
     clients_see_one_order,
     no_acknowledged_write_is_lost,
     no_acknowledged_run_is_lost,
+    earlier_chapters_stay,
     completions_are_applied_once,
     the_masters_agree,
     its_own_judges_find_nothing_broken,

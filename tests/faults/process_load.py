@@ -17,8 +17,9 @@ import threading
 import time
 from pathlib import Path
 
+import lock_evidence
 import process_flows
-from lock_evidence import Notebook, read_notes
+from lock_evidence import read_notes
 
 import agentflow as af
 
@@ -36,6 +37,13 @@ PATIENCE_S = 3.0
 """After so long a client looks whether it should give up."""
 
 
+class Notebook(lock_evidence.Notebook):
+    """Notes with the time of the monotonic clock, which all processes share; the wall clock is stepped."""
+
+    def note(self, what, **facts):
+        super().note(what, at=time.monotonic(), **facts)
+
+
 class Load:
     """The clients of one process.
 
@@ -44,7 +52,7 @@ class Load:
     cluster : Cluster
         Whom they ask.
     folder : Path
-        Where they and the tasks make their notes.
+        Where they and the tasks make their notes. Its name begins their keys.
     name : str
         Begins the names of all its clients.
     seed : int or str
@@ -82,7 +90,7 @@ class Load:
         seen, number = {}, 0
         while not self.is_ending.wait(rng.uniform(0, 0.04)):
             number += 1
-            keys = [f"k{each}.{int(time.monotonic() / PERIOD_S)}" for each in range(KEYS)]
+            keys = [f"{self.folder.name}/k{each}.{int(time.monotonic() / PERIOD_S)}" for each in range(KEYS)]
             key, function = rng.choice(keys), rng.choice(("set", "get", "cas"))
             value = f"{who}.{os.getpid()}.{number}"
             if function == "set" and rng.random() < 0.25:
@@ -102,8 +110,9 @@ class Load:
         number = sum(note["what"] == "submitting" for note in earlier)
         while not self.is_ending.is_set():
             number += 1
-            notes.note("submitting", key=f"{who}/{number}")
-            self.carry_out(notes, f"{who}/{number}")
+            key = f"{self.folder.name}/{who}/{number}"
+            notes.note("submitting", key=key)
+            self.carry_out(notes, key)
 
     def carry_out(self, notes, key, run_id=None):
         """Have a workflow done, and note what comes of it."""
@@ -114,7 +123,7 @@ class Load:
             except af.TimedOut:
                 if self.is_given_up.is_set():
                     return
-            except af.AgentflowError as error:
+            except Exception as error:  # Another run's value can raise anything.
                 notes.note("failed", key=key, run=run.id, error=f"{type(error).__name__}: {error}")
                 return
             else:
@@ -154,16 +163,16 @@ def tell(notes, client, function, key, argument, number, seen, timeout_s=1.0):
     """Ask one thing about a key, and note it before and after; the clock is that of all processes."""
     process = f"{client.id}.{os.getpid()}"
     about = {"process": process, "op": number}
-    notes.note("invoke", **about, function=function, key=key, argument=argument, at=time.monotonic())
+    notes.note("invoke", **about, function=function, key=key, argument=argument)
     given = {"set": (argument,), "get": (), "cas": argument}[function]
     try:
         result = getattr(client, function)(key, *given, timeout=timeout_s)
     except af.Refused as error:
-        notes.note("fail", **about, error=str(error), at=time.monotonic())
+        notes.note("fail", **about, error=str(error))
     except af.Unknown as error:
-        notes.note("info", **about, error=str(error), at=time.monotonic())
+        notes.note("info", **about, error=str(error))
     else:
-        notes.note("return", **about, result=result, at=time.monotonic())
+        notes.note("return", **about, result=result)
         if function != "cas" or result:
             seen[key] = result if function == "get" else argument if function == "set" else argument[1]
 
@@ -174,7 +183,7 @@ def tell_many(notes, client, values, number, timeout_s):
         key: {"process": f"{client.id}.{os.getpid()}.{at}", "op": number} for at, key in enumerate(values)
     }
     for key, value in values.items():
-        notes.note("invoke", **about[key], function="set", key=key, argument=value, at=time.monotonic())
+        notes.note("invoke", **about[key], function="set", key=key, argument=value)
     try:
         client.set_many(values, timeout=timeout_s)
     except (af.Refused, af.Unknown) as error:
@@ -182,7 +191,7 @@ def tell_many(notes, client, values, number, timeout_s):
     else:
         what, told = "return", {"result": None}
     for key in values:
-        notes.note(what, **about[key], **told, at=time.monotonic())
+        notes.note(what, **about[key], **told)
 
 
 def unfinished(notes):
@@ -197,13 +206,14 @@ def unfinished(notes):
 
 def main(arguments=None):
     parser = argparse.ArgumentParser(description="Clients of a cluster of processes.")
-    parser.add_argument("home")
+    parser.add_argument("place", help="a home, or with --tls the addresses of masters")
+    parser.add_argument("--tls")
     parser.add_argument("--folder", required=True)
     parser.add_argument("--name", required=True)
     parser.add_argument("--seed", required=True)
     parser.add_argument("--patience", type=float, default=60.0)
     options = parser.parse_args(arguments)
-    cluster = af.Cluster(home=options.home)
+    cluster = af.connect(options.place, tls=options.tls) if options.tls else af.Cluster(home=options.place)
     load = Load(cluster, options.folder, options.name, options.seed)
     load.begin()
     print("ready", flush=True)

@@ -1,15 +1,18 @@
 """Proof of a cluster of processes under faults.
 
-    python tests/faults/processes.py --seconds 60 --seed 7 [--kind processes|kernel] [--masters 3] [--workers 3]
+    python tests/faults/processes.py --seconds 60 --seed 7 [--kind processes|machines|kernel] [--masters 3] [--workers 3]
                                      [--clients 2] [--faults kill,pause,cut,...] [--patience 60] [--json]
 
 Clients use the replicated keys and submit workflows, while storms of faults come and go. After each storm everything is
-mended, and a majority must lead again soon. At the end a last client reads every key and the newest runs again, the
-cluster is ended, and judges look at the notes that clients and tasks made. The status is 0 only if no promise was broken
-and faults of every sort had an effect. If not, the notes, logs and disks stay in a folder that is named.
+mended, a majority must lead again soon, and an event strikes the whole cluster, such as a power cut.
+
+A run has chapters. At the end of each, a last client reads every key and the newest runs again, judges look at the notes that
+clients and tasks made, and a line is printed. The run ends with the first chapter that breaks a promise. The status is 0 only
+if none did and faults of every sort had an effect. If not, the notes, logs and disks stay in a folder that is named.
+It needs Linux and a C compiler: see `process_machine.py`.
 
 To run it for long, give it hours in seconds (`--seconds 14400`) and a seed of its own; `--clients 1` leaves room on a small
-machine. A run ends early if a node stays away. `AGENTFLOW_MUTANT=NAME` with `tests/mutants/everywhere` and `tests/mutants` in
+machine. `AGENTFLOW_MUTANT=NAME` with `tests/mutants/everywhere` and `tests/mutants` in
 PYTHONPATH puts that mistake of `tests/mutants/run.py --list` into all its processes, which the judges should notice.
 """
 
@@ -17,6 +20,8 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
+import random
 import shutil
 import signal
 import sys
@@ -26,20 +31,27 @@ from collections import Counter
 from pathlib import Path
 
 import process_judge
+import process_machine
 import psutil
-from lock_evidence import Notebook, read_notes
+from lock_evidence import read_notes
 from lock_servers import fast_folder
+from process_audit import Auditor
+from process_events import EVENTS, ROLLBACKS, Events
 from process_faults import DRAWN, Storm, planned
-from process_flows import EXECUTIONS, results_of
 from process_judge import Evidence, Recovery, Sample
-from process_load import tell, unfinished
-from process_nodes import KINDS
+from process_nodes import HomeNodes, KernelNodes
+from process_standalone import StandaloneNodes
 
-import agentflow as af
 from agentflow.check.task_facts import task_facts
+
+KINDS = {"kernel": KernelNodes, "processes": HomeNodes, "machines": StandaloneNodes}
+"""By the word for where its nodes live."""
 
 STORM_S, CALM_S = 6.0, 2.0
 """How long faults strike, and how long they then leave the cluster alone."""
+
+CHAPTER_S = 60.0
+"""After so long a chapter ends, unless a rollback has ended it."""
 
 EXTRA_S = 120.0
 """A short run goes on this long at most, until faults of every sort have had an effect."""
@@ -48,52 +60,103 @@ DEPOSING = ("kill", "cut", "pause")
 """Faults that can replace the leader. A run with one of them must see that happen."""
 
 SAMPLED_EVERY_S = 0.2
-READ_AGAIN = 50
-"""So many of the newest runs give their results a second time, to a last client."""
 
 
 class Trial:
-    """One run: a cluster, its load, its storms, and what was seen of them."""
+    """One run: a cluster, its load, its storms and events, and what was seen of them."""
 
     def __init__(self, options, folder):
-        self.options, self.folder = options, folder
-        self.notes = folder / "notes"
-        self.notes.mkdir()
-        self.nodes = KINDS[options.kind](options, self.notes)
-        self.cluster = self.nodes.cluster
-        self.landed, self.leaders = Counter(), []
-        self.recoveries, self.samples = [], []
-        self.sampled_at = 0.0
+        self.options, self.folder, self.rng = options, folder, random.Random(options.seed)
+        self.nodes = KINDS[options.kind](options, folder)
+        self.auditor = Auditor(options.patience, options.seed)
+        self.landed, self.damage, self.told, self.leaders = Counter(), Counter(), Counter(), []
+        self.recoveries, self.samples, self.upcoming = [], [], []
+        self.began, self.sampled_at, self.storms, self.disk_bytes = time.monotonic(), 0.0, 0, 0
+
+    @property
+    def cluster(self):
+        return self.nodes.cluster
 
     def run(self):
-        """Try the cluster for its time; give the evidence."""
-        self.nodes.begin_load()
-        # Before that there is nothing to be lost.
-        self.wait((self.notes / f"{EXECUTIONS}.notes").exists, self.options.patience)
-        ends = time.monotonic() + self.options.seconds
-        while (kinds := self.kinds(left := ends - time.monotonic())) or not self.recoveries:
-            storm = len(self.recoveries) + 1
-            lasts = min(STORM_S, left - CALM_S) if left > 2 * CALM_S else STORM_S
-            faults = planned(kinds, f"{self.options.seed}/{storm}", self.nodes, lasts)
-            Storm(self.nodes, self.landed).rage(faults, self.look)
-            self.recover(storm)
-            self.wait(lambda: False, CALM_S)
-        self.nodes.end_load(self.options.patience)
-        facts = self.ask_again()
-        own = self.nodes.again().check()
-        left = self.nodes.end()
-        return Evidence(read_notes(self.notes), facts, own, self.recoveries, self.samples, left)
+        """Try the cluster for its time, or until a promise is broken; return the last chapter's verdict."""
+        self.nodes.again()
+        while True:
+            self.told["chapters"] += 1
+            notes = self.folder / "notes" / f"chapter-{self.told['chapters']}"
+            notes.mkdir(parents=True)
+            evidence = self.chapter(notes)
+            verdict = process_judge.judged(evidence)
+            self.count(evidence)
+            self.say(f"{notes.name}: {'ok' if verdict else verdict}; {self.progress()}")
+            if not verdict or not (self.left_s() > 2 * CALM_S or self.kinds() or self.events_missed()):
+                if not verdict:
+                    self.cluster.frames.export(self.folder / "tables")
+                evidence.left = self.nodes.end()
+                return process_judge.judged(evidence)
+            self.auditor.clear(self.cluster, evidence.notes)
+            shutil.rmtree(notes)
 
-    def kinds(self, left_s):
-        """What strikes in the next storm: when the time is over, what had no effect yet; nothing once a node stays away."""
-        if any(each.missed for each in self.recoveries):
-            return []
-        if left_s > 2 * CALM_S:
-            return self.options.faults
-        if left_s <= -EXTRA_S:
+    def chapter(self, notes):
+        """Begin a load, strike until the chapter is over, and audit it; return the evidence."""
+        self.nodes.begin_load(notes)
+        events, ends = Events(self, notes), time.monotonic() + CHAPTER_S
+        events.await_work()  # Before that there is nothing to be lost.
+        if not self.storms:
+            self.began = time.monotonic()
+        while time.monotonic() < ends and not self.is_stuck():
+            if kinds := self.kinds():
+                self.storm(kinds)
+            if (event := self.next_event()) is not None:
+                self.say(event)
+                events.happen(event)
+                self.recover()
+            elif kinds:
+                self.wait(lambda: False, CALM_S)
+            if event in ROLLBACKS or not (event or kinds):
+                break
+        self.nodes.end_load(self.options.patience)
+        cluster = self.nodes.again()
+        self.auditor.audit(cluster, notes)
+        facts = cluster.read(lambda: list(task_facts(cluster.plane())))
+        return Evidence(read_notes(notes), facts, cluster.check(), self.recoveries, self.samples)
+
+    def storm(self, kinds):
+        self.storms += 1
+        lasts = min(STORM_S, left - CALM_S) if (left := self.left_s()) > 2 * CALM_S else STORM_S
+        faults = planned(kinds, f"{self.options.seed}/{self.storms}", self.nodes, lasts)
+        Storm(self.nodes, self.landed).rage(faults, self.look)
+        self.recover()
+
+    def left_s(self):
+        return self.began + self.options.seconds - time.monotonic()
+
+    def is_stuck(self):
+        """Whether a node has stayed away."""
+        return any(each.missed for each in self.recoveries)
+
+    def kinds(self):
+        """What strikes in the next storm: when the time is over, what had no effect yet."""
+        drawn = [kind for kind in self.options.faults if kind in DRAWN]
+        if self.left_s() > 2 * CALM_S:
+            return drawn
+        if self.left_s() <= -EXTRA_S - self.options.patience:
             return []
         again = DEPOSING if self.lacks_leader_change() else ()
-        return [kind for kind in self.options.faults if not self.landed[kind] or kind in again]
+        return [kind for kind in drawn if not self.landed[kind] or kind in again]
+
+    def events_missed(self):
+        return [kind for kind in EVENTS if kind in self.options.faults and not self.landed[kind]]
+
+    def next_event(self):
+        """Each event once, in order; then, while there is time, all again and again in any order, and power cuts most."""
+        if self.is_stuck():
+            return None
+        if missed := self.events_missed():
+            return missed[0]
+        if not self.upcoming:
+            self.upcoming = [kind for kind in (*EVENTS, "power", "power") if kind in self.options.faults]
+            self.rng.shuffle(self.upcoming)
+        return self.upcoming.pop() if self.upcoming and self.left_s() > 2 * CALM_S else None
 
     def missed(self):
         """What had no effect: a run without it proves little."""
@@ -122,17 +185,17 @@ class Trial:
                 continue
             self.samples.append(Sample(now, name, process.pid, *held))
 
-    def wait(self, done, limit_s):
+    def wait(self, done, limit_s, every_s=0.01):
         """Wait for a claim, within limits; give how many seconds the machine itself stood still."""
         began, stalled_s = time.monotonic(), 0.0
         while time.monotonic() < began + limit_s and not done():
             self.look()
             slept = time.monotonic()
-            time.sleep(0.01)
-            stalled_s += max(0.0, time.monotonic() - slept - 0.02)
+            time.sleep(every_s)
+            stalled_s += max(0.0, time.monotonic() - slept - every_s - 0.01)
         return stalled_s
 
-    def recover(self, storm):
+    def recover(self):
         """Measure how long it takes until a majority leads again."""
         everybody = [*self.nodes.masters, *self.nodes.workers]
         self.wait(lambda: all(self.nodes.state(node) == "up" for node in everybody), self.options.patience)
@@ -146,69 +209,63 @@ class Trial:
             lambda: missed.difference_update(filter(self.nodes.is_heard, set(missed))) or not missed,
             self.options.patience,
         )
-        self.recoveries.append(Recovery(storm, took_s, 2 * timeout_s + stalled_s, sorted(missed)))
+        self.recoveries.append(Recovery(self.storms, took_s, 2 * timeout_s + stalled_s, sorted(missed)))
 
-    # --- the last client ----------------------------------------------------------------------------------
+    # --- what happened ------------------------------------------------------------------------------------
 
-    def ask_again(self):
-        """Read every key, and the results of the newest runs and of those that nobody waited for any more."""
-        cluster, notes = self.nodes.again(), Notebook(self.notes / "last.notes")
-        told = read_notes(self.notes)
-        client = cluster.client("last")
-        keys = dict.fromkeys(note["key"] for note in told if note["what"] == "invoke")
-        for number, key in enumerate(keys):
-            seen, limit = {}, time.monotonic() + self.options.patience
-            while key not in seen and time.monotonic() < limit:
-                tell(notes, client, "get", key, None, number, seen)
-        known = {note["key"]: note["run"] for note in told if note["what"] == "submitted"}
-        ended = [note["key"] for note in told if note["what"] == "results"]
-        limit = time.monotonic() + self.options.patience
-        for key in dict.fromkeys([*(key for key in unfinished(told) if key in known), *ended[-READ_AGAIN:]]):
-            if time.monotonic() > limit:
-                break
-            try:
-                results = results_of(cluster.attach(known[key]), key, self.options.patience)
-            except af.AgentflowError as error:
-                notes.note("failed", key=key, run=known[key], error=f"{type(error).__name__}: {error}")
-            else:
-                notes.note("results", key=key, run=known[key], results=results)
-        return cluster.read(lambda: list(task_facts(cluster.plane())))
+    def say(self, words):
+        print(f"{time.monotonic() - self.began:6.0f} s  {words}", file=sys.stderr, flush=True)
 
+    def count(self, evidence):
+        """Add a chapter to the counts."""
+        told = Counter(note["what"] for note in evidence.notes)
+        self.told.update(
+            {
+                "answers about keys": told["return"],
+                "refused": told["fail"],
+                "outcome unknown": told["info"],
+                "runs taken": len({note["key"] for note in evidence.noted("submitted")}),
+                "runs with results": len({note["key"] for note in evidence.noted("results")}),
+                "runs given up": len({note["key"] for note in process_judge.given_up(evidence)}),
+                "values compared": sum(len(note["results"]) for note in evidence.noted("results")),
+                "completed in batches": sum(bool(each.batch) for each in evidence.facts),
+                "executions of tasks": told["executed"],
+            }
+        )
+        self.disk_bytes = max(self.disk_bytes, process_machine.size_bytes(self.folder))
 
-def counts(trial, evidence):
-    """What happened, in numbers."""
-    told = Counter(note["what"] for note in evidence.notes)
-    return {
-        "answers about keys": told["return"],
-        "refused": told["fail"],
-        "outcome unknown": told["info"],
-        "runs taken": len({note["key"] for note in evidence.noted("submitted")}),
-        "runs with results": len({note["key"] for note in evidence.noted("results")}),
-        "runs given up": len({note["key"] for note in process_judge.given_up(evidence)}),
-        "completed in batches": sum(bool(each.batch) for each in evidence.facts),
-        "executions of tasks": told["executed"],
-        "leaders": len(trial.leaders),
-        **{f"fault {kind}": trial.landed[kind] for kind in trial.options.faults},
-        "most memory, MB": round(max(each.memory_bytes for each in evidence.samples) / 1e6),
-        "most open files": max(each.files for each in evidence.samples),
-        "slowest recovery, s": round(max(each.took_s for each in trial.recoveries), 3),
-    }
+    def progress(self):
+        return (
+            f"so far {self.told['runs with results']} runs, {self.told['answers about keys']} answers, "
+            f"{self.landed.total()} faults, {self.disk_bytes / 1e6:.0f} MB of files at most"
+        )
+
+    def counts(self):
+        """What happened, in numbers."""
+        return {
+            **self.told,
+            "leaders": len(self.leaders),
+            **{f"fault {kind}": self.landed[kind] for kind in self.options.faults},
+            **{f"power: {kind}": count for kind, count in sorted(self.damage.items())},
+            "most memory, MB": round(max(each.memory_bytes for each in self.samples) / 1e6),
+            "most open files": max(each.files for each in self.samples),
+            "most files, MB": round(self.disk_bytes / 1e6),
+            "slowest recovery, s": round(max(each.took_s for each in self.recoveries), 3),
+        }
 
 
-def keep(trial):
+def keep(folder):
     """Put notes, logs, disks and the tables of the trace where they stay; give the folder."""
-    trial.cluster.frames.export(trial.folder / "tables")
     kept = tempfile.mkdtemp(prefix="agentflow-evidence-")
-    shutil.copytree(trial.folder, kept, dirs_exist_ok=True)
+    shutil.copytree(folder, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("ledger"))
     return kept
 
 
-def report(options, trial, evidence):
+def report(options, trial, verdict):
     """Print what happened and what the judges say; give the exit status."""
-    verdict, absent = process_judge.judged(evidence), trial.missed()
-    happened = counts(trial, evidence)
+    absent, happened = trial.missed(), trial.counts()
     is_well = bool(verdict) and not absent
-    kept = None if is_well else keep(trial)
+    kept = None if is_well else keep(trial.folder)
     if options.json:
         parts = [
             {"promise": part.promise, "outcome": part.outcome, "explanation": part.explanation}
@@ -223,7 +280,7 @@ def report(options, trial, evidence):
         f"seed {options.seed}"
     )
     for name, number in happened.items():
-        print(f"  {name:22} {number}")
+        print(f"  {name:26} {number}")
     for part in verdict.parts:
         print(part)
     if absent:
@@ -235,7 +292,7 @@ def report(options, trial, evidence):
     return 0 if is_well else 1
 
 
-def main(arguments=None):
+def main():
     parser = argparse.ArgumentParser(description="A cluster of processes under faults.")
     parser.add_argument("--kind", choices=sorted(KINDS), default="processes")
     parser.add_argument("--seconds", type=float, default=60.0)
@@ -245,7 +302,9 @@ def main(arguments=None):
     parser.add_argument(
         "--clients", type=int, default=2, help="processes that use the cluster, if it has some"
     )
-    parser.add_argument("--faults", type=lambda text: text.split(","), help=f"some of {','.join(DRAWN)}")
+    parser.add_argument(
+        "--faults", type=lambda text: text.split(","), help=f"some of {','.join([*DRAWN, *EVENTS])}"
+    )
     parser.add_argument(
         "--patience",
         type=float,
@@ -253,24 +312,29 @@ def main(arguments=None):
         help="seconds for what happens by itself, but late on a busy machine",
     )
     parser.add_argument("--json", action="store_true", help="print one object for programs")
-    options = parser.parse_args(arguments)
+    options = parser.parse_args()
     options.faults = options.faults or list(KINDS[options.kind].faults)
     if unknown := set(options.faults) - {*KINDS[options.kind].faults, *KINDS[options.kind].planted}:
         parser.error(f"a cluster of this kind has no faults {', '.join(sorted(unknown))}")
-    folder = Path(tempfile.mkdtemp(prefix="agentflow-processes-", dir=fast_folder()))
+    if process_machine.VARIABLE not in os.environ:
+        # This process is a client too, so it starts again on the machine whose syncs and clock are the trial's.
+        folder = Path(tempfile.mkdtemp(prefix="agentflow-processes-", dir=fast_folder())).resolve()
+        os.execve(sys.executable, sys.orig_argv, process_machine.build(folder))
+    folder = Path(os.environ[process_machine.VARIABLE])
     signal.signal(
         signal.SIGTERM, lambda *_: sys.exit("ended by a signal")
     )  # and not without ending the cluster
     try:
         trial = Trial(options, folder)
         try:
-            evidence = trial.run()
+            verdict = trial.run()
         except BaseException:
-            print(f"the evidence is in {keep(trial)}", file=sys.stderr)
+            try:
+                trial.nodes.end()
+            finally:
+                print(f"the evidence is in {keep(folder)}", file=sys.stderr)
             raise
-        finally:
-            trial.nodes.end()
-        return report(options, trial, evidence)
+        return report(options, trial, verdict)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 

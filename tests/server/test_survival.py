@@ -46,9 +46,17 @@ def described(said):
     return "\n".join([*lines, f"counts: {said['counts']}", f"evidence: {said['evidence']}"])
 
 
-@pytest.mark.parametrize("kind", [pytest.param("kernel", marks=pytest.mark.long), "processes"])
-def test_a_cluster_keeps_its_promises(kind):
-    said = tried("--kind", kind, "--seconds", 10, "--seed", 7)
+def test_a_cluster_keeps_its_promises():
+    faults = "kill,pause,cut,delay,loss,disk,certificate,client,clock"
+    said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", faults)
+    assert said["ok"], described(said)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1500)
+@pytest.mark.parametrize("kind", ["kernel", "processes", "machines"])
+def test_a_cluster_keeps_its_promises_under_every_fault(kind):
+    said = tried("--kind", kind, "--seconds", 10, "--seed", 7, timeout=1400)
     assert said["ok"], described(said)
 
 

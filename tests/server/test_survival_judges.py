@@ -6,7 +6,7 @@ from process_judge import JUDGES, Evidence, Recovery, Sample, judged
 
 from agentflow.check import Outcome, TaskFact, Verdict
 
-KEY = "c1-runs-0/1"
+KEY, OTHER_KEY = "chapter-1/c1-runs-0/1", "chapter-1/c1-runs-1/1"
 
 
 def asked(at, process, function, argument=None, result=None, *, ends="return", takes=1):
@@ -18,8 +18,8 @@ def asked(at, process, function, argument=None, result=None, *, ends="return", t
     ]
 
 
-def executed(act, task, value, took):
-    return {"what": "executed", "key": KEY, "task": task, "act": act, "value": value, "took": took}
+def executed(act, task, value, took, at=2):
+    return {"what": "executed", "at": at, "key": KEY, "task": task, "act": act, "value": value, "took": took}
 
 
 def honest():
@@ -30,15 +30,15 @@ def honest():
         *asked(4, "c1", "set", "z", ends="info"),
         *asked(6, "c2", "set", "y", ends="fail"),
         *asked(8, "last", "get", None, "b"),
-        {"what": "submitting", "key": KEY},
-        {"what": "submitted", "key": KEY, "run": "run-1"},
+        {"what": "submitting", "at": 0, "key": KEY},
+        {"what": "submitted", "at": 1, "key": KEY, "run": "run-1"},
     ]
     numbers, inputs = process_flows.expected(KEY), process_flows.inputs_of(KEY)
     for task, value in numbers.items():
         notes.append(executed(f"act-{task}", task, value, [f"act-{each}" for each in inputs[task]]))
     notes.append(executed("act-lost", "t0", numbers["t0"], []))
     results = {task: [value, f"act-{task}"] for task, value in numbers.items()}
-    notes += [{"what": "results", "key": KEY, "run": "run-1", "results": results} for _ in range(2)]
+    notes += [{"what": "results", "at": at, "key": KEY, "run": "run-1", "results": results} for at in (3, 12)]
     facts = [
         TaskFact(0, "submitted", "run-1", "t0"),
         TaskFact(1, "started", "run-1", "t0", 1),
@@ -101,7 +101,7 @@ def test_a_lost_run_is_found():
 def test_a_run_may_fail_only_for_the_workers_that_died_of_it():
     evidence = honest()
     evidence.notes = [note for note in evidence.notes if note["what"] != "results"]
-    failed = {"what": "failed", "key": KEY, "run": "run-1"}
+    failed = {"what": "failed", "at": 3, "key": KEY, "run": "run-1"}
     evidence.notes.append({**failed, "error": "TaskFailed: the value was lost"})
     assert guilty(evidence) == {"no_acknowledged_run_is_lost"}
     evidence.notes.append({**failed, "error": "TaskFailed: 3 workers died while they ran 't0'"})
@@ -110,7 +110,7 @@ def test_a_run_may_fail_only_for_the_workers_that_died_of_it():
 
 def test_a_key_that_starts_two_runs_is_found():
     evidence = honest()
-    evidence.notes.append({"what": "submitted", "key": KEY, "run": "run-2"})
+    evidence.notes.append({"what": "submitted", "at": 2, "key": KEY, "run": "run-2"})
     assert guilty(evidence) == {"no_acknowledged_run_is_lost"}
 
 
@@ -158,6 +158,73 @@ def test_a_wrong_value_is_found():
     for note in results_of(evidence):
         note["results"]["t1"][0] += 1
     assert guilty(evidence) == {"values_are_right"}
+
+
+@pytest.mark.parametrize("number", [1, 2, 3])
+def test_runs_have_no_value_in_common(number):
+    own, other = (process_flows.expected(f"chapter-{each}/c1-runs-0/{number}") for each in (1, 2))
+    assert set(own.values()).isdisjoint(other.values())
+
+
+def test_the_value_of_another_run_is_found():
+    evidence = honest()
+    value = process_flows.expected(OTHER_KEY)["t0"]
+    evidence.notes.append({**executed("act-other", "t0", value, []), "key": OTHER_KEY})
+    last = results_of(evidence)[-1]
+    last["results"] = {**last["results"], "t0": [value, "act-other"]}
+    assert guilty(evidence) == {"values_are_right", "completions_are_applied_once"}
+
+
+def test_a_result_that_is_gone_when_it_is_read_again_is_found():
+    evidence = honest()
+    evidence.notes.append({"what": "power cut", "at": 13})
+    evidence.notes.append({"what": "failed", "at": 14, "key": KEY, "run": "run-1", "error": "ObjectLost"})
+    assert guilty(evidence) == {"no_acknowledged_run_is_lost"}
+
+
+@pytest.mark.parametrize(("cut_at", "found"), [(10, set()), (1, {"completions_are_applied_once"})])
+def test_a_result_may_be_computed_again_only_if_a_power_cut_came_between(cut_at, found):
+    evidence = honest()
+    last = results_of(evidence)[-1]
+    value, _ = last["results"]["t0"]
+    last["results"] = {**last["results"], "t0": [value, "act-again"]}
+    evidence.notes += [{"what": "power cut", "at": cut_at}, executed("act-again", "t0", value, [], at=11)]
+    assert guilty(evidence) == found
+
+
+@pytest.mark.parametrize(
+    ("safe_until", "read", "is_lost"),
+    [
+        (0.5, None, False),
+        (1.5, None, True),
+        (1.5, "a", False),
+        (1.5, "b", False),
+        (3.5, "a", True),
+        (3.5, "b", False),
+        (0.5, "nobody's", True),
+    ],
+)
+def test_a_restore_may_lose_only_writes_acknowledged_after_the_backup_began(safe_until, read, is_lost):
+    evidence = honest()
+    evidence.notes.append({"what": "rollback", "at": 10, "safe_until": safe_until})
+    evidence.notes += asked(20, "last", "get", None, read)
+    assert guilty(evidence) == ({"no_acknowledged_write_is_lost"} if is_lost else set())
+
+
+@pytest.mark.parametrize(("safe_until", "found"), [(0.5, set()), (1.5, {"no_acknowledged_run_is_lost"})])
+def test_a_restore_may_lose_only_runs_acknowledged_after_the_backup_began(safe_until, found):
+    evidence = honest()
+    evidence.notes.remove(results_of(evidence)[-1])
+    evidence.notes.append({"what": "rollback", "at": 10, "safe_until": safe_until})
+    assert guilty(evidence) == found
+
+
+def test_a_value_of_an_earlier_chapter_that_has_changed_is_found():
+    evidence = honest()
+    evidence.notes.append({"what": "witness", "at": 20, "name": "k", "before": "b", "found": "b"})
+    assert guilty(evidence) == set()
+    evidence.notes[-1]["found"] = None
+    assert guilty(evidence) == {"earlier_chapters_stay"}
 
 
 def test_a_late_leader_is_found():
