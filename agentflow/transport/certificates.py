@@ -20,6 +20,7 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.paths import path_of
+from agentflow.portable_files import make_folder, sync_file, sync_folder
 from agentflow.user_files.text import read_text
 
 if TYPE_CHECKING:
@@ -50,8 +51,8 @@ CERTIFICATE: Final = "cert.pem"
 KEY: Final = "key.pem"
 
 AUTHORITY_DAYS: Final = 3650.0
-CLOCKS_DIFFER: Final = timedelta(minutes=5)
-"""A certificate is valid from so long ago: another machine's clock may be behind."""
+CLOCKS_DIFFER: Final = timedelta(days=1)
+"""A certificate is valid from so long ago: another machine's clock may be behind, or this one's be set back by a time zone."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _CLUSTER: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -159,7 +160,7 @@ def make_authority(folder: Path | str, cluster: str) -> None:
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(_SCHEME + cluster)]), critical=False
         )
     )
-    place.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_folder(place)
     replace_file(place / AUTHORITY_KEY, _key_pem(key))
     replace_file(place / AUTHORITY, _signed(made, key))
 
@@ -231,7 +232,7 @@ def issue(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
         )
     )
-    place.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_folder(place)
     if not _holds_certificates(place / AUTHORITY):
         replace_file(place / AUTHORITY, own)
     # Whoever reads between the two finds a key that does not fit, and goes on with what it had.
@@ -339,5 +340,6 @@ def replace_file(path: Path, text: bytes) -> None:
     with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(text)
         file.flush()
-        os.fsync(file.fileno())  # else a power cut can leave the new name with an empty file
+        sync_file(file.fileno())  # else a power cut can leave the new name with an empty file
     fresh.replace(path)
+    sync_folder(path.parent)

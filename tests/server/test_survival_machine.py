@@ -7,9 +7,11 @@ import subprocess
 import sys
 import time
 from contextlib import closing
+from datetime import UTC, datetime
 
 import process_machine
 import pytest
+from cryptography import x509
 from process_machine import CONTENT, LENGTH, Machine
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the machine needs LD_PRELOAD and /proc")
@@ -36,7 +38,7 @@ def run(tmp_path, program):
     environment = process_machine.build(tmp_path)
 
     def run(code):
-        command = [sys.executable, "-S", "-u", "-c", f"{HELPERS}\n{code}\nos._exit(0)"]
+        command = [sys.executable, "-u", "-c", f"{HELPERS}\n{code}\nos._exit(0)"]
         return subprocess.check_output(command, env=environment, cwd=tmp_path / "disk", text=True)
 
     yield run
@@ -120,3 +122,25 @@ def test_the_wall_clock_is_stepped_for_the_machine_alone(machine, run):
     wall, dated, monotonic = map(float, said.split())
     assert [wall, dated] == pytest.approx([time.time() + 8 * 3600] * 2, abs=300)
     assert monotonic == pytest.approx(time.monotonic(), abs=300)
+
+
+FOUNDING = """
+import agentflow as af
+af.Cluster(1, 1, home="clusters/etl").shutdown()
+"""
+
+
+def test_a_new_home_survives_a_power_cut_and_a_clock_that_is_set_back(machine, run):
+    machine.set_clock(14 * 3600)
+    run(FOUNDING)
+    home = machine.disk / "clusters" / "etl"
+
+    def founded():
+        return {path: path.read_bytes() for path in (home / "cluster.json", *home.rglob("*.pem"))}
+
+    before = founded()
+    machine.lose_power(random.Random(1), survival=0.0)
+    assert founded() == before
+    assert (home / "disks" / "master-1.db").stat().st_size
+    for path in (home / "certs").glob("*/cert.pem"):
+        assert x509.load_pem_x509_certificate(path.read_bytes()).not_valid_before_utc < datetime.now(UTC)

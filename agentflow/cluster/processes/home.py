@@ -20,7 +20,7 @@ import msgspec
 from agentflow.cluster.processes import node_lock
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
-from agentflow.portable_files import locked, retry_in_use
+from agentflow.portable_files import locked, make_folder, retry_in_use, sync_file, sync_folder
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
@@ -209,7 +209,7 @@ class Home:
         """Give the settings, made now if there is no cluster yet; and whether they were."""
         with self.writing():
             for name in ("nodes", "disks", "certs", "values"):
-                (self.folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
+                make_folder(self.folder / name)
             self.folder.chmod(0o700)
             with self.alone():
                 if self.exists:
@@ -363,15 +363,16 @@ def _read(path: Path) -> bytes:
 
 
 def _replace(path: Path, data: bytes) -> None:
-    """Write a file whole or not at all."""
+    """Write a file durably, whole or not at all."""
     beside = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         with open(descriptor, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
     except OSError:
         beside.unlink(missing_ok=True)
         raise
     retry_in_use(os.replace, beside, path)
+    sync_folder(path.parent)
