@@ -16,6 +16,7 @@ import os
 import threading
 from contextlib import suppress
 from hashlib import blake2b
+from itertools import chain
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 from urllib.parse import quote
@@ -37,6 +38,7 @@ from agentflow.objects.shared_memory import version_of
 from agentflow.objects.small_values import SMALL_BYTES, SmallValues
 from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.value_files import (
+    HEAD_BYTES,
     Damaged,
     Dumps,
     is_whole,
@@ -235,7 +237,13 @@ class SharedFiles:
 
     def put_packed(self, key: Key, packed: IO[bytes]) -> None:
         """Write a value from `open_packed`, into a store that nobody reads yet."""
-        write_file(self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key))
+        head, pickled = packed.read(HEAD_BYTES), packed.read(SMALL_BYTES + 1)
+        if len(pickled) <= SMALL_BYTES and pack_value(pickled, [])[0] == head:
+            self._write(key, pickled, [])  # a small result shares a file with others
+        else:
+            write_file(
+                self._path(key), chain((head, pickled), chunks_of(packed)), is_durable=is_irreplaceable(key)
+            )
 
     def stats(self) -> StoreStats:
         """Return what the folder holds, and what this process has done."""

@@ -23,6 +23,7 @@ from agentflow.objects.lending import SMALL_PART
 from agentflow.objects.shared_memory import ALIGNED, Pages, map_file
 
 __all__ = [
+    "HEAD_BYTES",
     "Damaged",
     "Dumps",
     "contents_of",
@@ -41,6 +42,8 @@ _MAGIC_WITH_BUFFERS: Final = b"agentfl2"
 
 _HEAD: Final = struct.Struct("<8sIIQ")
 """Magic, checksum of what follows to the end of the pickle, number of buffers, length of the pickle."""
+
+HEAD_BYTES: Final = _HEAD.size
 
 _BUFFER: Final = struct.Struct("<QQ")
 """Length and checksum of a buffer."""

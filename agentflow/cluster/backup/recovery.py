@@ -32,7 +32,7 @@ def disks_at(place: Path) -> Iterator[dict[NodeId, Path]]:
         yield _standalone_disk(place)
         return
     settings = home.settings()
-    if alive := [each for each in (*settings.masters, *settings.workers) if home.is_alive(each)]:
+    if alive := home.living():
         raise Refused(
             f"processes of {home.folder} are running ({some(alive)}); end them with `agentflow stop` first. Nothing was "
             "changed"

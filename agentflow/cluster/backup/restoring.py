@@ -18,7 +18,7 @@ from agentflow.cluster.backup.archive import Backup, read_backup
 from agentflow.cluster.backup.contents import MARKER, PackedValues, items_of
 from agentflow.cluster.backup.restart import first_write, jump, save_to
 from agentflow.cluster.backup.tokens import start_tokens_above
-from agentflow.cluster.processes.home import FORMAT, Home, new_cluster_id
+from agentflow.cluster.processes.home import FORMAT, SETTINGS, Home, new_cluster_id
 from agentflow.cluster.processes.values import home_values
 from agentflow.cluster.work.shared_values import remote_values
 from agentflow.core.control.identity import values_url
@@ -58,10 +58,11 @@ def restore_home(path: Path, home: Home) -> Backup:
             cluster=new_cluster_id(),
             raft={**manifest.home.raft, "peers": masters},
         )
-        with _staged(home.folder, last="cluster.json") as folder:
+        with _staged(home.folder, last=SETTINGS) as folder:
             staged = Home(folder)
             staged.found(lambda: settings)
-            staged.add_module_folders(manifest.module_folders)
+            with open(folder / "modules.json", "wb", opener=open_descriptor) as file:
+                file.write(msgspec.json.encode(manifest.module_folders))
             _put_values(backup, home_values(staged), [])
             start_tokens_above(folder / "locks.db", jump(manifest.token_max, TOKENS_PER_SEC_MAX))
             write = _first_write(backup, masters)

@@ -6,10 +6,11 @@ Law: tables that are read from a majority include every command that was acknowl
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
+import sys
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -17,14 +18,15 @@ import msgspec
 
 from agentflow.cluster.deploy.masters import master_config
 from agentflow.cluster.processes.merged_trace import MergedTrace
-from agentflow.cluster.processes.mirrors import Mirrors
+from agentflow.cluster.processes.mirrors import Mirrors, ask
+from agentflow.cluster.processes.operations import Look, MasterSight
 from agentflow.cluster.processes.usual_settings import HEALTH, raft_config
 from agentflow.core.control.identity import Incarnation
 from agentflow.core.control.incarnations import replayed
 from agentflow.core.control.plane import Plane
 from agentflow.core.raft.quorum import WON, joint_vote_result
 from agentflow.core.raft.report import RaftReport
-from agentflow.errors import NoQuorum, Refused, StorageFailed
+from agentflow.errors import AgentflowError, NoQuorum, NoResponders, Refused, StorageFailed
 from agentflow.ids import Index, NodeId, Term
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials, Links, Roster
@@ -37,6 +39,8 @@ LEADER_SECS: Final = 30.0
 
 CATCH_UP_SECS: Final = 300.0
 """How long their tables may take to arrive after that."""
+
+POLL_SECS: Final = 0.05
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -64,42 +68,69 @@ async def read_running(
         address_of=lambda node: address_of(node) or places.get(node),
         hear_roster=hear_roster,
     )
-    mirrors = Mirrors(links, MergedTrace(1, str), master_config(raft_config(), HEALTH))
     try:
         for master in masters:
             links.keep(master)
         await let_in(links, LEADER_SECS)
-        needed, limit = None, time.monotonic() + LEADER_SECS
-        while time.monotonic() < limit:
-            await mirrors.refresh(tuple(places))
-            if needed is None:
-                sights = [each.master for each in map(mirrors.sight, places) if each and each.master]
-                leaders = [each.raft for each in sights if each.serving]
-                needed = read_index(leaders, {each.raft.id: each.raft.term for each in sights})
-                if needed is not None:
-                    limit += CATCH_UP_SECS
-            if needed is not None and mirrors.replica.applied >= needed:
+        index, group = await _find_majority(links, places)
+        # Only these are read: another master may hold the log of another incarnation.
+        mirrors = Mirrors(links, MergedTrace(1, str), master_config(raft_config(), HEALTH))
+        limit = time.monotonic() + CATCH_UP_SECS
+        while time.monotonic() < limit and any(peer.id in group for peer in links.peers()):
+            await mirrors.refresh(group)
+            if mirrors.replica.applied >= index:
                 return Reading(mirrors.replica.plane, mirrors.replica.applied)
-            await asyncio.sleep(0.02)
-        answering = ", ".join(sorted(peer.id for peer in links.peers())) or "none"
-        raise NoQuorum(
-            f"no leader with a majority answered in time (of the masters {', '.join(places)}, these answer: {answering}), "
-            "so no backup was written; start the missing masters, or use `agentflow recover` if they are lost for good"
-        )
+            await asyncio.sleep(POLL_SECS)
+        raise NoResponders(f"{', '.join(group)} stopped answering, so no backup was written; try again")
     finally:
         await links.close()
 
 
-def read_index(leaders: Collection[RaftReport], terms: Mapping[NodeId, Term]) -> Index | None:
-    """Return an index that includes all that was committed before these reports were requested; None if unproved.
+async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Index, tuple[NodeId, ...]]:
+    """Ask each master again and again, none waiting for another, until `read_index` has an answer."""
+    sights: dict[NodeId, MasterSight] = {}
+    asking: dict[NodeId, asyncio.Task[None]] = {}
 
-    A leader that has applied an entry of its term knows of every earlier commit, unless a later leader was elected. Then a
-    majority would have a later term (Raft thesis, section 6.4).
+    async def look(master: NodeId) -> None:
+        with contextlib.suppress(AgentflowError):  # it is asked again
+            if sight := (await ask(links, master, Look(seen=sys.maxsize), LEADER_SECS)).master:
+                sights[master] = sight
+
+    limit = time.monotonic() + LEADER_SECS
+    try:
+        while time.monotonic() < limit:
+            for master in masters:
+                if master not in asking or asking[master].done():
+                    asking[master] = asyncio.ensure_future(look(master))
+            await asyncio.wait(asking.values(), timeout=POLL_SECS)
+            leaders = [each.raft for each in sights.values() if each.serving]
+            if found := read_index(leaders, [each.raft for each in sights.values()]):
+                return found
+            await asyncio.sleep(POLL_SECS)
+    finally:
+        for task in asking.values():
+            task.cancel()
+    raise NoQuorum(
+        f"no leader has a majority (of {', '.join(masters)}, these answer: {', '.join(sorted(sights)) or 'none'}), so no "
+        "backup was written; start the missing masters, or use `agentflow recover` if they are lost for good"
+    )
+
+
+def read_index(
+    leaders: Collection[RaftReport], reports: Collection[RaftReport]
+) -> tuple[Index, tuple[NodeId, ...]] | None:
+    """Return an index that includes all that was committed before the reports were requested, and the masters that prove it.
+
+    A leader that has applied an entry of its term knows of every earlier commit, unless a later leader was elected. Then no
+    majority would follow it (Raft thesis, section 6.4), and the result is None.
     """
     for leader in leaders:
-        votes = {node: term <= leader.term for node, term in terms.items()}
-        if joint_vote_result(leader.conf.voters, leader.conf.voters_outgoing, votes) is WON:
-            return leader.commit
+        group = tuple(each.id for each in reports if (each.term, each.leader) == (leader.term, leader.id))
+        if (
+            joint_vote_result(leader.conf.voters, leader.conf.voters_outgoing, dict.fromkeys(group, True))
+            is WON
+        ):
+            return leader.commit, group
     return None
 
 
@@ -158,7 +189,7 @@ def _read_disk(master: NodeId, path: Path) -> Survivor | str:
     if not path.is_file() or not path.stat().st_size:
         return "is missing"
     try:
-        with closing(SqliteDisk(path, master)) as disk:
+        with contextlib.closing(SqliteDisk(path, master)) as disk:
             stored = disk.load()
     except StorageFailed as error:
         if error.reason.startswith("in use"):

@@ -59,7 +59,7 @@ def disks_of(home):
 
 def files_in(folder):
     return {
-        each: each.read_bytes() for each in folder.rglob("*") if each.is_file() and "lock" not in each.name
+        each: each.read_bytes() for each in folder.rglob("*") if each.is_file() and each.suffix != ".lock"
     }
 
 
@@ -216,3 +216,14 @@ def test_recovery_refuses_a_disk_in_use_a_part_of_a_home_and_places_without_a_di
         home.disk_of(master).unlink()
     with pytest.raises(Refused, match="nothing to recover from"):
         run_recover(home.folder, is_confirmed=True)
+
+
+def test_small_results_are_restored_into_one_file(home, tmp_path):
+    values, copy = home_values(home), SharedFiles(tmp_path / "copy")
+    results = {attempt: "x" * attempt for attempt in (1, 2, 4000, 5000)}
+    for attempt, result in results.items():
+        values.put(("value", attempt), result)
+        with values.open_packed(("value", attempt)) as packed:
+            copy.put_packed(("value", attempt), packed)
+    assert {attempt: copy.get(("value", attempt)) for attempt in results} == results
+    assert len(files_in(copy.folder)) == len(files_in(values.folder)) - 2  # those of the calls

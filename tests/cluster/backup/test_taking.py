@@ -127,15 +127,18 @@ def test_a_value_that_the_cluster_has_lost_is_reported_and_its_run_kept():
 
 
 @pytest.mark.parametrize(
-    ("outgoing", "terms", "index"),
+    ("outgoing", "others", "found"),
     [
-        ("", {"a": 3, "b": 3}, 17),
-        ("", {"a": 3}, None),
-        ("", {"a": 3, "b": 4, "c": 4}, None),
-        ("", {"a": 3, "learner": 3}, None),
-        ("ade", {"a": 3, "b": 3}, None),
+        ("", {"b": (3, "a"), "c": (9, None)}, (17, ("a", "b"))),
+        ("", {}, None),
+        ("", {"b": (4, "c"), "c": (4, "c")}, None),
+        ("", {"b": (0, None)}, None),
+        ("", {"learner": (3, "a")}, None),
+        ("ade", {"b": (3, "a")}, None),
     ],
 )
-def test_a_leader_is_believed_only_if_a_majority_knows_no_later_term(outgoing, terms, index):
-    leader = SimpleNamespace(term=3, commit=17, conf=ConfState(tuple("abc"), voters_outgoing=tuple(outgoing)))
-    assert read_index([leader], terms) == index
+def test_a_leader_is_believed_only_if_a_majority_follows_it_in_its_term(outgoing, others, found):
+    conf = ConfState(tuple("abc"), voters_outgoing=tuple(outgoing))
+    leader = SimpleNamespace(id="a", leader="a", term=3, commit=17, conf=conf)
+    reports = [SimpleNamespace(id=name, term=term, leader=whom) for name, (term, whom) in others.items()]
+    assert read_index([leader], [leader, *reports]) == found
