@@ -16,14 +16,15 @@ __all__ = ["path_of", "sqlite_url", "url_of"]
 
 
 def sqlite_url(path: Path) -> str:
-    """Return the URL of a SQLite file, whatever its path holds: a '?' would begin options.
+    """Return the URL of a SQLite file, whatever its path holds: '?' would begin options, and '%' an escape.
 
     Examples
     --------
-    >>> sqlite_url(Path("/data/locks.db")), sqlite_url(Path("/why?/locks.db"))
-    ('sqlite:////data/locks.db', 'sqlite:///file:/why%3F/locks.db?uri=true')
+    >>> sqlite_url(Path("/data/locks.db")), sqlite_url(Path("/why?/a%20b/locks.db"))
+    ('sqlite:////data/locks.db', 'sqlite:///file:/why%3F/a%2520b/locks.db?uri=true')
     """
-    return f"sqlite:///file:{quote(str(path))}?uri=true" if "?" in str(path) else f"sqlite:///{path}"
+    is_plain = "?" not in str(path) and "%" not in str(path)
+    return f"sqlite:///{path}" if is_plain else f"sqlite:///file:{quote(str(path))}?uri=true"
 
 
 def path_of(path: Any, field: str = "path") -> Path:

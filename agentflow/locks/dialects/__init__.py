@@ -5,6 +5,7 @@ Law: every database answers the same calls with the same rows, in integer micros
 
 from __future__ import annotations
 
+import os
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
@@ -58,6 +59,8 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
             "name, write %3F for '?' as in 'sqlite:///file:/data/locks%3F.db?uri=true'",
             field="url",
         )
+    if backend == "sqlite" and isinstance(url, str):
+        parsed = parsed.set(database=_sqlite_file(url, parsed.database))
     if backend not in BACKENDS:
         raise InvalidConfig(
             f"locks do not support the database {backend!r}; use {EXAMPLES}", field="url", value=backend
@@ -74,6 +77,18 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
         raise MissingExtra.of(package, extra, f"a lock on '{full}://...'")
     dialect: Dialect = getattr(import_module(f"{__name__}.{module}"), name)()
     return dialect, dialect.checked_url(parsed.set(drivername=full))
+
+
+def _sqlite_file(url: str, parsed: str | None) -> str | None:
+    """Return the file of a SQLite URL. SQLAlchemy decodes its `%20` and the like from version 2.1 on, and not before."""
+    written = url.partition("?")[0].partition(":///")[2]
+    if not parsed or not written:
+        return parsed
+    if written.startswith("file:"):  # SQLite's own URI, which must be decoded only once
+        return written
+    # f"sqlite:///{path}" is the usual way to write such a URL, whatever characters the path has.
+    decoded_folder, written_folder = (os.path.dirname(os.path.expanduser(each)) for each in (parsed, written))
+    return written if os.path.isdir(written_folder) and not os.path.isdir(decoded_folder) else parsed
 
 
 def _installed(package: str) -> bool:
