@@ -65,7 +65,7 @@ class Facade(Submitting, Masters, Workers, Judged, Advising):
                 "retry",
                 "run_frames",
             ),
-            *("value_of", "why_gone", "why_left"),
+            *("value_of", "why_gone", "why_left", "why_no_retry"),
         }
     )
 

@@ -122,7 +122,7 @@ class Remembering(Facade):
         if self._closed or known is None or not self._keeper.has_let_go(run):
             return super().why_gone(run, task)
         again = f"run.retry(tasks=[{task!r}]) computes it again"
-        if ("payload", known["key"]) not in self._bench.objects:
+        if ("payload", known["key"]) not in self._bench.objects or self.why_no_retry(run):
             again = "submit the work again"
         return (
             f"no variable held the run when it had ended, and of such runs the newest {self._keeper.most_bytes:,} "

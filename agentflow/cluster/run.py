@@ -214,6 +214,8 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         state, name = self._state[at], self._ids[at]
         if state == COMPLETED:
             if at in self._released:
+                if why := self._home.why_no_retry(self.id):
+                    raise ObjectLost(f"the value of {name!r} of {self.id} is gone: {why}", key=name)
                 raise ObjectLost(
                     f"the value of {name!r} was released when no task needed it any more; submit(keep=...) keeps "
                     f"it, and run.retry(tasks=[{name!r}]) computes it again",

@@ -94,9 +94,14 @@ class RunHome(Diagnosis, TableSource):
         """Say why a value is not there, and how it comes back."""
         if self._closed:
             return "its file was deleted when the cluster was closed; submit the workflow to a new one"
-        if run not in self._runs:
-            return "the run was released; submit the workflow again"
-        return f"it is no longer in the store; run.retry(tasks=[{task!r}]) computes it again"
+        return (
+            self.why_no_retry(run)
+            or f"it is no longer in the store; run.retry(tasks=[{task!r}]) computes it again"
+        )
+
+    def why_no_retry(self, run: RunId) -> str:
+        """Say why a run cannot be retried, and what to do instead; empty if it can."""
+        return "" if run in self._runs else "the run was released; submit the workflow again"
 
     def discard(self, attempt: AttemptId) -> None:
         """Let go of the value that an attempt returned."""

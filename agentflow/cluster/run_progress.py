@@ -88,6 +88,10 @@ class Home(Protocol):
         """Release the run's values and tables."""
         ...
 
+    def why_no_retry(self, run: RunId) -> str:
+        """Say why a run cannot be retried, and what to do instead; empty if it can."""
+        ...
+
     def why_gone(self, run: RunId, task: TaskId) -> str:
         """Say why a value is not there, and how it comes back."""
         ...

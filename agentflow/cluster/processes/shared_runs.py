@@ -161,6 +161,28 @@ class SharedRuns(Cluster):
                 self._await_news([run for run_id in new if (run := self._runs.get(run_id)) is not None])
         return super().runs
 
+    def why_no_retry(self, run: RunId) -> str:
+        """Say why a run cannot be retried, which another program may have caused; empty if it can."""
+        if (why := super().why_no_retry(run)) or self._closed:
+            return why
+        leader, state = self.read(lambda: (self._deployment.leader(), self.plane().runs.get(run)))
+        if state is None:
+            return "" if leader is None else "another program has released the run; submit the workflow again"
+        if ("payload", state.payload) not in self._bench.objects:
+            return "the run's functions and arguments are no longer in the store; submit the workflow again"
+        return ""
+
+    def _check_calls(self, run: RunProgress) -> None:
+        super()._check_calls(run)
+        if not self._closed and self.read(
+            lambda: self._deployment.leader() and not self._is_in_tables(run.id)
+        ):
+            self._command(CLIENT, KeyGet(""))  # the masters that were read may be behind
+            if not self.read(lambda: self._is_in_tables(run.id)):
+                raise NoSuchTask(
+                    f"{run.id} was released by another program; submit the work again", task=run.id
+                )
+
     def _count_runs(self) -> int:
         return len(self._runs) if self._closed else len({*self._runs, *self.plane().runs})
 

@@ -50,6 +50,23 @@ def test_two_clients_share_runs_keys_and_locks(clients):
             pass
 
 
+def test_a_run_that_another_client_released_says_so_and_advises_no_retry(clients):
+    one, other = clients
+    flow = af.Workflow("two")
+    first = flow.add(bytes, 10_000)
+    last = flow.add(bytes, first)
+    run = one.submit(flow, keep=[last]).wait(SOON)
+    other.attach(run.id).release()
+    for task in (first, last):
+        with pytest.raises(
+            af.ObjectLost, match=r"another program has released the run; submit the workflow again$"
+        ):
+            run.result(task)
+    for again in (lambda: run.retry(tasks=[last]), lambda: run.rerun(last)):
+        with pytest.raises(af.NoSuchTask, match="was released by another program"):
+            again()
+
+
 def test_a_run_that_has_ended_does_not_look_unfinished_to_a_new_client(cluster):
     runs = [cluster.map(abs, range(100)).wait(SOON) for _ in range(3)]
     with af.Cluster(home=cluster.home) as other:
