@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final, TypeVar
 
+from agentflow.control_characters import visible_lines
 from agentflow.errors import InvalidConfig
 
 PROVIDER: Final = "agentflow.notebook"
@@ -109,7 +110,7 @@ class Viewable:
             bundle["text/html"] = f"<p>{html.escape(why)}</p>{bundle['text/html']}"
         failures += [why] if why else []
         text = bundle.get("text/plain") or repr(self)
-        bundle["text/plain"] = "\n".join([text, *failures])
+        bundle["text/plain"] = visible_lines("\n".join([text, *failures]))
         return bundle
 
     def __rich__(self) -> Any:

@@ -6,8 +6,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from rich.console import Console
-
+from agentflow.cli.ending import Screen
 from agentflow.errors import InvalidConfig
 from agentflow.manifests.secrets import secrets_of
 from agentflow.transport.certificate_folder import CertificateFolder
@@ -39,7 +38,7 @@ def run_certs(
 ) -> int:
     """Make or renew certificates; give the status to end with."""
     certificates = CertificateFolder(folder)
-    screen = Console(highlight=False, soft_wrap=True)
+    screen = Screen(highlight=False, soft_wrap=True, markup=False)
     if replace_authority:
         if named := names_in(",".join((nodes, masters, workers, clients))):
             raise InvalidConfig(

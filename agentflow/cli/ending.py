@@ -8,13 +8,15 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from typing import NoReturn, ParamSpec
+from typing import Any, NoReturn, ParamSpec
 
 import typer
 from rich.console import Console
 from rich.markup import escape
+from rich.text import Text
 
 from agentflow.cli import INTERRUPTED, leave
+from agentflow.control_characters import visible_lines
 from agentflow.errors import AgentflowError
 
 __all__ = ["Screen", "complain", "ending"]
@@ -28,6 +30,10 @@ UNREAD = 141
 
 class Screen(Console):
     """Where a command tells what happens; that nobody reads it any more is for `ending` to hear."""
+
+    def render_str(self, text: str, **options: Any) -> Text:
+        """Escape control characters, and leave `:names:` of emojis as they are: the text may hold a user's names."""
+        return super().render_str(visible_lines(text), **{**options, "emoji": False})
 
     def on_broken_pipe(self) -> None:
         """Let the error through, which ends the command in order."""

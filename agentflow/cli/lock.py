@@ -12,6 +12,7 @@ import typer
 
 from agentflow.cli.ending import Screen, complain, ending
 from agentflow.cli.tables import table_of
+from agentflow.control_characters import visible
 
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
@@ -170,5 +171,5 @@ def free(
         forced = run_sync(database.force_release(key, reason))
     finally:
         database.shutdown()
-    print(f"{key} was taken from its holder" if forced else f"nobody holds {key}")
+    print(visible(f"{key} was taken from its holder" if forced else f"nobody holds {key}"))
     return 0

@@ -8,6 +8,7 @@ from agentflow.cli.ending import Screen
 from agentflow.cli.operate import with_cluster
 from agentflow.cli.told_to_end import ToldToEnd
 from agentflow.cluster.cluster import Cluster
+from agentflow.control_characters import visible_lines
 
 __all__ = ["run_metrics"]
 
@@ -17,7 +18,8 @@ def run_metrics(place: str, tls: Path | None, *, listen: str | None) -> int:
 
     def show(cluster: Cluster) -> int:
         if listen is None:
-            print(cluster.metrics(), end="")
+            # The format allows control characters in labels, and no escapes but those of a backslash, a quote and a newline.
+            print(visible_lines(cluster.metrics(), backslash="\\\\"), end="")
             return 0
         server, end = cluster.serve_metrics(listen), ToldToEnd()
         screen = Screen(highlight=False, soft_wrap=True, markup=False)

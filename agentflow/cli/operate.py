@@ -20,6 +20,7 @@ from agentflow.cluster.processes.connected_cluster import reach
 from agentflow.cluster.processes.home import Home
 from agentflow.cluster.processes.home_cluster import Onlooker
 from agentflow.cluster.status import ClusterStatus, cluster_status
+from agentflow.control_characters import visible
 from agentflow.core.control.runs import StateCode
 
 __all__ = ["run_runs", "run_status", "with_cluster"]
@@ -42,7 +43,7 @@ def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
             _print_json({"cluster": status.title, "leader": status.leader, "nodes": nodes, "diagnosis": said})
         else:
             screen = Screen(highlight=False)
-            screen.print(f"[b]{escape(status.title)}[/]: {escape(said)}", soft_wrap=True)
+            screen.print(f"[b]{escape(visible(status.title))}[/]: {escape(said)}", soft_wrap=True)
             screen.print(table_of(nodes))
         return 0 if status.leader else NOT_RUNNING
 
@@ -57,7 +58,7 @@ def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
                 {"cluster": home.folder.name, "leader": None, "nodes": nodes, "diagnosis": idle(home)}
             )
         else:
-            Screen(highlight=False, soft_wrap=True).print(idle(home))
+            Screen(highlight=False, soft_wrap=True, markup=False).print(idle(home))
 
     return with_cluster(place, tls, show, tell)
 
@@ -77,7 +78,7 @@ def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
                 )
             )
         else:
-            Screen(highlight=False).print(f"{cluster.called} has no runs")
+            Screen(highlight=False, markup=False).print(f"{cluster.called} has no runs")
         return 0
 
     return with_cluster(place, tls, show)
@@ -85,7 +86,7 @@ def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
 
 def say_idle(home: Home) -> None:
     """Say that nothing runs there, apart from what a program may read."""
-    Screen(stderr=True, highlight=False, soft_wrap=True).print(idle(home))
+    Screen(stderr=True, highlight=False, soft_wrap=True, markup=False).print(idle(home))
 
 
 def with_cluster(

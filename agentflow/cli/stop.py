@@ -24,7 +24,7 @@ END_SECS: Final = 10.0
 
 def run_stop(place: str, tls: Path | None) -> int:
     """End every node."""
-    screen = Screen(highlight=False, soft_wrap=True)
+    screen = Screen(highlight=False, soft_wrap=True, markup=False)
     if tls is None:
         home = Home(place)
         if not home.living():  # what runs is ended whatever state the files are in

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.cluster.work.log_stamps import STAMP
+from agentflow.control_characters import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
 
 __all__ = ["JsonFormatter", "TextFormatter"]
@@ -93,10 +94,10 @@ class TextFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Give the line without a traceback."""
-        line, stamp = super().formatMessage(record), getattr(record, STAMP, None)
+        line, stamp = visible_lines(super().formatMessage(record)), getattr(record, STAMP, None)
         if stamp is None:
             return line
-        return f"{line} [{stamp['task']} of {stamp['run']}, attempt {stamp['attempt']} on {stamp['worker']}]"
+        return f"{line} [{visible(stamp['task'])} of {stamp['run']}, attempt {stamp['attempt']} on {stamp['worker']}]"
 
 
 def _utc(created: float) -> str:

@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
+from agentflow.control_characters import visible
 from agentflow.core.control.commands import ErrorReport
 
 __all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "plural", "some", "stopped"]
@@ -148,7 +149,7 @@ class Explanation(str):
     def __new__(cls, findings: Iterable[Finding], between: str = " ") -> Self:
         """Join the findings into one text."""
         found = tuple(findings)
-        made = super().__new__(cls, between.join(each.said for each in found))
+        made = super().__new__(cls, between.join(visible(each.said) for each in found))
         made.findings = found
         made._between = between
         return made
