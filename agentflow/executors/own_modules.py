@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
 
-__all__ = ["EditedModules", "Reloads"]
+__all__ = ["EditedModules", "OwnModules", "Reloads", "fact_of", "is_installed", "is_own"]
 
 _NO_MODULES: Final = ("__main__", "__mp_main__")
 
@@ -24,18 +24,26 @@ _NO_MODULES: Final = ("__main__", "__mp_main__")
 @cache
 def _installed() -> tuple[str, ...]:
     """The folders of what is installed."""
-    folders = {*site.getsitepackages(), site.getusersitepackages(), *sysconfig.get_paths().values()}
+    folders = {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib", "scripts")}
+    # On Windows the site's folders include the prefix itself, below which a project may lie.
+    folders |= {*site.getsitepackages(), site.getusersitepackages()} - {sys.prefix}
+    folders.add(os.path.join(sys.base_prefix, "DLLs"))
     folders.add(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     return tuple(os.path.join(folder, "") for folder in folders)
 
 
+def is_installed(path: str) -> bool:
+    """Whether a file or folder belongs to this Python's library, to its installed packages or to agentflow."""
+    return os.path.join(os.path.abspath(path), "").startswith(_installed())
+
+
 @cache
-def _is_own(file: str) -> bool:
+def is_own(file: str) -> bool:
     """Whether this is the source of a module of the program's own."""
-    return file.endswith(".py") and not os.path.abspath(file).startswith(_installed())
+    return file.endswith(".py") and not is_installed(file) and "site-packages" not in file
 
 
-def _fact(module: object, name: str) -> Any:
+def fact_of(module: object, name: str) -> Any:
     """Read an attribute of a module without loading one that waits to be loaded; None if it has none."""
     try:
         return object.__getattribute__(module, "__dict__").get(name)
@@ -43,8 +51,8 @@ def _fact(module: object, name: str) -> Any:
         return None  # something else that a program put among the modules
 
 
-class _OwnModules:
-    """The names of those that were imported, with their files."""
+class OwnModules:
+    """The names of the program's own modules that were imported, with their files."""
 
     def __init__(self) -> None:
         self._seen: set[str] = set(_NO_MODULES)
@@ -55,8 +63,8 @@ class _OwnModules:
         if not sys.modules.keys() <= self._seen:
             modules = sys.modules.copy()
             for name in modules.keys() - self._seen:
-                file = _fact(modules[name], "__file__")
-                if isinstance(file, str) and _is_own(file):
+                file = fact_of(modules[name], "__file__")
+                if isinstance(file, str) and is_own(file):
                     self._files[name] = file
             self._seen.update(modules)
         return self._files
@@ -73,7 +81,7 @@ class Reloads:
     """
 
     def __init__(self) -> None:
-        self._own = _OwnModules()
+        self._own = OwnModules()
         self._specs: dict[str, object] = {}
         self._edited_at: dict[str, float] = {}
         self._count = 0
@@ -88,7 +96,7 @@ class Reloads:
                 self._edited_at[name] = reloaded_at[name]
                 self._count += 1
             if (module := sys.modules.get(name)) is not None:
-                spec = _fact(module, "__spec__")
+                spec = fact_of(module, "__spec__")
                 self._count += self._specs.setdefault(name, spec) is not spec
                 self._specs[name] = spec
         return self._count
@@ -118,7 +126,7 @@ class EditedModules:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._own = _OwnModules()
+        self._own = OwnModules()
         self._versions: dict[str, tuple[int, int]] = {}
         self._looked = time.time_ns()
 
@@ -130,14 +138,14 @@ class EditedModules:
         with self._lock:
             files = self._own.files()
             own = {name: module for name in files if (module := sys.modules.get(name)) is not None}
-            if any(getattr(_fact(module, "__spec__"), "_initializing", False) for module in own.values()):
+            if any(getattr(fact_of(module, "__spec__"), "_initializing", False) for module in own.values()):
                 return []  # another thread is importing one; next time is soon enough
             before, self._looked = self._looked, time.time_ns()
             edited = [name for name in own if self._is_edited(name, files[name], before)]
             if edited:
                 for name in own:
                     sys.modules.pop(name, None)
-                self._own = _OwnModules()
+                self._own = OwnModules()
                 importlib.invalidate_caches()
             return edited
 

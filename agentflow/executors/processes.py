@@ -54,6 +54,11 @@ class ProcessRunner:
         How many worker processes share the machine's cores, by default `slots`. The thread pools of BLAS and OpenMP in
         each get an equal share.
 
+    Attributes
+    ----------
+    setup : callable or None
+        Returns a picklable function that a process calls before it unpickles a call.
+
     Notes
     -----
     Functions, arguments and results are sent by cloudpickle; an `Unpicklable` names a part that cannot be. A
@@ -76,6 +81,7 @@ class ProcessRunner:
         self.pickles = True
         self.name = name
         self.slots = slots
+        self.setup: Callable[[], Callable[[], None]] | None = None
         self._capture = capture
         self._processes = processes or slots
         # Each slot has a thread that packs, waits and unpacks, so that large values do not delay other calls.
@@ -163,7 +169,7 @@ class ProcessRunner:
                     raise self._cancelled()
                 job.process = process
             is_reusable = False  # unless its outcome is read to the end
-            packed = process.run(data, self._capture, receive)
+            packed = process.run(data, self._capture, receive, self.setup() if self.setup else None)
             is_reusable = True
         except ProcessDied as death:
             if job.is_killed:

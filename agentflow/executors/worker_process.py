@@ -84,13 +84,19 @@ class WorkerProcess:
             self._is_ready = self._receive() is not None
         return self._is_ready
 
-    def run(self, call: bytes, capture: int, receive: Callable[[Any], None] | None) -> Packed:
-        """Run a pickled call and return its outcome, or raise `ProcessDied`.
+    def run(
+        self,
+        call: bytes,
+        capture: int,
+        receive: Callable[[Any], None] | None,
+        setup: Callable[[], None] | None,
+    ) -> Packed:
+        """Run `setup` and a pickled call, and return its outcome, or raise `ProcessDied`.
 
         Meanwhile its log records go to this program's handlers, and what it passes to `send_to_program` to `receive`.
         """
         try:
-            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()))))
+            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup)))
         except OSError:
             raise self._death() from None
         while True:
@@ -196,10 +202,14 @@ def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
         janitor.kill_tree(os.getpid())
 
 
-def _answer(birthplace: Birthplace, data: bytes, capture: int, program: bytes) -> None:
+def _answer(
+    birthplace: Birthplace, data: bytes, capture: int, program: bytes, setup: Callable[[], None] | None
+) -> None:
     """Unpack a call, run it, and send its outcome."""
 
     def work() -> Any:
+        if setup is not None:
+            setup()
         call = unpack_call(data)
         with main_of(call):
             return call()

@@ -213,6 +213,10 @@ class SharedFiles:
             self._lost += 1
         self._known.forget(key)
 
+    def forget_calls(self) -> None:
+        """Read the calls of every run again when they are needed: their functions may have another definition."""
+        self._known.forget_where(lambda key, _: key[0] == "payload")
+
     def forget_values(self) -> None:
         """Read every value anew when it is wanted next: the classes of some may have another definition now."""
         self._known.forget_where(lambda key, _: key[0] == "value")

@@ -16,7 +16,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import IO, Any, Final, Protocol
 
 from agentflow.errors import Unpicklable
 from agentflow.objects.lending import SMALL_PART
@@ -32,6 +32,7 @@ __all__ = [
     "pickle_value",
     "plain_dumps",
     "read_value",
+    "seek_pickle",
     "unpack_value",
     "unpickle",
 ]
@@ -140,6 +141,12 @@ def contents_of(file: io.BufferedReader, size: int) -> Any:
     data = bytearray(size)
     del data[file.readinto(data) :]
     return data
+
+
+def seek_pickle(file: IO[bytes]) -> None:
+    """Move from the start of a value's file to its pickle, or to its end if it is cut short; nothing is checked."""
+    if len(head := file.read(_HEAD.size)) == _HEAD.size:
+        file.seek(_HEAD.unpack(head)[2] * _BUFFER.size, os.SEEK_CUR)
 
 
 def unpack_value(data: Any, *, checked: bool = True) -> Any:

@@ -19,7 +19,6 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId
 from agentflow.server.master import MasterProcess
-from agentflow.server.program_modules import ProgramModules
 from agentflow.server.task_programs import ending_programs_at_home
 from agentflow.server.until_ended import log_to_stderr, run_until_ended
 from agentflow.server.worker import WorkerProcess
@@ -60,8 +59,6 @@ def be_node(home: Home, node_id: NodeId, lock: int, why: str = "") -> NoReturn:
 
 def _run(home: Home, node_id: NodeId, lock: int) -> int:
     settings, before = home.settings(), home.node(node_id)
-    if node_id in settings.workers:
-        sys.meta_path.append(ProgramModules(home))
     life = 1 if before is None else before.life + 1
     home.mark_stopped(node_id, False)
     home.write_node(node_id, NodeFile("", 0, life))
@@ -128,6 +125,7 @@ def _start(home: Home, process: MasterProcess | WorkerProcess, settings: HomeSet
             health,
             values,
             life=life,
+            home=home,
             locks_url=home_locks(home, settings),
             lock_ttl_secs=settings.lock_ttl_secs,
             max_result_bytes=settings.max_result_bytes,

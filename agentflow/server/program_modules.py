@@ -1,38 +1,193 @@
-"""Finds modules where the programs that opened a home have them: beside a script, in a notebook's folder.
+"""The modules that one process has imported for runs, and whether it can take another run.
 
-Law: what this process finds by itself comes first, so no program changes which packages its node runs with.
+Law: a process takes a run only if every module that it holds is the one that the run would import. While tasks run,
+neither `sys.path` nor a module that they may use is replaced.
+Law: the modules of a project are dropped only for another edition of that project. Importing has effects that cannot be
+undone, so another project with a conflicting module needs another process.
 """
 
 from __future__ import annotations
 
+import contextlib
+import enum
+import importlib
+import importlib.util
+import os
 import sys
-from collections.abc import Sequence
-from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
+from collections.abc import Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType, ModuleType
 
-from agentflow.cluster.processes.home import Home
+import agentflow
+from agentflow.cluster.work.run_code import RunCode, Source
+from agentflow.executors.own_modules import OwnModules, fact_of, is_installed, is_own
+from agentflow.versions import python_here
 
-__all__ = ["ProgramModules"]
+__all__ = ["Admission", "ProgramModules"]
+
+
+class Admission(enum.Enum):
+    """What a process has done for a run."""
+
+    REFUSED = enum.auto()
+    """Nothing: the run needs another process."""
+    KEPT = enum.auto()
+    """It keeps its modules."""
+    DROPPED = enum.auto()
+    """It has dropped its modules, and objects made of them must be read again."""
 
 
 class ProgramModules:
-    """The last finder of `sys.meta_path`: it is asked for what nobody else has found.
+    """The first finder of `sys.meta_path` in a process that runs tasks; one thread at a time may admit runs.
 
-    Parameters
+    Attributes
     ----------
-    home : Home
-        Where the programs say which folders they import from.
+    path : tuple of str or None
+        The import path of the runs that it has admitted; None before the first.
+    sources : dict
+        The sources that came with these runs, by module.
+    edition : int
+        Counts the changes after which runs that were admitted before must be admitted again.
     """
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
+    def __init__(self) -> None:
+        self.path: tuple[str, ...] | None = None
+        self.sources: dict[str, Source] = {}
+        self.edition = 0
+        self._installed = [each for each in sys.path if is_installed(each)]
+        self._own = OwnModules()
+        sys.meta_path.insert(0, self)
+
+    def path_for(self, code: RunCode) -> tuple[str, ...]:
+        """Return a program's import path, with this process's installed packages in front of the program's."""
+        first = next((at for at, each in enumerate(code.path) if each in code.installed), len(code.path))
+        rest = [
+            each for each in code.path[first:] if code.python == python_here() or each not in code.installed
+        ]
+        ours = [each for each in self._installed if each not in rest]
+        # Processes that this one starts import agentflow by this path.
+        beside = os.path.dirname(agentflow.__path__[0])
+        return tuple(dict.fromkeys([*code.path[:first], *ours, *rest, beside]))
+
+    def admit(
+        self, path: tuple[str, ...], sources: Mapping[str, Source], *, is_idle: bool, must: bool = False
+    ) -> Admission:
+        """Import for a run from here on, if that is possible.
+
+        Parameters
+        ----------
+        path, sources
+            What the run imports from.
+        is_idle : bool
+            Whether no task runs here.
+        must : bool
+            Whether to drop conflicting modules of any project, as in a process that was started for this run.
+        """
+        if path != self.path and not is_idle:
+            return Admission.REFUSED
+        importlib.invalidate_caches()
+        conflicts = [] if path == self.path else _found_elsewhere(path, sources)
+        if conflicts and not must:
+            return Admission.REFUSED
+        # Running tasks may still import what came with their runs.
+        held = self._imported() if is_idle else self.sources | self._imported()
+        is_edited = any(not _is_current(source, sources.get(name)) for name, source in held.items())
+        shadowed = [name for name in sources.keys() - held.keys() if _is_other_file(name, sources[name].file)]
+        if (is_edited or shadowed) and not (is_idle and (path == self.path or must)):
+            return Admission.REFUSED
+        is_dropped = bool(conflicts or is_edited or shadowed)
+        if is_dropped:
+            self._drop({*conflicts, *shadowed})
+        if is_dropped or path != self.path or (is_idle and sources != self.sources):
+            self.edition += 1
+        self.sources = dict(sources) if is_idle else {**self.sources, **sources}
+        if path != self.path:
+            self.path, sys.path[:] = path, path
+        return Admission.DROPPED if is_dropped else Admission.KEPT
+
+    def _imported(self) -> dict[str, Source]:
+        """Return the sources of the modules that this finder has loaded."""
+        loaders = {name: fact_of(sys.modules.get(name), "__loader__") for name in self._own.files()}
+        return {
+            name: each.source
+            for name, each in loaders.items()
+            if isinstance(each, _Loader) and each.name == name
+        }
+
+    def _drop(self, others: set[str]) -> None:
+        """Forget the program's own modules, which may refer to each other, and these packages."""
+        own = self._own.files().keys() | others
+        for name in list(sys.modules):
+            if name in own or name.partition(".")[0] in others:
+                del sys.modules[name]
+                # `from package import module` would find it there.
+                parent, _, child = name.rpartition(".")
+                if parent not in own and isinstance(package := sys.modules.get(parent), ModuleType):
+                    vars(package).pop(child, None)
+        self._own = OwnModules()
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Import from the programs' folders too, from now on; find the module there."""
-        news = [folder for folder in self._home.module_folders() if folder not in sys.path]
-        if path is not None or not news:
-            return None
-        sys.path.extend(news)
-        return PathFinder.find_spec(name, None, target)
+        """Load a module from the source that came with its run; else from its file, and remember what that contained."""
+        if (source := self.sources.get(name)) is not None:
+            return importlib.util.spec_from_file_location(name, source.file, loader=_Loader(name, source))
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        specs = (each.find_spec(name, path, target) for each in later if hasattr(each, "find_spec"))
+        spec = next(filter(None, specs), None)
+        if spec is not None and type(spec.loader) is SourceFileLoader and is_own(file := spec.loader.path):
+            spec.loader = _Loader(name, Source(file, spec.loader.get_data(file)))
+        return spec
+
+
+class _Loader(SourceFileLoader):
+    """Compiles a given source. Cached bytecode is not used: it misses an edit of the same size in the same second."""
+
+    def __init__(self, name: str, source: Source) -> None:
+        super().__init__(name, source.file)
+        self.source = source
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self.source.text, self.path, "exec", dont_inherit=True)
+
+
+def _is_current(held: Source, wanted: Source | None) -> bool:
+    """Whether a source is the one that came with a run or, if none did, the one in its file."""
+    if wanted is not None:
+        return held == wanted
+    with contextlib.suppress(OSError), open(held.file, "rb") as file:
+        return file.read() == held.text
+    return True  # a module whose file was removed stays as it was
+
+
+def _is_other_file(name: str, file: str) -> bool:
+    return name in sys.modules and fact_of(sys.modules.get(name), "__file__") != file
+
+
+def _found_elsewhere(path: Sequence[str], sources: Mapping[str, Source]) -> list[str]:
+    """Name the imported top-level modules that a run with this path would not find, or would find in another place."""
+    folders = [each for each in path if not is_installed(each)]
+    conflicts = []
+    for name, module in sys.modules.copy().items():
+        spec = fact_of(module, "__spec__")
+        if "." in name or name == agentflow.__name__ or not isinstance(spec, ModuleSpec) or spec.name != name:
+            continue
+        places = _places(spec)
+        if not places or (name in sources and sources[name].file in places):
+            continue
+        if all(map(is_installed, places)):
+            own = PathFinder.find_spec(name, folders)
+            if own is None or not own.has_location:
+                continue
+        if _places(PathFinder.find_spec(name, path)) != places:
+            conflicts.append(name)
+    return conflicts
+
+
+def _places(spec: ModuleSpec | None) -> list[str]:
+    """Return the file of a module or the folders of a namespace package; nothing for one that is built in."""
+    if spec is None:
+        return []
+    if spec.has_location and spec.origin:
+        return [os.path.normpath(spec.origin)]
+    return [] if spec.origin else list(spec.submodule_search_locations or ())

@@ -6,24 +6,32 @@ comes from the store that both use.
 
 from __future__ import annotations
 
+import functools
 import logging
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
+from agentflow.cluster.processes.home import Home
+from agentflow.cluster.processes.values import home_values
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.launcher import RunnerLauncher
 from agentflow.cluster.work.locks import ClusterLocks, UnsharedLocks
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
-from agentflow.executors import ExecutorSpec, Runner, runner_for
+from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import hand_on
 from agentflow.executors.own_modules import EditedModules
 from agentflow.ids import AttemptId, NodeId
+from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.runtime.ports import Report
+from agentflow.server.guest_process import GuestProcess
+from agentflow.server.projects import Projects
+from agentflow.server.until_ended import log_to_stderr
 
 __all__ = ["worker_launcher"]
 
@@ -42,6 +50,8 @@ def worker_launcher(
     tell: Callable[[NodeId, Wait], None],
     max_result_bytes: int | None = None,
     processes: int | None = None,
+    home: Home | None = None,
+    is_guest: bool = False,
 ) -> RunnerLauncher:
     """Make what the host of a worker's process launches orders with.
 
@@ -67,6 +77,10 @@ def worker_launcher(
         A task whose value is larger fails.
     processes : int, optional
         How many worker processes share this machine's cores, if others do besides this worker's.
+    home : Home, optional
+        The worker's home, whose runs bring their own modules. Without one, it imports from its own `sys.path`.
+    is_guest : bool
+        Whether this is a further process of the worker; see `guest_process`.
 
     Raises
     ------
@@ -79,20 +93,45 @@ def worker_launcher(
     )  # what cannot work is refused now, not at the first task
 
     def make(worker: NodeId) -> tuple[Runner, bool]:
-        return runner_for(executor, name=worker, slots=slots, clock=clock, processes=processes), True
+        runner = runner_for(executor, name=worker, slots=slots, clock=clock, processes=processes)
+        if projects is not None and isinstance(runner, ProcessRunner):
+            runner.setup = projects.pool_setup
+        return runner, True
 
     edited = EditedModules()
 
     def renew() -> None:
-        if names := edited.forget():
+        if home is None and (names := edited.forget()):
             objects.forget_values()
             _log.info("%s imports its program's modules anew: %s was edited", name, ", ".join(names))
 
     bench = CallRunner(objects, max_result_bytes, clock=clock, is_store_shared=True, prepare=renew)
+    projects = None
+    if home is not None:
+        assert isinstance(objects, SharedFiles), "a home has its values in a folder"
+        as_guest = functools.partial(
+            _guest_launcher,
+            home,
+            name=name,
+            slots=slots,
+            executor=executor,
+            locks_url=locks_url,
+            lock_ttl_secs=lock_ttl_secs,
+            max_result_bytes=max_result_bytes,
+            processes=processes,
+        )
+        start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, tell)
+        projects = Projects(home, objects, start_guest, bench.forget, is_guest=is_guest)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     if executor == "threads":
-        return RunnerLauncher(bench, make, locks, tell=tell)
-    return _LauncherBesideTheLoop(bench, make, locks)
+        return RunnerLauncher(bench, make, locks, tell, projects)
+    return _LauncherBesideTheLoop(bench, make, locks, None, projects)
+
+
+def _guest_launcher(home: Home, *, name: NodeId, **settings: Any) -> RunnerLauncher:
+    log_to_stderr(name)
+    begin_traces(name)
+    return worker_launcher(home_values(home), name=name, home=home, is_guest=True, **settings)
 
 
 class _LauncherBesideTheLoop(RunnerLauncher):

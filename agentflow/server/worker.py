@@ -9,6 +9,7 @@ import msgspec
 from agentflow.cluster.deploy.deployment import EPOCHS_PER_LIFE
 from agentflow.cluster.deploy.masters import nobody
 from agentflow.cluster.deploy.worker_spec import WorkerSpec
+from agentflow.cluster.processes.home import Home
 from agentflow.cluster.processes.operations import Look, Sight, WorkerSight
 from agentflow.cluster.work.launcher import RunnerLauncher
 from agentflow.core.nodes.worker import Wait, Worker
@@ -43,6 +44,7 @@ class WorkerProcess(NodeProcess):
         lock_ttl_secs: float,
         max_result_bytes: int | None,
         processes: int | None = None,
+        home: Home | None = None,
     ) -> None:
         """Start the worker; `life` counts how often this node was started. See `worker_launcher` for the rest."""
         self._objects = objects
@@ -57,6 +59,7 @@ class WorkerProcess(NodeProcess):
             tell=self._tell,
             max_result_bytes=max_result_bytes,
             processes=processes,
+            home=home,
         )
         self.__dict__.pop("meter", None)  # one that was read before this knows of no locks
 
@@ -110,16 +113,17 @@ class WorkerProcess(NodeProcess):
         sight, machine, launcher = super().look(asked), self.machine, self._launcher
         if machine is None or launcher is None:
             return sight
+        activity = launcher.activity()
         return msgspec.structs.replace(
             sight,
             worker=WorkerSight(
                 running=tuple(
                     {each.batch or each.attempt: each for each in machine.running.values()}.values()
                 ),
-                asking=launcher.asking,
-                overdue=launcher.overdue,
+                asking=activity.asking,
+                overdue=activity.overdue,
                 trouble=launcher.troubles.get(self.id, ""),
                 queued=tuple(launcher.queued),
-                waits=launcher.waits,
+                waits=activity.waits,
             ),
         )

@@ -237,19 +237,15 @@ class Home:
             yield
 
     def module_folders(self) -> list[str]:
-        """Return the folders from which programs that opened it import modules, the newest first."""
+        """Return the folders from which runs of earlier releases import modules; later runs name their own."""
         try:
             return msgspec.json.decode(_read(self.folder / "modules.json"), type=list[str])
         except (OSError, msgspec.MsgspecError):
             return []
 
-    def add_module_folders(self, folders: Iterable[str]) -> None:
-        """Have the workers find modules in these folders too."""
-        with self.alone():
-            known = self.module_folders()
-            news = [each for each in folders if each not in known]
-            if news:
-                _replace(self.folder / "modules.json", msgspec.json.encode(news + known))
+    def set_module_folders(self, folders: Iterable[str]) -> None:
+        """Write `module_folders` into a home that is being restored."""
+        _replace(self.folder / "modules.json", msgspec.json.encode(list(folders)))
 
     # --- its nodes ----------------------------------------------------------------------------------------
 

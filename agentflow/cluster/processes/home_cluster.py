@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
@@ -32,14 +31,13 @@ from agentflow.cluster.processes.process_cluster import NO_OWN_NODES, ProcessClu
 from agentflow.cluster.processes.process_host import ProcessHost
 from agentflow.cluster.processes.resources import write_error
 from agentflow.cluster.processes.values import home_locks, home_values
-from agentflow.cluster.run_news import News
 from agentflow.cluster.run_retention import KEPT_RUNS
+from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.locks import ClusterLocks
-from agentflow.core.control.commands import SubmitRun
+from agentflow.cluster.work.run_code import CodeRecorder
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import Closed, InvalidConfig, TimedOut
-from agentflow.ids import RunId
 from agentflow.late_annotations import signature_of
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.certificates import Role
@@ -88,8 +86,6 @@ class HomeCluster(ProcessCluster):
 
     _fleet: HomeFleet
     _deployment: HomeDeployment
-    _imports_from: Sequence[str] = ()
-    """Which folders the workers know that this program imports from."""
     _ends = False
     """Whether its processes end when it is closed."""
     _looks_on = False
@@ -150,6 +146,7 @@ class HomeCluster(ProcessCluster):
             settings, changes = changed_settings(self.home, settings, wanted, given)
         certify(self.home, settings.cluster, USER, Role.CLIENT)
         self._settings = settings
+        self._code = CodeRecorder()
         self._open(
             Credentials(self.home.certificate_of(USER)),
             name=name or self.home.folder.name,
@@ -250,15 +247,9 @@ class HomeCluster(ProcessCluster):
             "now, or makes a new cluster"
         )
 
-    def _hand_over(self, command: SubmitRun, timeout: float | None) -> tuple[RunId, News | None]:
-        if self._imports_from != sys.path:
-            # Functions of a module are sent by name, and a worker has other folders than a script or a notebook.
-            known = list(sys.path)
-            self.home.add_module_folders(
-                os.path.abspath(each) for each in known if os.path.isdir(each or os.curdir)
-            )
-            self._imports_from = known
-        return super()._hand_over(command, timeout)
+    def _prepare_calls(self, table: CallTable) -> None:
+        super()._prepare_calls(table)
+        table.code = self._code.pack()
 
     def _deploy(self, host: ProcessHost) -> HomeDeployment:
         self._fleet = host.fleet = HomeFleet(self.home, self._settings, self._links, self._mirrors)

@@ -418,7 +418,7 @@ class CallRunner:
         elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
             grown, table = compile_growth(value)
             parent = self.table(order)
-            table.traceparent, table.settings = parent.traceparent, parent.settings
+            table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
             if kind not in _STORED_AS_IT_IS:

@@ -73,6 +73,8 @@ class CallTable:
         The settings of libraries where it was submitted.
     classes : dict
         The notebook's classes that came with it, where it was read from a pickle.
+    code : bytes
+        The packed `RunCode` of the program that submitted it to a home; empty elsewhere.
     shipped : object
         What `Shipper` has prepared of it for worker processes; None makes it start over.
     """
@@ -82,6 +84,7 @@ class CallTable:
         "about",
         "calls",
         "classes",
+        "code",
         "ends",
         "lent",
         "position",
@@ -108,6 +111,7 @@ class CallTable:
         self.traceparent = ""
         self.settings = CallerSettings()
         self.classes: Classes = {}
+        self.code = b""
         self.shipped: Any = None
         self._takers: Counter[int] | None = None
 
@@ -146,10 +150,19 @@ class CallTable:
             calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
+        if self.code:
+            return _read_table_with_code, (self.code, *parts, self.traceparent, self.settings)
         if self.settings.values:
             return _read_table, (*parts, self.traceparent, self.settings)
         # Release 0.4 reads tables of runs that nobody traces.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
+
+
+def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
+    """`run_code.code_in` finds the code by this function's name."""
+    table = _read_table(*parts)
+    table.code = code
+    return table
 
 
 def _read_table(

@@ -10,6 +10,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
 
 from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.locks import ClusterLocks
@@ -26,7 +27,44 @@ _log = logging.getLogger("agentflow")
 
 _NO_LIFE: tuple[int, WorkerRunner | None] = (0, None)
 
-__all__ = ["RunnerLauncher"]
+__all__ = ["Activity", "Guests", "RunnerLauncher"]
+
+
+class Activity(NamedTuple):
+    """What the attempts of a launcher wait for; see the properties of `RunnerLauncher`."""
+
+    asking: dict[AttemptId, tuple[str, ...]] = {}  # noqa: RUF012
+    overdue: dict[AttemptId, str] = {}  # noqa: RUF012
+    waits: dict[AttemptId, tuple[RunId, bool]] = {}  # noqa: RUF012
+
+
+class Guests(Protocol):
+    """Other processes, which run the orders whose modules this one cannot import."""
+
+    def launch(
+        self,
+        node_id: NodeId,
+        incarnation: int,
+        attempt: AttemptId,
+        work: Order | Sequence[Order],
+        done: Report,
+        *,
+        is_idle: Callable[[], bool],
+    ) -> bool:
+        """Take the work, or return False; `is_idle` tells whether this process runs no task."""
+        ...
+
+    def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
+        """Abandon an attempt, or return False if it was not taken."""
+        ...
+
+    def activities(self) -> list[Activity]:
+        """Return what the attempts of each process wait for."""
+        ...
+
+    def close(self, timeout_secs: float) -> None:
+        """End the processes."""
+        ...
 
 
 class RunnerLauncher:
@@ -42,6 +80,8 @@ class RunnerLauncher:
         Where the locks are that tasks declare.
     tell : callable, optional
         `tell(worker id, wait)` tells a worker which attempt waits for a run; without it no place is lent.
+    guests : Guests, optional
+        They are offered every order first.
     """
 
     def __init__(
@@ -50,8 +90,10 @@ class RunnerLauncher:
         make: Callable[[NodeId], tuple[Runner, bool]],
         locks: ClusterLocks | None = None,
         tell: Callable[[NodeId, Wait], None] | None = None,
+        guests: Guests | None = None,
     ) -> None:
         self._tell = tell
+        self._guests = guests
         self._bench = bench
         self._make = make
         self.locks = locks
@@ -100,6 +142,18 @@ class RunnerLauncher:
         lives = [life for _, life in list(self._lives.values()) if life.in_threads]
         return {attempt for life in lives for attempt in list(life.orders) if attempt not in life.begun}
 
+    def activity(self) -> Activity:
+        """Return what the attempts wait for, with those that guests run."""
+        found = Activity(self.asking, self.overdue, self.waits)
+        for each in self._guests.activities() if self._guests else ():
+            found = Activity(
+                found.asking | each.asking, found.overdue | each.overdue, found.waits | each.waits
+            )
+        return found
+
+    def _is_idle(self) -> bool:
+        return all(life.is_idle for _, life in self._lives.values())
+
     def launch(
         self,
         node_id: NodeId,
@@ -109,6 +163,10 @@ class RunnerLauncher:
         done: Report,
     ) -> None:
         """Start an order, or those of a batch, on its worker's runner."""
+        if self._guests and self._guests.launch(
+            node_id, incarnation, attempt, work, done, is_idle=self._is_idle
+        ):
+            return
         born, life = self._lives.get(node_id, _NO_LIFE)
         if life is None or born != incarnation:
             life = self._begin(node_id, incarnation, done)
@@ -122,6 +180,8 @@ class RunnerLauncher:
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Take an attempt out of its runner's queue, or want its result no more."""
+        if self._guests and self._guests.abandon(node_id, incarnation, attempt):
+            return
         born, life = self._lives.get(node_id, (0, None))
         if self.is_closing or life is None or born != incarnation:
             return
@@ -166,6 +226,8 @@ class RunnerLauncher:
 
     def close(self, timeout_secs: float) -> list[str]:
         """End every runner; give the names of work that still runs."""
+        if self._guests:
+            self._guests.close(timeout_secs)
         for thread, _ in self._retired:
             thread.join(timeout_secs + 5.0)
         lives = [*(life for _, life in self._retired), *(life for _, life in self._lives.values())]

@@ -41,7 +41,7 @@ from agentflow.objects.remembered import Remembered
 from agentflow.objects.value_files import Damaged, read_value
 from agentflow.sent_classes import Classes, reading_calls
 
-__all__ = ["RAISED", "RETURNED", "UNSTORED", "VALUE", "End", "ShippedBatch"]
+__all__ = ["RAISED", "RETURNED", "UNSTORED", "VALUE", "End", "ShippedBatch", "forget_shipped"]
 
 VALUE, UNSTORED, RAISED, RETURNED = range(4)
 
@@ -219,6 +219,11 @@ def _cache() -> Remembered[str, object]:
     cache: Remembered[str, object] = Remembered(CACHED_BYTES)
     on_idle(lambda: cache.forget_where(lambda path, size: True))
     return cache
+
+
+def forget_shipped() -> None:
+    """Drop the calls and values that this process has cached: their modules will be imported again."""
+    _cache().forget_where(lambda *_: True)
 
 
 def read_part(shipped: Shipped) -> _Part:

@@ -88,6 +88,7 @@ class WorkerRunner:
         self._worker = worker
         self._locks = locks
         self._unwanted: set[AttemptId] = set()
+        self._storing: set[AttemptId] = set()
         self._last: dict[int, Order] = {}
         self._bench = bench
         # A runner that may send calls elsewhere gets them whole, with every argument in its place. What is
@@ -107,6 +108,11 @@ class WorkerRunner:
         """What runs in our own threads and processes, by its first attempt."""
         self._throttle = bench.objects.throttle if isinstance(bench.objects, MemoryStore) else Throttle()
         self._shipper = Shipper(bench.objects) if isinstance(runner, ProcessRunner) else None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no function runs and no result is being stored, not even of an abandoned attempt."""
+        return not (self.orders or self._batches or self._storing)
 
     def start(self, work: Order | Sequence[Order]) -> None:
         """Start an order, or the orders of a batch; their ends are told to `done`."""
@@ -240,9 +246,15 @@ class WorkerRunner:
             self._unwanted.discard(key)
         if self.in_threads:
             self.begun.discard(key)
-        order = self.orders.pop(key, None)
-        if order is not None:  # else it was taken back while its locks' thread had its end to tell
-            self._done([(key, self._bench.complete(order, outcome, keep=keep))])
+        self._storing.add(key)
+        try:
+            # There is none if it was taken back while its locks' thread had its end to tell.
+            order = self.orders.pop(key, None)
+            completion = None if order is None else self._bench.complete(order, outcome, keep=keep)
+        finally:
+            self._storing.discard(key)
+        if completion is not None:
+            self._done([(key, completion)])
 
     def _perform(self, order: Order, given: Given | None = None) -> Any:
         self._last[threading.get_ident()] = order

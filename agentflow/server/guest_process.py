@@ -1,0 +1,257 @@
+"""A further process of a worker, for runs whose modules conflict with those that the worker has imported.
+
+Law: a guest is part of its worker. It ends with the worker, and if it dies with work the worker dies too: the masters then
+retry the tasks and count the crash as they do for any worker.
+
+The worker sends orders, and the guest reads and stores the values itself. So only agentflow's own objects cross the pipe.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import pickle
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from queue import Empty, SimpleQueue
+from typing import IO, Any, Final, NoReturn
+
+from agentflow import janitor
+from agentflow.cluster.work.launcher import Activity, RunnerLauncher
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.worker import Wait, never_ran
+from agentflow.forks import in_children
+from agentflow.ids import AttemptId, NodeId
+from agentflow.monitoring.traces import end_traces
+from agentflow.runtime.ports import Report
+
+__all__ = ["GuestProcess", "serve"]
+
+IDLE_SECS: Final = 600.0
+"""How long a guest without work is kept, with its modules and what `once_per_process` made."""
+
+REPORT_SECS: Final = 0.2
+"""How often a guest with work checks whether its `Activity` has changed."""
+
+GOODBYE_SECS: Final = 1.0
+"""How long a guest that is to end waits for running tasks."""
+
+_PROGRAM: Final = "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); from agentflow.server.guest_process import serve; serve()"
+
+_log = logging.getLogger("agentflow")
+
+
+class GuestProcess:
+    """The worker's handle of a guest; no method but `join` blocks.
+
+    Parameters
+    ----------
+    make : callable
+        Picklable. In the guest, `make(clock=, tell=)` returns the launcher.
+    path : sequence of str
+        Where the guest finds agentflow.
+    clock, tell : callable
+        As for `worker_launcher`.
+    """
+
+    def __init__(
+        self,
+        make: Callable[..., RunnerLauncher],
+        path: Sequence[str],
+        clock: Callable[[], float],
+        tell: Callable[[NodeId, Wait], None],
+    ) -> None:
+        self.activity = Activity()
+        self._clock = clock
+        self._tell = tell
+        self._lock = threading.Lock()
+        self._is_ending = False
+        self._used_at = time.monotonic()
+        self._pending: dict[AttemptId, Report] = {}
+        self._outbox: SimpleQueue[Any] = SimpleQueue()
+        self._mark = janitor.new_mark()
+        command = [sys.executable, "-P", "-c", _PROGRAM, json.dumps(list(path))]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        janitor.register(self._mark)
+        self._outbox.put((self._mark, make))
+        self._reader = threading.Thread(target=self._read, name="agentflow-guest-reader", daemon=True)
+        self._reader.start()
+        threading.Thread(target=self._write, name="agentflow-guest-writer", daemon=True).start()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no attempts, not even abandoned ones that still run."""
+        return not self._pending and not self.activity.overdue
+
+    def keep(self) -> bool:
+        """Keep it for another `IDLE_SECS`; return False if it has ended."""
+        with self._lock:
+            self._used_at = time.monotonic()
+            return not self._is_ending
+
+    def launch(
+        self,
+        node_id: NodeId,
+        incarnation: int,
+        attempt: AttemptId,
+        work: Order | Sequence[Order],
+        done: Report,
+    ) -> None:
+        """Start an order, or those of a batch."""
+        with self._lock:
+            if self._is_ending:
+                raise ChildProcessError("the process for the modules of this run has just died")
+            self._pending.update(
+                {each.attempt: done for each in ([work] if isinstance(work, Order) else work)}
+            )
+        self._outbox.put(("launch", self._clock() - time.monotonic(), node_id, incarnation, attempt, work))
+
+    def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
+        """Abandon an attempt; return whether it is this guest's."""
+        if self._pending.pop(attempt, None) is None:
+            return False
+        self._outbox.put(("abandon", self._clock() - time.monotonic(), node_id, incarnation, attempt))
+        return True
+
+    def end(self) -> None:
+        """Tell it to end."""
+        self._is_ending = True
+        self._outbox.put(None)
+
+    def join(self, timeout_secs: float) -> None:
+        """Wait for its end after `end`, then kill it and what its tasks started."""
+        self._reader.join(timeout_secs)
+        self._process.kill()
+        self._reader.join()
+
+    def _write(self) -> None:
+        pipe = self._process.stdin
+        assert pipe is not None
+        with contextlib.suppress(OSError), pipe:  # it has died, which the reader handles
+            while True:
+                try:
+                    message = self._outbox.get(timeout=IDLE_SECS / 4)
+                except Empty:
+                    with self._lock:
+                        if self.is_idle and time.monotonic() - self._used_at > IDLE_SECS:
+                            self.end()
+                    continue
+                pickle.dump(message, pipe)
+                pipe.flush()
+                if message is None:
+                    return
+
+    def _read(self) -> None:
+        pipe = self._process.stdout
+        assert pipe is not None
+        with contextlib.suppress(EOFError, pickle.UnpicklingError), pipe:  # it has ended
+            while True:
+                self._receive(*pickle.load(pipe))
+        with self._lock:
+            is_lost, self.activity = bool(self._pending) and not self._is_ending, Activity()
+            self.end()
+        self._process.kill()
+        code = self._process.wait()
+        janitor.kill_marked({self._mark})
+        janitor.unregister(self._mark)
+        if is_lost:
+            _log.error(
+                "a process that ran tasks of this worker ended with status %s, so the worker ends too", code
+            )
+            os._exit(1)
+
+    def _receive(self, kind: str, *parts: Any) -> None:
+        self._used_at = time.monotonic()
+        if kind == "activity":
+            (self.activity,) = parts
+        elif kind == "wait":
+            self._tell(*parts)
+        else:
+            ends: dict[Report, list[tuple[AttemptId, Any]]] = {}
+            for attempt, outcome in parts:
+                if (done := self._pending.pop(attempt, None)) is not None:
+                    ends.setdefault(done, []).append((attempt, outcome))
+            for done, some in ends.items():
+                done(some)
+
+
+def serve() -> NoReturn:
+    """Be a guest: launch the orders on standard input until the worker says to end, or dies."""
+    source, sink = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    nothing = os.open(os.devnull, os.O_RDWR)
+    os.dup2(nothing, 0)
+    os.dup2(2, 1)
+
+    def close_pipe() -> None:
+        """In a task's forked child: the end of the pipe is how the worker notices that this process has died."""
+        os.dup2(nothing, sink.fileno(), inheritable=False)
+
+    in_children(close_pipe)
+    mark, make = pickle.load(source)
+    janitor.carry_mark(mark)
+    _Guest(make, sink).run(source)
+    end_traces()
+    sys.stdout.flush()
+    os._exit(0)
+
+
+class _Guest:
+    """The guest's end of the pipes."""
+
+    def __init__(self, make: Callable[..., RunnerLauncher], sink: IO[bytes]) -> None:
+        self._sink = sink
+        self._lock = threading.RLock()
+        self._offset = 0.0
+        self._reported = Activity()
+        self._launcher = make(clock=self._now, tell=lambda worker, wait: self._send("wait", worker, wait))
+
+    def run(self, source: IO[bytes]) -> None:
+        threading.Thread(target=self._keep_reporting, name="agentflow-guest-activity", daemon=True).start()
+        with contextlib.suppress(EOFError):  # the worker has died
+            while (message := pickle.load(source)) is not None:
+                kind, self._offset, node_id, incarnation, attempt, *work = message
+                if kind == "abandon":
+                    self._launcher.abandon(node_id, incarnation, attempt)
+                    self._report_activity()
+                    continue
+                try:
+                    self._launcher.launch(node_id, incarnation, attempt, work[0], self._done)
+                except Exception as error:
+                    _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
+                    self._done([(attempt, error)])
+        self._launcher.is_closing = True
+        self._launcher.close(GOODBYE_SECS)
+
+    def _now(self) -> float:
+        return self._offset + time.monotonic()
+
+    def _done(self, ends: Sequence[tuple[AttemptId, Any]]) -> None:
+        # An exception may be of one of the project's classes, which the worker must not import.
+        self._send(
+            "done",
+            *[
+                (each, never_ran(each, end, self._now()) if isinstance(end, Exception) else end)
+                for each, end in ends
+            ],
+        )
+
+    def _keep_reporting(self) -> None:
+        while True:
+            time.sleep(REPORT_SECS)
+            self._report_activity()
+
+    def _report_activity(self) -> None:
+        with self._lock:
+            if (activity := self._launcher.activity()) != self._reported:
+                self._reported = activity
+                self._send("activity", activity)
+
+    def _send(self, *message: Any) -> None:
+        with self._lock, contextlib.suppress(OSError):  # the worker has died, and `run` ends
+            self._sink.write(pickle.dumps(message))
+            self._sink.flush()

@@ -1,0 +1,196 @@
+"""Projects that share a home run their own modules, and a run keeps the code with which it was submitted."""
+
+import ast
+import io
+import subprocess
+import sys
+import zlib
+from contextlib import ExitStack, chdir
+
+import pytest
+
+import agentflow as af
+from agentflow.cluster.work import run_code
+from agentflow.cluster.work.compile import CallTable
+from agentflow.cluster.work.shared_values import shared_values
+
+UTILS = """
+import os, pathlib, time
+
+class Owned:
+    def whose(self):
+        return {name!r}
+
+def whose(*owned):
+    import inner.part
+    return sorted({{{name!r}, inner.part.NAME, *[each.whose() for each in owned]}})
+
+def meet(mine, other):
+    pathlib.Path(mine).touch()
+    while not os.path.exists(other):
+        time.sleep(0.01)
+    return Owned()
+
+def grow():
+    import agentflow as af
+    flow = af.Workflow("grown")
+    flow.add(whose, flow.add(Owned))
+    return flow
+
+def crash_once(mark):
+    if not os.path.exists(mark):
+        pathlib.Path(mark).touch()
+        os._exit(3)
+    return whose()
+"""
+
+PROGRAM = """
+import sys, agentflow as af
+cluster = af.Cluster(home=sys.argv[1])
+
+def meeting(mine, other, group):
+    import utils
+    flow = af.Workflow("meeting")
+    flow.add(utils.whose, flow.add(utils.meet, mine, other, group=group), utils.Owned(), group=group)
+    return cluster.submit(flow).id
+
+def result(run):
+    try:
+        return cluster.attach(run).result(timeout=120)
+    except af.TaskFailed as error:
+        return str(error)
+
+def call(name, *args, **options):
+    return cluster.submit(getattr(__import__("utils"), name), *args, **options).id
+
+for line in sys.stdin:
+    print(repr(eval(line)), flush=True)
+cluster.close()
+"""
+
+
+class Project:
+    """A program in a folder of its own, which evaluates what it is asked."""
+
+    def __init__(self, folder, home):
+        self.folder = folder
+        (folder / "inner").mkdir(parents=True)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = subprocess.Popen([sys.executable, "-c", PROGRAM, home], cwd=folder, text=True, **pipes)
+
+    def write(self, name):
+        (self.folder / "utils.py").write_text(UTILS.format(name=name))
+        (self.folder / "inner" / "part.py").write_text(f"NAME = {name!r}")
+
+    def __call__(self, expression):
+        print(expression, file=self.process.stdin, flush=True)
+        return ast.literal_eval(self.process.stdout.readline())
+
+
+@pytest.fixture(scope="module")
+def projects(tmp_path_factory):
+    """Ann and Bob, at a home that was started in Ann's folder."""
+    root = tmp_path_factory.mktemp("projects")
+    (root / "ann").mkdir()
+    with chdir(root / "ann"):
+        cluster = af.Cluster(home=root / "home", masters=1, workers=1)
+    with ExitStack() as stack:
+        stack.callback(cluster.shutdown)
+        made = {}
+        for name in ("ann", "bob"):
+            made[name] = Project(root / name, root / "home")
+            stack.enter_context(made[name].process)
+            made[name].write(name)
+        yield cluster, made["ann"], made["bob"]
+
+
+@pytest.fixture(scope="module", params=["default", pytest.param("pool", marks=pytest.mark.long)])
+def group(request, projects):
+    if request.param == "pool":
+        projects[0].add_worker(group="pool", executor="processes", max_tasks=2)
+    return request.param
+
+
+def test_two_projects_run_their_own_modules_at_the_same_time(projects, group, tmp_path):
+    _, ann, bob = projects
+    first, second = str(tmp_path / "first"), str(tmp_path / "second")
+    runs = (
+        ann(f"meeting({first!r}, {second!r}, {group!r})"),
+        bob(f"meeting({second!r}, {first!r}, {group!r})"),
+    )
+    assert ann(f"result({runs[0]!r})") == ["ann"]
+    assert bob(f"result({runs[1]!r})") == ["bob"]
+
+
+def test_a_workflow_that_a_task_returns_has_the_code_of_its_run(projects):
+    _, ann, bob = projects
+    assert [each("result(call('grow'))") for each in (ann, bob)] == [["ann"], ["bob"]]
+
+
+def test_a_program_without_the_module_does_not_get_that_of_another(projects, group):
+    cluster, ann, _ = projects
+    assert ann(f"result(call('whose', group={group!r}))") == ["ann"]
+    with pytest.raises(af.TaskFailed, match="No module named 'inner'"):
+        cluster.submit(__import__, "inner.part", group=group).result(timeout=120)
+
+
+def test_an_edit_reaches_the_next_run_and_not_the_one_in_progress(projects, group, tmp_path):
+    _, ann, _ = projects
+    began, go = tmp_path / "began", tmp_path / "go"
+    ann("__import__('inner.part') and None")
+    run = ann(f"meeting({str(began)!r}, {str(go)!r}, {group!r})")
+    try:
+        ann.write("new")
+        assert ann(f"result(call('whose', group={group!r}))") == ["new"]
+        go.touch()
+        assert ann(f"result({run!r})") == ["ann"]
+    finally:
+        go.touch()
+        ann.write("ann")
+
+
+def test_an_edit_of_a_module_that_only_tasks_import_reaches_the_next_run(projects, group):
+    _, _, bob = projects
+    asked = f"result(call('whose', group={group!r}))"
+    assert bob(asked) == ["bob"]
+    try:
+        (bob.folder / "inner" / "part.py").write_text("NAME = 'new'")
+        assert bob(asked) == ["bob", "new"]
+    finally:
+        bob.write("bob")
+
+
+def test_a_run_that_is_resumed_has_its_code_although_the_file_is_gone(projects, tmp_path):
+    cluster, _, bob = projects
+    cluster.kill("worker-1")
+    run = bob("call('whose')")
+    (bob.folder / "utils.py").unlink()
+    cluster.restart("worker-1")
+    try:
+        assert bob(f"result({run!r})") == ["bob"]
+    finally:
+        bob.write("bob")
+
+
+def test_a_crash_in_the_process_of_a_second_project_is_retried(projects, tmp_path):
+    _, ann, bob = projects
+    for name, project in (("bob", bob), ("ann", ann)):
+        assert project("result(call('whose', group='default'))") == [name]
+    assert ann(f"result(call('crash_once', {str(tmp_path / 'mark')!r}, group='default'))") == ["ann"]
+
+
+def packed_calls(tmp_path, code):
+    table, store = CallTable([], {}, {}, {}, {}), shared_values(tmp_path)
+    table.code = code
+    store.put(("payload", "run"), table)
+    with store.open_packed(("payload", "run")) as file:
+        return file.read()
+
+
+def test_the_code_is_found_in_front_of_the_calls_unless_the_file_is_cut_short(tmp_path):
+    code = run_code.CodeRecorder().pack()
+    data = packed_calls(tmp_path, code)
+    assert run_code.code_in(io.BytesIO(data)) == code
+    assert {run_code.code_in(io.BytesIO(data[:size])) for size in range(200)} == {None}
+    assert run_code.code_in(io.BytesIO(packed_calls(tmp_path, b""))) == b""
+    assert len(zlib.decompress(code)) < 2 * run_code.SOURCE_BYTES
