@@ -127,8 +127,10 @@ class PlaneClock:
             ahead = self._workers_ahead[report.worker] = least
         if not ahead:
             return report
-        moved = [
-            msgspec.structs.replace(each, started=each.started - ahead, finished=each.finished - ahead)
-            for each in completions
-        ]
+        moved = []
+        for each in completions:
+            # The plane has not counted the time for which no master was up, but the worker has.
+            assigned = live[each.attempt].assigned if each.attempt in live else -math.inf
+            started, finished = max(assigned, each.started - ahead), max(assigned, each.finished - ahead)
+            moved.append(msgspec.structs.replace(each, started=started, finished=finished))
         return Report(report.worker, report.epoch, tuple(moved))

@@ -232,6 +232,16 @@ def test_an_attempt_is_dated_by_the_leaders_clock_and_measured_by_the_workers(ah
     assert (row.started, row.finished) == pytest.approx((since + 0.5, since + 3.0), abs=0.01)
 
 
+def test_an_attempt_that_outlasted_the_masters_does_not_start_before_its_run():
+    home = Home()
+    run = home.submit()
+    home.now += 100.0
+    restart_of_all(home, -HOURS)
+    home.report(took=100.0)
+    (row,) = home.run(run).history
+    assert home.run(run).submitted_at <= row.started <= row.finished <= home.run(run).finished_at + 1e-6
+
+
 def test_an_idle_cluster_writes_nothing():
     home = Home()
     last = home.leader.raft.last_index
