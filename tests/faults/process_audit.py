@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import process_flows
 from lock_evidence import read_notes
 from process_load import Notebook, tell, unfinished
 
+import agentflow as af
+
 READ_AGAIN = 50
-"""So many of the newest runs that have ended give their results a second time."""
+"""So many of the newest runs that have ended give their results a second time, and a fifth of the older ones."""
 
 FRESH = 4
 """So many new runs follow a rollback: they would get the numbers, and so the values, of runs that it has lost."""
@@ -27,6 +30,8 @@ class Auditor:
 
     def __init__(self, patience_s, seed):
         self.patience_s, self.rng = patience_s, random.Random(f"{seed}/audit")
+        self.has_failed = False
+        """Whether a run did not end in time; the trial has failed then, and waits for no other."""
         self.runs, self.keys = {}, {}
         """The witnesses: the id of a run by its idempotency key, and the value of a key."""
 
@@ -42,26 +47,32 @@ class Auditor:
             notes.note("witness", name=key, before=value, found=found)
         taken = [note for note in told if note["what"] == "submitted"]
         known = {note["key"]: note["run"] for note in taken if safe_until is None or note["at"] < safe_until}
-        ended = [
-            note["key"] for note in sorted(told, key=lambda note: note["at"]) if note["what"] == "results"
-        ]
-        again = [*unfinished(told), *[key for key in ended if key in known][-READ_AGAIN:]]
+        again = [*unfinished(told), *self.chosen(told, known)]
         if safe_until is not None:
             doubtful = [note["key"] for note in taken if note["key"] not in known][-FRESH:]
             for key in [*(f"{folder.name}/last/{number}" for number in range(FRESH)), *doubtful]:
-                run = process_flows.submit(cluster, key, folder)
-                notes.note("submitted", key=key, run=run.id)
-                known[key] = run.id
+                known[key] = process_flows.submit(cluster, key, folder).id
+                notes.note("submitted", key=key, run=known[key])
                 again.insert(0, key)
-            again += known
-        limit = time.monotonic() + 2 * self.patience_s
-        for key in dict.fromkeys(key for key in again if key in known):
-            what, facts = self.results(cluster, key, known[key], limit)
+        there = set(cluster.runs)
+        again += [key for key, run_id in known.items() if run_id not in there]
+
+        def read_run(key):
+            what, facts = self.results(cluster, key, known[key])
             notes.note(what, key=key, run=known[key], **facts)
+
+        in_threads(read_run, dict.fromkeys(key for key in again if key in known))
         for key, run_id in self.runs.items():
-            _, facts = self.results(cluster, key, run_id, limit)
+            _, facts = self.results(cluster, key, run_id)
             found = facts.get("error") or {task: value for task, (value, _) in facts["results"].items()}
             notes.note("witness", name=f"{run_id} ({key})", before=process_flows.expected(key), found=found)
+
+    def chosen(self, told, known):
+        """Return the keys of the newest runs that have ended, and of some older ones."""
+        results = sorted((note for note in told if note["what"] == "results"), key=lambda note: note["at"])
+        ended = [note["key"] for note in results if note["key"] in known]
+        older = ended[:-READ_AGAIN]
+        return [*ended[-READ_AGAIN:], *self.rng.sample(older, len(older) // 5)]
 
     def read(self, notes, client, key, number):
         seen, limit = {}, time.monotonic() + self.patience_s
@@ -71,12 +82,13 @@ class Auditor:
             tell(notes, client, "get", key, None, number, seen)
         return seen[key]
 
-    def results(self, cluster, key, run_id, limit):
+    def results(self, cluster, key, run_id):
         """Return the kind and the facts of a note on a run's results."""
         try:
-            timeout_s = min(self.patience_s, max(0.1, limit - time.monotonic()))
+            timeout_s = 0.1 if self.has_failed else self.patience_s
             return "results", {"results": process_flows.results_of(cluster.attach(run_id), key, timeout_s)}
         except Exception as error:  # Another run's value can raise anything.
+            self.has_failed |= isinstance(error, af.TimedOut)
             return "failed", {"error": f"{type(error).__name__}: {error}"}
 
     def clear(self, cluster, notes):
@@ -91,10 +103,18 @@ class Auditor:
             while len(witnesses) > WITNESSES:
                 del witnesses[self.rng.choice(list(witnesses))]
         cluster.client("last").set_many({key: None for key in freed if key not in self.keys})
-        for run_id in set(cluster.runs) - set(self.runs.values()):
+
+        def release(run_id):
             run = cluster.attach(run_id)
             run.wait(self.patience_s)
             run.release()
+
+        in_threads(release, set(cluster.runs) - set(self.runs.values()))
+
+
+def in_threads(function, arguments):
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(function, arguments))
 
 
 def keys_in(notes):

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import logging
 import os
 import random
 import shutil
@@ -114,6 +115,7 @@ class Trial:
                 self.wait(lambda: False, CALM_S)
             if event in ROLLBACKS or not (event or kinds):
                 break
+        self.say("audit")
         self.nodes.end_load(self.options.patience)
         cluster = self.nodes.again()
         self.auditor.audit(cluster, notes)
@@ -321,6 +323,7 @@ def main():
         folder = Path(tempfile.mkdtemp(prefix="agentflow-processes-", dir=fast_folder())).resolve()
         os.execve(sys.executable, sys.orig_argv, process_machine.build(folder))
     folder = Path(os.environ[process_machine.VARIABLE])
+    logging.basicConfig(filename=folder / "harness.log")
     signal.signal(
         signal.SIGTERM, lambda *_: sys.exit("ended by a signal")
     )  # and not without ending the cluster
