@@ -243,10 +243,6 @@ class Home:
         except (OSError, msgspec.MsgspecError):
             return []
 
-    def set_module_folders(self, folders: Iterable[str]) -> None:
-        """Write `module_folders` into a home that is being restored."""
-        _replace(self.folder / "modules.json", msgspec.json.encode(list(folders)))
-
     # --- its nodes ----------------------------------------------------------------------------------------
 
     def disk_of(self, node_id: NodeId) -> Path:
