@@ -114,7 +114,8 @@ def _start(home: Home, process: MasterProcess | WorkerProcess, settings: HomeSet
         if hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) > 1:
             master.stay_awake()
         seed = settings.seed * 1_000_003 + life
-        process.start(lambda: master.add(raft, health, open_disk, seed))
+        is_empty = not home.has_values()
+        process.start(lambda: master.add(raft, health, open_disk, seed, is_store_empty=is_empty))
         return address
     offer, worker = settings.workers[process.id], process
     spec = WorkerSpec(**{name: getattr(offer, name) for name in offer.__struct_fields__})

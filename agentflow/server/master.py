@@ -6,6 +6,7 @@ import dataclasses
 import gc
 import logging
 import math
+import random
 import time
 from collections.abc import Callable
 from functools import cached_property
@@ -14,20 +15,25 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.cluster.deploy.masters import master_config, nobody
+from agentflow.cluster.explaining.histories import explained
 from agentflow.cluster.processes.operations import Change, Look, MasterSight, Sight
 from agentflow.cluster.processes.resources import free_bytes
+from agentflow.core.control.identity import BeginEra, DiskSeen, draw_era
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.plane_clock import DRIFT_SECS, WallClock
-from agentflow.core.raft import Campaign, RaftConfig, Stored, Transfer
+from agentflow.core.nodes.standing import Objection
+from agentflow.core.raft import Campaign, Message, RaftConfig, Stored, Transfer
+from agentflow.core.raft.confchange import members
 from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.errors import Refused, StorageFailed
-from agentflow.ids import NodeId
+from agentflow.errors import InvalidConfig, Refused, StorageFailed
+from agentflow.ids import Index, NodeId
 from agentflow.runtime.busy_polling import BusyPolling
+from agentflow.server.admission import Admission
 from agentflow.server.agent_relay import AgentRelay
 from agentflow.server.announcer import Announcer, roster_of
 from agentflow.server.node import NodeProcess
@@ -52,6 +58,9 @@ COLLECT_AFTER: Final = 20_000
 ANNOUNCE_SECS: Final = 0.25
 """How often it looks whether the members have changed: well before a new leader would give a worker up."""
 
+STARTING_SECS: Final = 0.01
+"""The same while it reads its log: its peers wait for its standing."""
+
 BYTES_AT_ONCE: Final = 4 << 20
 """About how many bytes of the log one answer holds."""
 
@@ -63,16 +72,30 @@ class MasterProcess(NodeProcess):
     """Masters are few, and nobody leads until they have found each other."""
     saves_members = False
     """As of `MasterConfig`; at a home all masters read the same founders."""
+    needs_all_founders = True
+    """Whether it founds a history only when every founder has answered; at a home they start together."""
     _told_at = -math.inf
     """When it said last that its disk failed."""
     _polling: BusyPolling | None = None
     _open_disk: Callable[[], Disk]
     _disk: Disk
+    _admission: Admission | None = None
+    _objection: Objection | None = None
+    _ready: tuple[NodeId, ...] = ()
+    """The voters that took part when it looked last."""
+    _noted: tuple[int, list[DiskSeen]] = (0, [])
+    """In which term it proposed which news of the members' disks."""
 
     def add(
-        self, raft: RaftConfig, health: HealthCheckConfig, open_disk: Callable[[], Disk], seed: int
+        self,
+        raft: RaftConfig,
+        health: HealthCheckConfig,
+        open_disk: Callable[[], Disk],
+        seed: int,
+        *,
+        is_store_empty: bool = True,
     ) -> None:
-        """Start the master from what its disk holds."""
+        """Start the master from what its disk holds; see `draw_era` for `is_store_empty`."""
         self._open_disk = open_disk
         gc.set_threshold(COLLECT_AFTER)
         if self.id not in raft.peers:
@@ -82,10 +105,19 @@ class MasterProcess(NodeProcess):
             config, saves_members=self.saves_members, sees_connections=True, shares_clock=False
         )
 
+        def draw(index: Index) -> BeginEra:
+            return draw_era(
+                index, time.time() - self.began, random.SystemRandom(), is_store_empty=is_store_empty
+            )
+
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
-            return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)
+            stored = stored or Stored()
+            if self.saves_members:
+                _check_members(node_id, stored, raft)
+            return Master(node_id, config, stored=stored, seed=seed, now=now, draw_era=draw)
 
         self._disk = open_disk()
+        self._admission = Admission(self.standings, self._disk, needs_all_founders=self.needs_all_founders)
         self.host.add(self.id, make, self._disk)
         self._tables = TablesWatch()
         self._keep_announcing()
@@ -99,22 +131,54 @@ class MasterProcess(NodeProcess):
         return Announcer(self.links)
 
     def _keep_announcing(self) -> None:
-        self._announce()
         self._tell_wall_clock()
-        self.driver.after(ANNOUNCE_SECS, self._keep_announcing)
+        self.review(with_progress=True)
+        is_starting = not self.standings.own.members
+        self.driver.after(STARTING_SECS if is_starting else ANNOUNCE_SECS, self._keep_announcing)
 
     def _tell_wall_clock(self) -> None:
         machine, ahead = self.machine, self.driver.wall_ahead
         if machine is not None and abs(ahead - machine.clock.wall_ahead) > DRIFT_SECS:
             self.host.ask(self.id, WallClock(ahead), nobody)
 
-    def _announce(self) -> None:
-        """Know the members that its log names, and tell its peers."""
-        machine = self.machine
-        roster = None if machine is None else roster_of(machine.raft, self.places)
-        if roster is not None:
+    def review(self, *, with_progress: bool = False) -> None:
+        """Tell its peers its standing and the members that its log names, and act on their standings."""
+        machine, admission = self.machine, self._admission
+        if machine is None or admission is None or (own := admission.review(machine, self.masters)) is None:
+            return
+        super().review()
+        self._announcer.stand(own, with_progress=with_progress)
+        if (roster := roster_of(machine.raft, self.places)) is not None:
             self._follow(roster)
             self._announcer.announce(roster)
+        if own.objection != self._objection and own.objection is not None:
+            level = logging.INFO if own.objection.cause == "waiting" else logging.ERROR
+            _log.log(level, "%s", explained(self.id, own.objection), extra={"node": self.id})
+        self._objection = own.objection
+        news = (machine.raft.term, admission.news(machine))
+        if news != self._noted:
+            self._noted = news
+            for each in news[1]:
+                self.host.ask(self.id, each, nobody)
+        self._campaign(machine)
+
+    def _campaign(self, machine: Master) -> None:
+        """Stand for election as soon as a majority is there, if nobody leads: the first by name, so that votes do not split.
+
+        A cluster that begins need not wait for a time-out then. Where somebody leads, the others say so and do not vote.
+        """
+        voters = machine.raft.conf.voters
+        ready = {name for name, standing in self.standings.accepted.items() if standing.objection is None}
+        before = self._ready
+        self._ready = there = () if self._objection else tuple(sorted({self.id, *ready} & set(voters)))
+        has_grown = not set(there) <= set(before)
+        if (
+            has_grown
+            and machine.raft.leader is None
+            and len(there) >= majority(voters)
+            and there[0] == self.id
+        ):
+            self.host.ask(self.id, Campaign(), nobody)
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
         """Take the addresses alone: a master needs the members of its own log, also while that is behind."""
@@ -132,8 +196,15 @@ class MasterProcess(NodeProcess):
     def _receive(self, sent: Record) -> None:
         if self._polling is not None:
             self._polling.heard()
-        if not self._relay.took(sent):
-            super()._receive(sent)
+        machine, admission, message = self.machine, self._admission, sent.payload
+        if machine is None or admission is None:
+            return
+        if machine.plane.identity is not self.standings.own.identity:
+            self.review()  # the sender may be of a history that has just ended
+        if self._is_refused(sent.source):
+            return
+        if admission.admits(machine, message) if type(message) is Message else not self._relay.took(sent):
+            self.host.deliver(sent)
 
     @property
     def machine(self) -> Master | None:
@@ -143,23 +214,12 @@ class MasterProcess(NodeProcess):
         return found
 
     def met(self, peer: Peer, is_here: bool) -> None:
-        """Stand for election as soon as a majority is there, if nobody leads: the first by name, so that votes do not split.
-
-        A cluster that begins need not wait for a time-out then. Where somebody leads, the others say so and do not vote.
-        """
-        if is_here:
-            self._announce()
-        else:
+        """Greet a peer with this master's standing, or take note that it has gone."""
+        if not is_here:
             self._announcer.lost(peer.id)
             self._relay.lost(peer.id)
             self._miss(peer.id)
-        machine = self.machine if is_here else None
-        if machine is None or machine.raft.leader is not None:
-            return
-        voters = machine.raft.conf.voters
-        there = sorted({self.id, *(each.id for each in self.links.peers())} & set(voters))
-        if len(there) >= majority(voters) and there[0] == self.id:
-            self.host.ask(self.id, Campaign(), nobody)
+        self.review()
 
     def _miss(self, *gone: NodeId) -> None:
         """Let the master know which workers have no connection, if it leads."""
@@ -224,7 +284,7 @@ class MasterProcess(NodeProcess):
         machine = self.machine
         if machine is None:
             return sight
-        self._announce()  # before the answer, which may name a new member
+        self.review()  # before the answer, which may name a new member
         raft, lead = machine.raft, machine.lead
         log = raft.log
         follows = log.base <= asked.last <= log.last and log.term(asked.last) == asked.last_term
@@ -248,4 +308,17 @@ class MasterProcess(NodeProcess):
                 reads_asks=True,
                 tables_ahead=machine.clock.ahead + machine.clock.step(machine.plane, is_applied=True),
             ),
+        )
+
+
+def _check_members(name: NodeId, stored: Stored, raft: RaftConfig) -> None:
+    """Compare the members that the options name with those of the disk, which count."""
+    kept, vote = members(stored.snapshot.conf), stored.hard_state.vote
+    if kept and set(kept) != {*raft.peers} and not raft.join:
+        _log.warning("%s goes by the members on its disk (%s), not by --peers", name, ", ".join(kept))
+    # A disk of an older release may not name its members, but its vote names one.
+    elif not kept and vote not in (None, name, *raft.peers):
+        raise InvalidConfig(
+            f"the disk of {name} belongs to a cluster with the master {vote}, which --peers does not name; name all masters",
+            field="peers",
         )

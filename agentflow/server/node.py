@@ -11,7 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -34,6 +34,7 @@ from agentflow.cluster.processes.operations import (
 )
 from agentflow.cluster.processes.resources import is_out_of_files
 from agentflow.core.nodes.master import Master
+from agentflow.core.nodes.standing import Objection, Standing, Standings
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, Refused
@@ -50,7 +51,8 @@ from agentflow.runtime.wait import Notice, wait_until
 from agentflow.server.packed_trace import PackedTrace
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
-from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster
+from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Reason, Role, Roster
+from agentflow.transport.tcp.peer import process_of
 
 if TYPE_CHECKING:
     from agentflow.web_server import WebServer
@@ -58,6 +60,14 @@ if TYPE_CHECKING:
 __all__ = ["NodeProcess"]
 
 _log = logging.getLogger("agentflow")
+
+_REASONS: Final = {
+    "other_history": Reason.OTHER_HISTORY,
+    "lost_disk": Reason.LOST_DISK,
+    "other_founders": Reason.OTHER_FOUNDERS,
+    "other_objects": Reason.OTHER_OBJECTS,
+}
+"""How an objection to a peer is counted."""
 
 
 class NodeProcess:
@@ -92,11 +102,15 @@ class NodeProcess:
         address_of: Callable[[NodeId], Address | None] | None = None,
     ) -> None:
         self.id = node_id
+        self.began = began
         self.masters = tuple(masters)
         self.places = {name: place for name, place in masters.items() if place is not None}
         """Where masters listen."""
         self._given = frozenset(self.places)
         self.members = Members()
+        self.standings = Standings()
+        self._counted: dict[NodeId, Objection] = {}
+        """The refused peers that were counted and logged."""
         self.ended = Notice()
         self.reason = ""
         """Why it ended; empty if it was told to."""
@@ -120,6 +134,7 @@ class NodeProcess:
             address_of=address_of or self.places.get,
             changed=self._changed,
             hear_roster=self._hear_roster,
+            hear_standing=self._hear_standing,
             limits=self.limits,
             turns=self.driver,
         )
@@ -136,13 +151,17 @@ class NodeProcess:
         """
         self.driver.call(add)
         wait_until(None, lambda: self.ended.is_set() or self.host.state(self.id) != "starting", None)
+        self.connect()
 
-        def connect() -> None:
+    def connect(self) -> None:
+        """Connect to the masters, and stay connected."""
+
+        def keep() -> None:
             for master in self.masters:
                 if master != self.id:
                     self.links.keep(master)
 
-        self.driver.call(connect)
+        self.driver.call(keep)
 
     def show(self, listen: str) -> str:
         """Serve the node's pages at `PORT` or `HOST:PORT`; return their URL."""
@@ -199,7 +218,25 @@ class NodeProcess:
     # --- what comes in --------------------------------------------------------------------------------------
 
     def _receive(self, sent: Record) -> None:
-        self.host.deliver(sent)
+        if self.id in self.host.seats and not self._is_refused(sent.source):
+            self.host.deliver(sent)
+
+    def _is_refused(self, source: NodeId) -> bool:
+        refused = self.standings.refused
+        return bool(refused) and process_of(source) in refused
+
+    def _hear_standing(self, peer: Peer, standing: Standing) -> None:
+        self.standings.hear(peer.id, standing, is_master=peer.role is Role.MASTER)
+        self.review()
+
+    def review(self) -> None:
+        """Act on the standings: count and log the peers that are newly refused."""
+        refused = self.standings.refused
+        for name, objection in refused.items():
+            counted = self._counted.get(name)
+            if (counted is None or counted.cause != objection.cause) and objection.cause in _REASONS:
+                self.links.refused.add(_REASONS[objection.cause], peer=name, detail=objection.text)
+        self._counted = dict(refused)
 
     def _stopped(self, seat: Seat) -> None:
         """End with the node: a process without its node would only seem to live."""
@@ -246,7 +283,7 @@ class NodeProcess:
             self.host.note_wires()
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
-        if master in self.masters:
+        if master in self.masters and not self._is_refused(master):
             self._note_places(roster)
             self._follow(roster)
 
@@ -284,6 +321,8 @@ class NodeProcess:
         elif not is_here and peer.role is not Role.CLIENT and not self.ended.is_set():
             self._missing.add(peer.id)
             _log.warning("%s lost the connection to %s", self.id, peer.id, extra=facts)
+        if not is_here:
+            self.standings.lose(peer.id)
         self.met(peer, is_here)
 
     def met(self, peer: Peer, is_here: bool) -> None:

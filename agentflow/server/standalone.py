@@ -21,12 +21,15 @@ from typing import Any, Final, NoReturn
 from agentflow.cluster.deploy.worker_spec import WorkerSpec
 from agentflow.cluster.processes.operations import Introduction
 from agentflow.cluster.processes.usual_settings import HEALTH, raft_config
+from agentflow.cluster.processes.value_places import checked_url, mark_place, open_place
 from agentflow.cluster.processes.values import ADDRESS, OBJECTS
 from agentflow.cluster.work.locks import ClusterLocks
-from agentflow.cluster.work.shared_values import remote_values
+from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import RaftConfig
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.ids import NodeId
+from agentflow.objects.remote_files import RemoteFiles
+from agentflow.runtime.wait import wait_until
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
 from agentflow.server.task_programs import ending_programs
@@ -48,6 +51,9 @@ TRACE_LIMIT: Final = 100_000
 CONTACT_SECS: Final = 5.0
 """How long a worker that begins looks for a master."""
 
+LEADER_SECS: Final = 5.0
+"""How long a worker waits for a leader before it says that it is up; it registers only once there is one."""
+
 LOCK_TTL_SECS: Final = 10.0
 """How long a lock outlives its holder."""
 
@@ -66,6 +72,7 @@ class _Master(MasterProcess):
 
     raft: RaftConfig
     saves_members = True
+    needs_all_founders = False
 
     def introduce(self) -> Introduction:
         """Tell where the masters listen, and by which settings they go."""
@@ -85,6 +92,22 @@ class _Worker(WorkerProcess):
         """Wait until a master lets this worker in, and go on to ask who listens at these addresses."""
         self._loops.run(let_in(self.links, CONTACT_SECS))
         self._search = self.driver.call(lambda: asyncio.ensure_future(self._ask_again(places)))
+
+    def await_history(self, timeout_s: float | None) -> bool:
+        """Wait until a master with a leader has said which history this is, or the worker ends; False if time ran out."""
+        return wait_until(None, lambda: self.standings.is_bound or self.ended.is_set(), timeout_s)
+
+    def open_values(self, url: str) -> RemoteFiles:
+        """Open the history's values. If they are elsewhere, tell the masters why this worker stays out, and raise."""
+        standing = self.standings.newest
+        try:
+            values = open_place(url, standing)
+        except InvalidConfig as error:
+            refused = Standing(objection=Objection("other_objects", f"was refused: {error}"))
+            self.driver.call(lambda: [self.links.send_standing(each, refused) for each in self.masters])
+            raise
+        mark_place(values, standing)
+        return values
 
     async def _ask_again(self, places: set[Address]) -> None:
         while places:
@@ -216,7 +239,7 @@ def run_worker(
     """
     credentials = credentials_for(tls, Role.WORKER, name)
     began = began_at(credentials.cluster)
-    values = remote_values(objects)
+    url = checked_url(objects)
     if locks is not None:
         ClusterLocks(locks)  # a database that cannot work is refused now, not at the first lock
     # The first process of a container gets no signal that it does not ask for.
@@ -233,9 +256,23 @@ def run_worker(
         life = int(10 * (time.time() - began))
         host, port = _listen(worker, listen or (here, 0))
         # Whoever connects to the cluster reads there where its workers and its values are.
-        told = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: values.url}
+        told = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: url}
         offer = dataclasses.replace(spec, attributes={**spec.attributes, **told})
-        worker.start(
+        worker.connect()
+        worker.look_for(set(masters) - set(found.values()))
+
+        def announce() -> None:
+            ready(f"{name} works for {', '.join(found)}")
+            _tell_pages(name, pages, ready)
+
+        has_leader = worker.await_history(LEADER_SECS)
+        if not has_leader:
+            announce()
+            worker.await_history(None)
+        if worker.ended.is_set():
+            return
+        values = worker.open_values(url)
+        worker.driver.call(
             lambda: worker.add(
                 offer,
                 HEALTH,
@@ -246,9 +283,8 @@ def run_worker(
                 max_result_bytes=None,
             )
         )
-        worker.look_for(set(masters) - set(found.values()))
-        ready(f"{name} works for {', '.join(found)}")
-        _tell_pages(name, pages, ready)
+        if has_leader:
+            announce()
 
     with ending_programs():
         return run_until_ended(worker, begin)

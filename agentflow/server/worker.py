@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import msgspec
@@ -20,6 +21,7 @@ from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.server.node import NodeProcess
 from agentflow.server.work import worker_launcher
+from agentflow.transport.tcp import Peer, Role
 
 __all__ = ["WorkerProcess"]
 
@@ -74,8 +76,8 @@ class WorkerProcess(NodeProcess):
 
     @property
     def machine(self) -> Worker | None:
-        """The worker's machine; None if it failed."""
-        found = self.host.machine(self.id)
+        """The worker's machine; None until it is started, and if it failed."""
+        found = self.host.machine(self.id) if self.id in self.host.seats else None
         assert found is None or isinstance(found, Worker)
         return found
 
@@ -91,9 +93,22 @@ class WorkerProcess(NodeProcess):
         if self.machine is not None:
             self.machine.masters = self.masters
 
+    def met(self, peer: Peer, is_here: bool) -> None:
+        """Tell a master which history this worker has served."""
+        if is_here and peer.role is Role.MASTER:
+            self.links.send_standing(peer.id, self.standings.position)
+
+    def review(self) -> None:
+        """End if the masters go on with another history: the worker's tasks, caches and term are of the former one."""
+        super().review()
+        if why := self.standings.superseded(time.monotonic()):
+            self.has_failed = True
+            self.end(f"{why}. Start {self.id} again to let it work for that history")
+
     def tend(self) -> None:
         """Look after the node, and unmap the values that were deleted."""
         super().tend()
+        self.review()
         if isinstance(self._objects, SharedFiles):
             self._objects.forget_deleted()
 

@@ -28,8 +28,8 @@ from agentflow.storage.base import check_stored, check_write, damaged, failed, p
 from agentflow.storage.database_lock import connect_exclusively
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
-_VERSION = 2
-"""Format 2 has the tables of format 1. Its log holds commands that older releases would replay to other placements."""
+_VERSION = 3
+"""All formats have the same tables. Older releases would replay a log of format 2 to other placements, and cannot read the identity in 3."""
 
 _SCHEMA = (
     "CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID",

@@ -10,6 +10,7 @@ import msgspec
 from agentflow.cluster.deploy.deployment import Deployment
 from agentflow.cluster.tables.elections import Reign, reigns_of
 from agentflow.core.control.plane import Plane
+from agentflow.core.nodes.standing import Objection
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.ids import AttemptId, NodeId, RunId
 
@@ -81,6 +82,8 @@ class Situation(msgspec.Struct, frozen=True):
         The locks that the explained task needs, and who holds them.
     expiring : mapping
         The nodes whose certificates expire soon, each with the Unix time of that.
+    objections : mapping
+        The nodes that take no part because of their history, disk or place for values.
     machines : Machines
         The state of nodes that are processes.
     checked, unchecked : tuple of str
@@ -100,6 +103,7 @@ class Situation(msgspec.Struct, frozen=True):
     waits: Mapping[AttemptId, tuple[RunId, bool]] = {}
     leases: Mapping[str, LockInfo] = {}
     expiring: Mapping[NodeId, float] = {}
+    objections: Mapping[NodeId, Objection] = {}
     machines: Machines = Machines()
     checked: tuple[str, ...] = ()
     unchecked: tuple[str, ...] = ()

@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from agentflow.cluster.work.shared_values import remote_values
+from agentflow.cluster.processes.value_places import checked_url, mark_place, open_place
+from agentflow.core.nodes.standing import Standing
 from agentflow.errors import Refused
 from agentflow.ids import NodeId
-from agentflow.objects import Key, ObjectStore, StoreStats
+from agentflow.objects import Key, StoreStats
 from agentflow.objects.base import is_intact
 from agentflow.objects.lending import Kept
+from agentflow.objects.remote_files import RemoteFiles
 
 __all__ = ["AnnouncedValues"]
 
@@ -25,37 +27,51 @@ class AnnouncedValues:
     ----------
     announced : callable
         Gives the URL that each worker has told.
+    standing : callable
+        Gives the standing of the cluster's history, which names its folder.
     url : str, optional
         The place, if it is known already.
     """
 
-    def __init__(self, announced: Callable[[], Mapping[NodeId, str]], url: str | None) -> None:
+    def __init__(
+        self, announced: Callable[[], Mapping[NodeId, str]], standing: Callable[[], Standing], url: str | None
+    ) -> None:
         self._announced = announced
-        self._store: ObjectStore | None = None if url is None else remote_values(url)
+        self._standing = standing
+        self._url = None if url is None else checked_url(url)
+        self._store: RemoteFiles | None = None
+        self._is_marked = False
 
     def __repr__(self) -> str:
         return f"<AnnouncedValues {self._store}>"
 
-    def _found(self) -> ObjectStore:
+    def _found(self) -> RemoteFiles:
         if self._store is None:
-            told = self._announced()
-            if not told:
-                raise Refused(
-                    "no worker has registered yet, and they tell where values are kept; start one with `agentflow worker`, "
-                    "or pass objects= to af.connect"
-                )
-            if len(set(told.values())) > 1:
-                places = ", ".join(f"{worker}: {url}" for worker, url in sorted(told.items()))
-                raise Refused(
-                    f"the workers keep values in different places ({places}), so none could read another's; start all with "
-                    "the same --objects"
-                )
-            self._store = remote_values(next(iter(told.values())), waits=True)
+            self._store = open_place(self._url or self._workers_url(), self._standing())
         return self._store
+
+    def _workers_url(self) -> str:
+        told = self._announced()
+        if not told:
+            raise Refused(
+                "no worker has registered yet, and they tell where values are kept; start one with `agentflow worker`, "
+                "or pass objects= to af.connect"
+            )
+        if len(set(told.values())) > 1:
+            places = ", ".join(f"{worker}: {url}" for worker, url in sorted(told.items()))
+            raise Refused(
+                f"the workers keep values in different places ({places}), so none could read another's; start all with "
+                "the same --objects"
+            )
+        return next(iter(told.values()))
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return its size in bytes."""
-        return self._found().put(key, value, size)
+        store = self._found()
+        if not self._is_marked:
+            mark_place(store, self._standing())
+            self._is_marked = True
+        return store.put(key, value, size)
 
     def get(self, key: Key) -> Any:
         """Return the value; raise `ObjectLost` if it is not there."""
@@ -82,4 +98,4 @@ class AnnouncedValues:
 
     def stats(self) -> StoreStats:
         """Return counts and sizes; none while no worker has told where values are."""
-        return StoreStats() if self._store is None else self._store.stats()
+        return StoreStats() if self._store is None and self._url is None else self._found().stats()

@@ -29,9 +29,10 @@ from agentflow.cluster.processes.values import OBJECTS
 from agentflow.cluster.run_retention import KEPT_RUNS
 from agentflow.cluster.work.locks import ClusterLocks, UnsharedLocks
 from agentflow.core.control.commands import RemoveWorker
+from agentflow.core.nodes.standing import Standing
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.errors import Refused, TimedOut
+from agentflow.errors import NoQuorum, Refused, TimedOut
 from agentflow.ids import NodeId
 from agentflow.paths import path_of
 from agentflow.runtime.loops import LoopThread
@@ -203,7 +204,7 @@ class ConnectedCluster(ProcessCluster):
             began=began_at(credentials.cluster),
             raft=self._raft,
             health=self._health,
-            values=AnnouncedValues(self._announced, objects),
+            values=AnnouncedValues(self._announced, self._standing, objects),
             locks=shared,
             max_result_bytes=None,
             keep_bytes=keep_bytes,
@@ -236,7 +237,7 @@ class ConnectedCluster(ProcessCluster):
         return ConnectedDeployment(host, self._fleet, self._merged, raft=self._raft, health=self._health)
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
-        if master in self._fleet.masters:
+        if master in self._fleet.masters and not self._history.refuses(master):
             self._deployment.follow_masters(roster)
 
     def _announced(self) -> dict[NodeId, str]:
@@ -253,6 +254,17 @@ class ConnectedCluster(ProcessCluster):
         if not self._loops.here:
             self.wait(None, lambda: bool(self.read(look)), FIRST_WORKER_SECS)
         return self.read(look)
+
+    def _standing(self) -> Standing:
+        """Return what the masters say of their history, once they have one."""
+        standings = self._history.standings
+        if not self._loops.here:
+            self.wait(None, lambda: standings.is_bound or standings.newest.has_runs, ELECTION_SECS)
+        if standings.newest.identity is None and not standings.newest.has_runs:
+            raise NoQuorum(
+                f"{self.called} has had no leader yet, so it has no place for values; nothing was stored"
+            )
+        return standings.newest
 
     def _open_again(self) -> None:
         """Wait until a master leads."""

@@ -24,8 +24,8 @@ from agentflow.portable_files import locked, make_folder, retry_in_use, sync_fil
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
-FORMAT: Final = 2
-"""The format of `cluster.json` and of the folder. Format 1 differs only in the format of the masters' disks."""
+FORMAT: Final = 3
+"""The format of `cluster.json` and of the folder. Formats 1 and 2 differ only in the format of the masters' disks."""
 
 
 SETTINGS: Final = "cluster.json"
@@ -187,7 +187,7 @@ class Home:
         settings = self.settings()
         if settings.format < FORMAT and any(map(self.is_alive, (*settings.masters, *settings.workers))):
             raise InvalidConfig(
-                f"the processes at {self.folder} run an older release of agentflow, which places tasks by other rules; "
+                f"the processes at {self.folder} run an older release of agentflow, which this one cannot talk to; "
                 f"end them with `agentflow stop {self.folder}` and open it again. Its runs and values stay",
                 field="home",
             )
@@ -235,6 +235,10 @@ class Home:
         """Let no other process change the home meanwhile."""
         with locked(self.folder / "cluster.lock"):
             yield
+
+    def has_values(self) -> bool:
+        """Whether anything was ever stored in the folder of the values."""
+        return any((self.folder / "values").glob("*"))
 
     def module_folders(self) -> list[str]:
         """Return the folders from which runs of earlier releases import modules; later runs name their own."""

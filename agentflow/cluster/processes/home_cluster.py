@@ -36,8 +36,9 @@ from agentflow.cluster.work.compile import CallTable
 from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.cluster.work.run_code import CodeRecorder
 from agentflow.core.raft import RaftConfig
+from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.errors import Closed, InvalidConfig, TimedOut
+from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
 from agentflow.late_annotations import signature_of
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.certificates import Role
@@ -186,7 +187,7 @@ class HomeCluster(ProcessCluster):
         return cls
 
     def _goes_on(self) -> bool:
-        return not self._closed and not self.read(lambda: self._fleet.is_gone)
+        return super()._goes_on() and not self._fleet.is_gone
 
     def _change(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Store other settings. Nodes read them when they start, so end those that run, unless that would interrupt a run."""
@@ -283,6 +284,8 @@ class HomeCluster(ProcessCluster):
         """Wait for a leader; where masters live that cannot elect one, whoever opens the cluster may mend that."""
         limit = time.monotonic() + patience_s
         while self.leader is None:
+            if not self._looks_on:
+                self.read(self._check_disks)
             if time.monotonic() > limit or (
                 patience_s == START_SECS and self.read(self._fleet.has_failed_to_start)
             ):
@@ -292,6 +295,18 @@ class HomeCluster(ProcessCluster):
                     f"no leader was elected; {self.diagnose()} The nodes' logs are in {self.home.folder}/nodes"
                 )
             time.sleep(0.01)
+
+    def _check_disks(self) -> None:
+        """Refuse a home in which too few masters have their own disks to elect a leader."""
+        standings, masters = self._history.standings, self._fleet.settings.masters
+        lost = {name: each.text for name, each in standings.refused.items() if each.cause == "lost_disk"}
+        if len(set(masters) - lost.keys()) < majority(masters):
+            facts = "; ".join(f"{name} {text}" for name, text in sorted(lost.items()))
+            raise Refused(
+                f"{self.home.folder} cannot elect a leader: {facts}. Nothing was changed. End its processes with "
+                f"`agentflow stop {self.home.folder}`. Then put the masters' own disks back, go on from the newest one with "
+                "`agentflow recover`, or restore a backup"
+            )
 
 
 class Onlooker(HomeCluster):

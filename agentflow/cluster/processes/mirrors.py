@@ -184,6 +184,11 @@ class Mirrors:
         """Show a node no more: its process has ended, or another one begins."""
         self._seen.pop(node_id, None)
 
+    def forget_all(self) -> None:
+        """Begin again with empty tables: what was read is of another history."""
+        self._seen.clear()
+        self.replica = PlaneReplica()
+
     # --- asking ---------------------------------------------------------------------------------------------
 
     async def refresh(self, nodes: tuple[NodeId, ...]) -> None:

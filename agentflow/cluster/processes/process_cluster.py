@@ -22,6 +22,7 @@ from agentflow.cluster.explaining import Machines, Situation
 from agentflow.cluster.handles import WorkerHandle
 from agentflow.cluster.processes.agent_bus import ProcessBus
 from agentflow.cluster.processes.fleet import ProcessFleet
+from agentflow.cluster.processes.followed_history import FollowedHistory
 from agentflow.cluster.processes.merged_trace import MergedTrace
 from agentflow.cluster.processes.mirrors import Mirrors
 from agentflow.cluster.processes.process_deployment import ProcessDeployment
@@ -38,8 +39,9 @@ from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.cluster.work_here import WorkHere
 from agentflow.core.control.commands import ClientCommand
 from agentflow.core.raft import RaftConfig
+from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.errors import InvalidConfig, Refused, Unpicklable
+from agentflow.errors import Closed, InvalidConfig, Refused, Unpicklable
 from agentflow.executors.pickling import can_travel, has_bytecode
 from agentflow.forks import Birthplace
 from agentflow.ids import NodeId, RunId
@@ -49,7 +51,7 @@ from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import wait_until
 from agentflow.transport.network import Network
-from agentflow.transport.tcp import Address, Credentials, Limits, Links, Roster, Tally
+from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster, Tally
 from agentflow.versions import versions_here
 
 if TYPE_CHECKING:
@@ -134,16 +136,18 @@ class ProcessCluster(SharedRuns):
             links = self._links = Links(
                 credentials,
                 self._process,
-                receive=bus.hear,
+                receive=self._hear,
                 serve=bus.serve,
-                changed=bus.changed,
+                changed=self._changed,
                 hear_roster=self._hear_roster,
+                hear_standing=lambda peer, standing: self._history.hear(peer, standing),
                 address_of=lambda node: address_of(node) or bus.address_of(node),
                 limits=Limits(retry_s=RETRY_SECS),
                 turns=driver,
             )
             bus.connect(links, self._merged)
             self._mirrors = Mirrors(links, self._merged, master_config(raft, health), lambda: driver.now)
+            self._history = FollowedHistory(self._mirrors.forget, self._mirrors.forget_all)
             self._deployment = self._deploy(host)
             self._wires = SharedWires(wires, self._process, self._fleet, self._called_here)
             for node in self._fleet.nodes:
@@ -156,6 +160,19 @@ class ProcessCluster(SharedRuns):
     def _deploy(self, host: ProcessHost) -> ProcessDeployment:
         """Make the fleet, and what reads and changes the nodes."""
         raise NotImplementedError
+
+    def _hear(self, sent: Record) -> None:
+        if not self._history.refuses(sent.source):
+            self._bus.hear(sent)
+
+    def _changed(self, peer: Peer, is_here: bool) -> None:
+        """Tell a master, before anything else, which history this client has seen."""
+        standings = self._history.standings
+        if not is_here:
+            standings.lose(peer.id)
+        elif peer.role is Role.MASTER:
+            self._links.send_standing(peer.id, standings.position)
+        self._bus.changed(peer, is_here)
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
         """Take a master's word on who the masters are; at a home the folder says it."""
@@ -187,7 +204,17 @@ class ProcessCluster(SharedRuns):
     async def _refresh(self) -> None:
         """Bring the mirrors up to date, and the merged trace with them."""
         there = tuple(node for node in self._fleet.nodes if self._fleet.state(node) in ("up", "starting"))
-        connected = {peer.id for peer in self._links.peers()}
+        self._history.review()
+        if self._history.superseded:
+            for run in list(self._runs.values()):
+                run._end()
+        # A master that has not said its standing yet may be of another history.
+        connected = {
+            peer.id
+            for peer in self._links.peers()
+            if (peer.role is not Role.MASTER or peer.id in self._history.standings.masters)
+            and not self._history.refuses(peer.id)
+        }
         host = self._deployment.host
         news = host.trace.since(self._told_records)
         self._told_records = host.trace.next
@@ -256,6 +283,11 @@ class ProcessCluster(SharedRuns):
             queued={attempt for sight in sights.values() for attempt in sight.queued},
             waits={attempt: run for sight in sights.values() for attempt, run in sight.waits.items()},
             expiring=self._expiring(),
+            closed=f"{self._superseded()}." if self._history.superseded else scene.closed,
+            objections=self._history.objections(
+                (tally for tallies in self.refusals().values() for tally in tallies),
+                lambda node: node not in self._fleet.nodes or self._fleet.state(node) != "up",
+            ),
             machines=self._machines(),
             checked=(
                 "the answers of the nodes",
@@ -309,6 +341,21 @@ class ProcessCluster(SharedRuns):
 
         self.wait(None, lambda: not self.read(is_run), 2.0)
         return self.read(left)
+
+    def _goes_on(self) -> bool:
+        return not self._closed and not self.read(lambda: self._history.superseded)
+
+    def _check_open(self) -> None:
+        super()._check_open()
+        if self._history.superseded:
+            raise Closed(self._superseded())
+
+    def _superseded(self) -> str:
+        return (
+            f"the masters of {self.called} were wiped or restored since this program connected: "
+            f"{self._history.superseded}. Its runs may be gone or have other ids; "
+            f"{self._reopening or 'af.connect(...)'} opens what is there now"
+        )
 
     # --- what is done to it ---------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from agentflow.cluster.tables import schemas
 from agentflow.core.control.command_words import in_words
 from agentflow.core.control.commands import AttemptState, ClientOp, RegisterWorker, Report, WorkerLost, decode
+from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
@@ -261,6 +262,8 @@ def describe(entry: Entry) -> tuple[str, str]:
             parts[in_words(op.command)] += 1
         elif isinstance(op, RegisterWorker | WorkerLost):
             parts[f"{op.__struct_config__.tag} {op.worker}"] += 1
+        elif isinstance(op, BeginEra | DiskSeen):
+            parts["an era begins" if isinstance(op, BeginEra) else f"disk of {op.master}"] += 1
     return "batch", ", ".join(
         f"{name} ×{count}" if count > 1 else name for name, count in parts.items()
     ) or "time"

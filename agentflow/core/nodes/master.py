@@ -7,6 +7,7 @@ leader that has applied an entry of its own term tells it.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -19,6 +20,7 @@ from agentflow.core.control.commands import (
     Report,
     WorkerLost,
 )
+from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.machine import (
@@ -73,7 +75,7 @@ from agentflow.core.raft import (
     UnreachableReported,
 )
 from agentflow.errors import Refused
-from agentflow.ids import NodeId
+from agentflow.ids import Index, NodeId
 
 
 class MasterConfig(msgspec.Struct, frozen=True):
@@ -94,8 +96,8 @@ class MasterConfig(msgspec.Struct, frozen=True):
     patience : float
         Seconds for which a follower may leave committed commands unapplied while more come; see `backlog.py`.
     saves_members : bool
-        Whether the plane is saved at the first change of the members, and the log's first entry dropped. The log holds only
-        changes: where masters may be told different founders, each must begin from a snapshot, which names the members.
+        Whether the plane is saved as soon as it has an identity or the members change, and the log's first entry dropped. The
+        log holds only changes: where masters may be told different founders, each must begin from a snapshot, which names them.
     sees_connections : bool
         Whether the master is told of each worker whose connection has ended, and so can tell silence from death.
     shares_clock : bool
@@ -128,10 +130,19 @@ class Master:
         Seed of its election time-outs.
     now : float
         The instant it comes to life.
+    draw_era : callable, optional
+        Makes the op with which it begins to lead, for an index of the log. Without it the history has no identity.
     """
 
     def __init__(
-        self, node_id: NodeId, config: MasterConfig, *, stored: Stored, seed: int, now: float
+        self,
+        node_id: NodeId,
+        config: MasterConfig,
+        *,
+        stored: Stored,
+        seed: int,
+        now: float,
+        draw_era: Callable[[Index], BeginEra] | None = None,
     ) -> None:
         self.id = node_id
         self.config = config
@@ -146,6 +157,7 @@ class Master:
         self._check_at = math.inf
         self._effects: list[Effect] = []
         self._reads = KeyReads()
+        self._draw_era = draw_era
 
     # --- the doors ----------------------------------------------------------------------------------------
 
@@ -221,6 +233,9 @@ class Master:
                     self._check_at = self._now
             elif isinstance(request, WallClock):
                 self.clock.wall_ahead = request.ahead
+            elif isinstance(request, DiskSeen):
+                if self.lead is not None:
+                    self._proposals.waiting.append(request)
             elif isinstance(request, ConfigChange):
                 self.raft.handle(ProposeConfig(request), self._now)
             else:
@@ -254,7 +269,7 @@ class Master:
                 self._commands.pop(op.client, op.number)
                 denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(flaw)}")
                 self._effects.append(Send(op.client, tell(op.number, denied)))
-            else:
+            elif not isinstance(op, BeginEra | DiskSeen):
                 self._effects.append(Note("unfit", (op.worker, type(op).__name__)))
 
     def _perform(self, ready: Any) -> None:
@@ -294,12 +309,16 @@ class Master:
         return plane
 
     def _compact(self, entries: tuple[Entry, ...]) -> None:
-        """Save the plane, and drop the log behind it, when that has grown long or the members first change."""
+        """Save the plane, and drop the log behind it, when that has grown long or no snapshot names the members yet."""
         since, after, last = self.compaction, self.config.compact_after, entries[-1].index
         since.add(entries)
         if since.is_due(after):
             keep = since.keep(after)
-        elif self.config.saves_members and not self.raft.log.base and any(entry.kind for entry in entries):
+        elif (
+            self.config.saves_members
+            and not self.raft.log.base
+            and (self.plane.identity or any(entry.kind for entry in entries))
+        ):
             keep = last - 1
         else:
             return
@@ -363,6 +382,10 @@ class Master:
             self.catch_up()
             self.lead = Leadership(self.raft.term)
             self._check_at = self._now
+            if self._draw_era is not None:
+                # At once, so that no attempt is numbered in this term before it.
+                self._proposals.waiting.append(self._draw_era(self.raft.last_index + 1))
+                self._propose()
             return
         self.lead = None
         self.clock.resign()

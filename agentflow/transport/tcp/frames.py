@@ -31,6 +31,7 @@ class Kind(IntEnum):
     FAILED = 7
     PING = 8
     ROSTER = 9
+    STANDING = 10
 
 
 class BadFrame(Refused):

@@ -8,10 +8,11 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
+from agentflow.core.nodes.standing import Standing
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.ids import NodeId
@@ -31,6 +32,8 @@ from agentflow.transport.tcp.wire import Letter, Roster
 __all__ = ["Links"]
 
 _log = logging.getLogger("agentflow")
+
+_T = TypeVar("_T")
 
 
 class Links:
@@ -55,6 +58,8 @@ class Links:
         Is told of each peer that came (True) or went (False).
     hear_roster : callable, optional
         Gets the name of a master, and what it says of who the masters are.
+    hear_standing : callable, optional
+        Gets a peer, and what it says of its history.
     limits : Limits, optional
         How much others may take.
     rng : Random, optional
@@ -78,6 +83,7 @@ class Links:
         address_of: Callable[[NodeId], Address | None] = lambda peer: None,
         changed: Callable[[Peer, bool], None] = lambda peer, here: None,
         hear_roster: Callable[[NodeId, Roster], None] = lambda master, roster: None,
+        hear_standing: Callable[[Peer, Standing], None] = lambda peer, standing: None,
         limits: Limits | None = None,
         rng: random.Random | None = None,
         turns: Turns | None = None,
@@ -96,6 +102,7 @@ class Links:
         """Who was refused, why and how often."""
         self._receive = receive
         self._hear_roster = hear_roster
+        self._hear_standing = hear_standing
         self._frame_bytes = limits.frame_bytes_of(identity.role)
         self._codec = MessageCodec()
         self._hears = {role: sayings(role, identity.role) for role in Role}
@@ -188,6 +195,11 @@ class Links:
         link = self._connected.get(peer)
         return link is not None and link.send(frame(Kind.ROSTER, self._write(roster)))
 
+    def send_standing(self, peer: NodeId, standing: Standing) -> bool:
+        """Tell a peer which history this process belongs to; False if it was surely not sent."""
+        link = self._connected.get(peer)
+        return link is not None and link.send(frame(Kind.STANDING, self._write(standing)))
+
     async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes:
         """Ask a connected peer and return its answer.
 
@@ -219,19 +231,17 @@ class Links:
             self._requests.heard(link, kind, body)
         elif kind == Kind.ROSTER:
             self._read_roster(link, peer, body)
+        elif kind == Kind.STANDING:
+            if (standing := _decoded(link, body, Standing)) is not None:
+                self._hear_standing(peer, standing)
         elif kind != Kind.PING:
             link.refuse(Reason.BAD_FRAME, f"a frame of kind {kind}")
 
     def _read_roster(self, link: Link, peer: Peer, body: bytes) -> None:
         if peer.role is not Role.MASTER:
             link.refuse(Reason.NOT_PERMITTED, "a roster")
-            return
-        try:
-            roster = msgspec.msgpack.decode(body, type=Roster)
-        except (msgspec.DecodeError, RecursionError) as error:
-            link.refuse(Reason.UNREADABLE, str(error))
-            return
-        self._hear_roster(peer.id, roster)
+        elif (roster := _decoded(link, body, Roster)) is not None:
+            self._hear_roster(peer.id, roster)
 
     def _deliver(self, link: Link, peer: Peer, body: bytes) -> None:
         try:
@@ -269,6 +279,15 @@ class Links:
         return (not letter.source or peer.role is Role.CLIENT or (passed_on and "/" in letter.source)) and (
             not letter.destination or self.me.role is Role.CLIENT or (passed_on and "/" in letter.destination)
         )
+
+
+def _decoded(link: Link, body: bytes, kind: type[_T]) -> _T | None:
+    """Return what a frame holds; end the link if it cannot be read."""
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.DecodeError, RecursionError) as error:
+        link.refuse(Reason.UNREADABLE, str(error))
+        return None
 
 
 def _type_of(payload: Any) -> str:

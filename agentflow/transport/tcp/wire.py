@@ -14,7 +14,7 @@ from agentflow.transport.tcp.peer import Address
 
 __all__ = ["PROTOCOL", "Failure", "Hello", "Letter", "Roster", "Version"]
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 """The version of this protocol; both ends must have the same.
 
 It also covers the rules by which tasks are placed. Masters and clients derive placements from the log, and would

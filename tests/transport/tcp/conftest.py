@@ -167,7 +167,7 @@ class Stranger:
         """Read until the connection closes and return the reason given. A master first sends its roster to admitted peers."""
         reasons = []
         while (heard := await self.hear()) is not None:
-            assert heard[0] in (Kind.ROSTER, Kind.GOODBYE)
+            assert heard[0] in (Kind.STANDING, Kind.ROSTER, Kind.GOODBYE)
             if heard[0] == Kind.GOODBYE:
                 reasons.append(heard[1].decode())
         return "".join(reasons)

@@ -1,0 +1,75 @@
+"""The history that a client follows, and the masters that it therefore does not hear.
+
+Law: a client belongs to one history. When the masters go on with another, its run ids mean other runs, so it is closed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from agentflow.core.nodes.standing import Objection, Standing, Standings, difference
+from agentflow.ids import NodeId
+from agentflow.transport.tcp import Peer, Reason, Role, Tally
+
+__all__ = ["FollowedHistory"]
+
+RECENT_SECS: Final = 600.0
+"""How long a worker that was refused, and has not come back, is reported."""
+
+
+class FollowedHistory:
+    """A client's side of `Standings`.
+
+    Parameters
+    ----------
+    forget : callable
+        Drops what was read from a master.
+    forget_all : callable
+        Drops what was read from all masters. It is called if those had no leader, and another history has one.
+    """
+
+    def __init__(self, forget: Callable[[NodeId], None], forget_all: Callable[[], None]) -> None:
+        self.standings = Standings()
+        self._forget, self._forget_all = forget, forget_all
+        self._superseded = ""
+
+    def hear(self, peer: Peer, standing: Standing) -> None:
+        """Take a master's standing."""
+        if peer.role is Role.MASTER:
+            before = self.standings.newest
+            self.standings.hear(peer.id, standing, is_master=True)
+            if difference(before, self.standings.newest):
+                self._forget_all()
+            if self.refuses(peer.id):
+                self._forget(peer.id)
+            self.review()
+
+    def review(self) -> None:
+        """Find out whether the masters have gone on with another history."""
+        self._superseded = self._superseded or self.standings.superseded(time.monotonic())
+
+    @property
+    def superseded(self) -> str:
+        """How the masters' history differs from the client's; empty while it is the same. Once set, it stays."""
+        return self._superseded
+
+    def refuses(self, node: NodeId) -> bool:
+        """Whether a node is a master of another history."""
+        objection = self.standings.refused.get(node)
+        return objection is not None and objection.cause == "other_history"
+
+    def objections(
+        self, refusals: Iterable[Tally], absent: Callable[[NodeId], bool]
+    ) -> dict[NodeId, Objection]:
+        """Return why nodes take no part: masters by their standings, and `absent` workers by the masters' refusals."""
+        found = {
+            each.peers[0]: Objection("other_objects", each.detail)
+            for each in refusals
+            if each.reason == Reason.OTHER_OBJECTS
+            and time.time() - each.time < RECENT_SECS
+            and absent(each.peers[0])
+        }
+        own = {name: each.objection for name, each in self.standings.masters.items() if each.objection}
+        return found | own | self.standings.refused

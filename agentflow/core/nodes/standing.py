@@ -1,0 +1,215 @@
+"""Which processes may listen to one another, judged by the history that each belongs to.
+
+Law: nobody is heard whose history differs from this process's. A master whose disk lacks what it once stored neither votes
+nor counts, because Raft relies on every member to remember its votes and its log.
+
+Each process sends its `Standing` as the first frame after the hello, and a master sends it again whenever it changes. A
+process that is refused stays connected, so that clients can ask it what is wrong, and end it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final, Literal
+
+import msgspec
+
+from agentflow.core.control.identity import ClusterIdentity, DiskMark
+from agentflow.ids import Index, NodeId
+
+__all__ = ["Objection", "Standing", "Standings", "difference", "lost_disk", "next_starts"]
+
+STARTS_KEPT: Final = 32
+"""How many of its newest starts a disk remembers."""
+
+ELECTION_SECS: Final = 5.0
+"""How long a worker or client waits for a leader of its own history while another history has one."""
+
+
+class Objection(msgspec.Struct, frozen=True, array_like=True):
+    """Why a process takes no part. `text` has no subject: it follows the name of that process."""
+
+    cause: Literal["other_history", "lost_disk", "other_founders", "waiting", "other_objects"]
+    text: str
+
+
+class Standing(msgspec.Struct, frozen=True, array_like=True):
+    """What a process knows of its history.
+
+    Parameters
+    ----------
+    identity : ClusterIdentity or None
+        None with an empty log, and with one of a release that had no identities.
+    index : int
+        How far the log is applied.
+    has_runs : bool
+        Whether the tables hold a run.
+    objects : tuple of str
+        Where the registered workers keep values.
+    is_led : bool
+        Whether this master knows a leader.
+    members : tuple of str
+        The masters, as this one has them.
+    starts : tuple of DiskMark
+        The newest starts of this master's disk, the oldest first.
+    objection : Objection, optional
+        Why the process itself takes no part.
+    """
+
+    identity: ClusterIdentity | None = None
+    index: Index = 0
+    has_runs: bool = False
+    objects: tuple[str, ...] = ()
+    is_led: bool = False
+    members: tuple[NodeId, ...] = ()
+    starts: tuple[DiskMark, ...] = ()
+    objection: Objection | None = None
+
+
+def difference(ours: Standing, theirs: Standing) -> str:
+    """Say how another process's history differs from ours; empty if one can be the beginning of the other."""
+    if ours.identity is None or theirs.identity is None:
+        unnamed, named = (ours, theirs.identity) if ours.identity is None else (theirs, ours.identity)
+        # Runs without an identity are of an older release. They can continue only in a history that was migrated.
+        if not unnamed.has_runs or named is None or (not named.folder and not named.incarnation.token):
+            return ""
+    elif (ours.identity.id, ours.identity.incarnation) == (theirs.identity.id, theirs.identity.incarnation):
+        index = min(ours.index, theirs.index)
+        eras = {ours.identity.era_at(index), theirs.identity.era_at(index)}
+        if len(eras - {None}) < 2:
+            return ""
+        return f"has another log of {ours.identity} at entry {index}, because disks were restored from an older copy"
+    older = "a history of an older release"
+    return f"belongs to {theirs.identity or older}, not to {ours.identity or older}"
+
+
+def lost_disk(name: NodeId, its: Standing, newest: Standing) -> str:
+    """Say how a master's disk falls short of what the log knows of it; empty if it does not.
+
+    A master that has applied as much as anybody is not judged: it may have left and joined again since the mark was made.
+    """
+    mark = None if newest.identity is None else newest.identity.disks.get(name)
+    if mark is None or its.index >= newest.index or mark in its.starts:
+        return ""
+    if not its.starts or its.starts[0].disk != mark.disk:
+        return "has lost its disk: it started with an empty or another one"
+    return "" if mark.start < its.starts[0].start else "started from an older copy of its disk"
+
+
+def next_starts(starts: tuple[DiskMark, ...], token: str) -> tuple[DiskMark, ...]:
+    """Return the starts of a disk with one more; the token of its first start is the disk's id."""
+    mark = DiskMark(starts[-1].disk, starts[-1].start + 1, token) if starts else DiskMark(token, 1, token)
+    return (*starts, mark)[-STARTS_KEPT:]
+
+
+class Standings:
+    """The standings of the connected processes, and which of them this process refuses.
+
+    Attributes
+    ----------
+    own : Standing
+        That of this master; empty for a worker or a client.
+    newest : Standing
+        The most advanced standing that a master of this process's history has had, also one that is gone.
+    is_bound : bool
+        Whether that history was seen with a leader. Until then, another one that has a leader replaces it.
+    masters, others : dict
+        What the connected masters said, and the workers and clients.
+    refused : dict
+        Those that are not heard, and why.
+    """
+
+    def __init__(self) -> None:
+        self.own = Standing()
+        self.newest = Standing()
+        self.is_bound = False
+        self.masters: dict[NodeId, Standing] = {}
+        self.others: dict[NodeId, Standing] = {}
+        self.refused: dict[NodeId, Objection] = {}
+        self._superseded_at = math.inf
+
+    def hear(self, name: NodeId, standing: Standing, *, is_master: bool) -> None:
+        """Take what a process says of itself."""
+        (self.masters if is_master else self.others)[name] = standing
+        self._judge()
+
+    def stand(self, own: Standing) -> None:
+        """Take this master's own standing."""
+        self.own = own
+        if difference(own, self.newest):
+            self.newest, self.is_bound = own, False
+        self._judge()
+
+    def lose(self, name: NodeId) -> None:
+        """Forget a process whose connection has ended."""
+        for known in (self.masters, self.others, self.refused):
+            known.pop(name, None)
+
+    def _judge(self) -> None:
+        for standing in (self.own, *self.masters.values()):
+            if not difference(self.own, standing):
+                self._follow(standing)
+        self.refused = {}
+        for name, standing in (self.masters | self.others).items():
+            if objection := self._objection_to(name, standing):
+                self.refused[name] = objection
+
+    def _follow(self, standing: Standing) -> None:
+        is_serving = standing.is_led and standing.identity is not None
+        if not difference(self.newest, standing):
+            self.is_bound |= is_serving
+            if standing.index >= self.newest.index:
+                self.newest = standing
+        elif is_serving and not self.is_bound:
+            self.newest, self.is_bound = standing, True
+
+    def _objection_to(self, name: NodeId, standing: Standing) -> Objection | None:
+        if text := difference(self.newest, standing):
+            return Objection("other_history", text)
+        if name not in self.masters:
+            return standing.objection
+        if text := lost_disk(name, standing, self.newest):
+            return Objection("lost_disk", text)
+        founders = self.own.members
+        if founders and not self.newest.index and standing.members != founders:
+            text = (
+                f"would found the cluster with {', '.join(standing.members)}, not with {', '.join(founders)}"
+            )
+            return Objection("other_founders", text)
+        return None
+
+    @property
+    def accepted(self) -> dict[NodeId, Standing]:
+        """The connected masters that are heard."""
+        return {name: standing for name, standing in self.masters.items() if name not in self.refused}
+
+    @property
+    def position(self) -> Standing:
+        """What a worker or a client tells the masters: how far it has seen its history go."""
+        return Standing(self.newest.identity, self.newest.index) if self.is_bound else Standing()
+
+    def awaited(
+        self, members: Iterable[NodeId], *, is_overdue: bool, needs_all_founders: bool
+    ) -> tuple[NodeId, ...]:
+        """Return the other members that a starting master must hear first: one of them may hold more than the rest.
+
+        Once they are overdue it goes on without them, unless it would found a history although there may be one already.
+        """
+        if any(standing.is_led for standing in self.accepted.values()):
+            return ()
+        is_doubtful = needs_all_founders or any(standing.identity for standing in self.others.values())
+        if is_overdue and (self.newest.index or not is_doubtful):
+            return ()
+        return tuple(name for name in members if name not in self.masters)
+
+    def superseded(self, now: float) -> str:
+        """Say that the masters go on with another history than this worker's or client's; empty while they do not."""
+        own = [standing for standing in self.accepted.values() if standing.index]
+        others = [name for name, standing in self.masters.items() if standing.is_led and name in self.refused]
+        others = [name for name in others if self.refused[name].cause == "other_history"]
+        if not others or any(standing.is_led for standing in own):
+            self._superseded_at = math.inf
+            return ""
+        self._superseded_at = min(self._superseded_at, now + ELECTION_SECS)
+        return "" if own and now < self._superseded_at else f"{others[0]} {self.refused[others[0]].text}"

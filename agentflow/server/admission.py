@@ -1,0 +1,144 @@
+"""When a master takes part in Raft: the rules of `agentflow.core.nodes.standing`, applied to its messages and its disk."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import time
+from typing import Final
+
+import msgspec
+
+from agentflow.cluster.processes.values import OBJECTS
+from agentflow.core.control.identity import DiskMark, DiskSeen
+from agentflow.core.nodes.master import Master
+from agentflow.core.nodes.standing import Objection, Standing, Standings, lost_disk, next_starts
+from agentflow.core.raft import Message
+from agentflow.core.raft.confchange import members
+from agentflow.core.raft.messages import RaftMessageType
+from agentflow.errors import StorageFailed
+from agentflow.ids import NodeId
+from agentflow.storage.base import Disk
+
+__all__ = ["Admission"]
+
+_log = logging.getLogger("agentflow")
+
+MEET_SECS: Final = 3.0
+"""How long a starting master waits to hear from all members before it goes on with a majority."""
+
+_VOTES: Final = (RaftMessageType.VOTE, RaftMessageType.PRE_VOTE)
+_VOTE_ANSWERS: Final = (RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP)
+
+
+class Admission:
+    """Decides which Raft messages reach a master.
+
+    Parameters
+    ----------
+    standings : Standings
+        Those of the master's peers; its own is kept up to date here.
+    disk : Disk
+        The master's disk, which counts this start.
+    needs_all_founders : bool
+        Whether a history is founded only when every founder has answered.
+    """
+
+    def __init__(self, standings: Standings, disk: Disk, *, needs_all_founders: bool) -> None:
+        self._standings = standings
+        self._starts = _count_start(disk)
+        self._needs_all_founders = needs_all_founders
+        self._overdue_at: float | None = None
+        """None until the master has applied what its disk knows to be committed; only then is its history known."""
+        self._has_met = False
+        self._short_in_term = -1
+        """The term whose leader counts on entries that the disk does not have."""
+        self.is_open = False
+        """Whether the master takes part."""
+
+    def review(self, master: Master, known: tuple[NodeId, ...]) -> Standing | None:
+        """Bring the master's standing up to date and return it; None while it replays its log.
+
+        Of the members, it waits only for those that are `known` to exist.
+        """
+        raft, plane = master.raft, master.plane
+        if self._overdue_at is None:
+            if raft.applied < raft.commit:
+                return None
+            self._overdue_at = time.monotonic() + MEET_SECS
+        workers = [each for each in plane.workers.values() if each.alive or each.reason != "removed"]
+        own = Standing(
+            plane.identity,
+            raft.applied,
+            has_runs=bool(plane.runs),
+            objects=tuple(
+                sorted({str(each.attributes[OBJECTS]) for each in workers if OBJECTS in each.attributes})
+            ),
+            is_led=raft.leader is not None,
+            members=tuple(sorted(members(raft.conf))),
+            starts=self._starts,
+        )
+        self._standings.stand(own)
+        others = [name for name in own.members if name != master.id and name in known]
+        objection = self._unfit(master.id, own) or self._waiting(others, time.monotonic() > self._overdue_at)
+        self.is_open = objection is None
+        return msgspec.structs.replace(own, objection=objection)
+
+    def _unfit(self, name: NodeId, own: Standing) -> Objection | None:
+        text = lost_disk(name, own, self._standings.newest)
+        if not text and self._short_in_term >= 0:
+            text = (
+                "started from an older copy of its disk: the leader counts on entries that it does not have"
+            )
+        return Objection("lost_disk", text) if text else None
+
+    def _waiting(self, others: list[NodeId], is_overdue: bool) -> Objection | None:
+        if self._has_met:
+            return None
+        awaited = self._standings.awaited(
+            others, is_overdue=is_overdue, needs_all_founders=self._needs_all_founders
+        )
+        self._has_met = not awaited
+        why = ": its own disk is empty, and theirs may hold the cluster's history" if is_overdue else ""
+        return Objection("waiting", f"waits to hear from {', '.join(awaited)}{why}") if awaited else None
+
+    def admits(self, master: Master, message: Message) -> bool:
+        """Whether the master may take a Raft message of a peer that is not refused."""
+        kind, last = message.type, master.raft.last_index
+        if kind is RaftMessageType.HEARTBEAT and message.commit > last:
+            self._short_in_term, self.is_open = message.term, False
+        elif kind is RaftMessageType.HEARTBEAT and message.term > self._short_in_term:
+            self._short_in_term = -1  # a new leader finds out what each log holds, and sends the rest
+        if not self.is_open or message.source not in self._standings.masters:
+            return False
+        # Masters with older disks could form a majority. A rightful leader has every entry that anybody has applied.
+        if kind in _VOTES:
+            return message.index >= self._standings.newest.index
+        return kind not in _VOTE_ANSWERS or last >= self._standings.newest.index
+
+    def news(self, master: Master) -> list[DiskSeen]:
+        """Return what a leader has yet to log of the members' disks."""
+        identity, standings = master.plane.identity, self._standings
+        if identity is None or not master.is_serving:
+            return []
+        names = standings.own.members
+        present = standings.accepted | {master.id: standings.own}
+        return [DiskSeen(name, None) for name in identity.disks if name not in names] + [
+            DiskSeen(name, standing.starts[-1])
+            for name, standing in present.items()
+            if name in names and standing.starts and standing.starts[-1] != identity.disks.get(name)
+        ]
+
+
+def _count_start(disk: Disk) -> tuple[DiskMark, ...]:
+    """Store one more start on a disk; return the starts that it holds."""
+    values = disk.load_stable()
+    before = msgspec.convert(values.get("starts", ()), tuple[DiskMark, ...])
+    starts = next_starts(before, secrets.token_hex(8))
+    try:
+        disk.save_stable(values | {"starts": starts})
+    except StorageFailed as error:
+        # A master starts on a full disk too, and waits for room. It must not claim a start that the disk will not remember.
+        _log.warning("%s", error)
+        return before
+    return starts
