@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from agentflow.cluster.explaining.findings import Explanation, Finding, listed, plural
+from agentflow.cluster.explaining.histories import excluded
 from agentflow.cluster.explaining.masters import changing, heirs, missed, trouble, wires
 from agentflow.cluster.explaining.messages import dead_letters
 from agentflow.cluster.explaining.nested_runs import keepers, slots_kept
@@ -36,7 +37,7 @@ def diagnose(situation: Situation) -> Explanation:
 
 def _findings(situation: Situation) -> list[Finding]:
     leader = situation.deployment.leader()
-    found = trouble(situation)
+    found = excluded(situation.objections) + trouble(situation)
     if not any(each.cause == "lost_quorum" for each in found):  # which names them
         found += missed(situation, leader)
     if leader is not None:
