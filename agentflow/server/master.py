@@ -31,7 +31,7 @@ from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
-from agentflow.ids import Index, NodeId
+from agentflow.ids import NodeId
 from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.admission import Admission
 from agentflow.server.agent_relay import AgentRelay
@@ -105,10 +105,8 @@ class MasterProcess(NodeProcess):
             config, saves_members=self.saves_members, sees_connections=True, shares_clock=False
         )
 
-        def draw(index: Index) -> BeginEra:
-            return draw_era(
-                index, time.time() - self.began, random.SystemRandom(), is_store_empty=is_store_empty
-            )
+        def draw() -> BeginEra:
+            return draw_era(time.time() - self.began, random.SystemRandom(), is_store_empty=is_store_empty)
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             stored = stored or Stored()

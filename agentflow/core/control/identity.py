@@ -112,13 +112,11 @@ class ClusterIdentity(msgspec.Struct, frozen=True, array_like=True):
         return next((token for first, token in reversed(self.eras) if first <= index), None)
 
 
-def draw_era(index: Index, age_secs: float, rng: random.Random, *, is_store_empty: bool) -> BeginEra:
-    """Make the op with which a leader begins.
+def draw_era(age_secs: float, rng: random.Random, *, is_store_empty: bool) -> BeginEra:
+    """Make the op with which a leader begins; its `index` is set when it is proposed.
 
     Parameters
     ----------
-    index : int
-        Where it will be in the log.
     age_secs : float
         The cluster's age by the wall clock.
     rng : Random
@@ -128,9 +126,7 @@ def draw_era(index: Index, age_secs: float, rng: random.Random, *, is_store_empt
     """
     # The random part is for a virtual machine whose clock was restored together with its disk.
     by_clock = int(age_secs * ATTEMPTS_PER_SEC) + rng.randrange(ATTEMPTS_PER_SEC // 8)
-    return BeginEra(
-        index, f"{rng.getrandbits(64):016x}", by_clock, rng.getrandbits(_LEAP_BITS), is_store_empty
-    )
+    return BeginEra(0, f"{rng.getrandbits(64):016x}", by_clock, rng.getrandbits(_LEAP_BITS), is_store_empty)
 
 
 def values_url(objects: str, identity: ClusterIdentity) -> str:

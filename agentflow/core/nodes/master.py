@@ -75,7 +75,7 @@ from agentflow.core.raft import (
     UnreachableReported,
 )
 from agentflow.errors import Refused
-from agentflow.ids import Index, NodeId
+from agentflow.ids import NodeId
 
 
 class MasterConfig(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class Master:
     now : float
         The instant it comes to life.
     draw_era : callable, optional
-        Makes the op with which it begins to lead, for an index of the log. Without it the history has no identity.
+        Makes the op with which it begins to lead. Without it the history has no identity.
     """
 
     def __init__(
@@ -142,7 +142,7 @@ class Master:
         stored: Stored,
         seed: int,
         now: float,
-        draw_era: Callable[[Index], BeginEra] | None = None,
+        draw_era: Callable[[], BeginEra] | None = None,
     ) -> None:
         self.id = node_id
         self.config = config
@@ -264,6 +264,9 @@ class Master:
 
     def _propose(self) -> None:
         """Propose what waits; the sender of an op that cannot be put into the log is told."""
+        waiting = self._proposals.waiting
+        if waiting and type(waiting[0]) is BeginEra:
+            waiting[0] = msgspec.structs.replace(waiting[0], index=self.raft.last_index + 1)
         for op, flaw in self._proposals.propose(self.raft, self.plane, self.clock, self._now):
             if isinstance(op, ClientOp):
                 self._commands.pop(op.client, op.number)
@@ -383,9 +386,8 @@ class Master:
             self.lead = Leadership(self.raft.term)
             self._check_at = self._now
             if self._draw_era is not None:
-                # At once, so that no attempt is numbered in this term before it.
-                self._proposals.waiting.append(self._draw_era(self.raft.last_index + 1))
-                self._propose()
+                # The first op, so that no attempt is numbered in this term before it.
+                self._proposals.waiting.append(self._draw_era())
             return
         self.lead = None
         self.clock.resign()

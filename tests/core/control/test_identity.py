@@ -2,6 +2,7 @@
 
 import random
 
+import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,7 +16,8 @@ from agentflow.storage import MemoryDisk
 
 
 def era(index=2, age_secs=1.0, seed=0, is_store_empty=True):
-    return draw_era(index, age_secs, random.Random(seed), is_store_empty=is_store_empty)
+    drawn = draw_era(age_secs, random.Random(seed), is_store_empty=is_store_empty)
+    return msgspec.structs.replace(drawn, index=index)
 
 
 def plane_after(*ops):
