@@ -23,7 +23,7 @@ from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Wri
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.ids import NodeId, Term
 from agentflow.paths import path_of
-from agentflow.portable_files import sync_folder
+from agentflow.portable_files import make_folder, sync_folder
 from agentflow.storage.base import check_stored, check_write, damaged, failed, pack, unpack
 from agentflow.storage.database_lock import connect_exclusively
 
@@ -87,7 +87,7 @@ class SqliteDisk:
         """Whether the file has an older format; it gets this one with the first write."""
         self._connection: sqlite3.Connection | None = None
         try:
-            self.path.parent.mkdir(parents=True, exist_ok=True)
+            make_folder(self.path.parent, mode=0o777)
             is_new = not self.path.exists()
             if is_new:
                 self.path.touch(mode=0o600)  # SQLite's other files get the same mode

@@ -14,6 +14,8 @@ import pytest
 from cryptography import x509
 from process_machine import CONTENT, LENGTH, Machine
 
+from agentflow.storage.sqlite import SqliteDisk
+
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the machine needs LD_PRELOAD and /proc")
 
 HELPERS = """
@@ -144,3 +146,13 @@ def test_a_new_home_survives_a_power_cut_and_a_clock_that_is_set_back(machine, r
     assert (home / "disks" / "master-1.db").stat().st_size
     for path in (home / "certs").glob("*/cert.pem"):
         assert x509.load_pem_x509_certificate(path.read_bytes()).not_valid_before_utc < datetime.now(UTC)
+
+
+def test_a_disk_in_a_new_folder_survives_a_power_cut(machine, run):
+    run(
+        "from agentflow.storage.sqlite import HardState, SqliteDisk, Write\n"
+        "SqliteDisk('lib/data/m1.db', 'm1').save(Write(hard_state=HardState(term=2)))"
+    )
+    machine.lose_power(random.Random(1), survival=0.0)
+    with closing(SqliteDisk(machine.disk / "lib/data/m1.db", "m1")) as disk:
+        assert disk.load().hard_state.term == 2
