@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import IO, Final, NamedTuple, Protocol
+from typing import IO, NamedTuple, Protocol
 
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import growth_of
 from agentflow.objects import Key
 
-__all__ = ["MARKER", "Item", "PackedValues", "items_of"]
-
-MARKER: Final = "history"
-"""The key by which workers on several machines recognise their history's place of values."""
+__all__ = ["Item", "PackedValues", "items_of"]
 
 
 class PackedValues(Protocol):

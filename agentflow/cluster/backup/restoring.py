@@ -15,10 +15,11 @@ from typing import Final
 import msgspec
 
 from agentflow.cluster.backup.archive import Backup, read_backup
-from agentflow.cluster.backup.contents import MARKER, PackedValues, items_of
+from agentflow.cluster.backup.contents import PackedValues, items_of
 from agentflow.cluster.backup.restart import first_write, jump, save_to
 from agentflow.cluster.backup.tokens import start_tokens_above
 from agentflow.cluster.processes.home import FORMAT, SETTINGS, Home, new_cluster_id
+from agentflow.cluster.processes.value_places import MARKER
 from agentflow.cluster.processes.values import home_values
 from agentflow.cluster.work.shared_values import remote_values
 from agentflow.core.control.identity import values_url

@@ -17,13 +17,14 @@ from pathlib import Path
 from typing import Final
 
 from agentflow.cluster.backup.archive import BackupWriter, Manifest, write_backup
-from agentflow.cluster.backup.contents import MARKER, Item, PackedValues, items_of
+from agentflow.cluster.backup.contents import Item, PackedValues, items_of
 from agentflow.cluster.backup.restart import command_plane
 from agentflow.cluster.backup.tables import LEADER_SECS, Reading, read_disks, read_running
 from agentflow.cluster.backup.tokens import largest_token
 from agentflow.cluster.explaining.findings import some
 from agentflow.cluster.processes.home import Home
 from agentflow.cluster.processes.home_cluster import USER
+from agentflow.cluster.processes.value_places import MARKER
 from agentflow.cluster.processes.values import OBJECTS, home_values
 from agentflow.cluster.work.shared_values import remote_values
 from agentflow.core.control.commands import CancelRun, ForgetRun

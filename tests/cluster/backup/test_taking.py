@@ -118,6 +118,13 @@ def test_a_backup_has_every_earlier_run_that_was_not_released_and_all_that_its_r
             assert backup[f"results/{attempt}"] == b"%d" % attempt
 
 
+def test_a_backup_that_lacks_a_released_run_has_the_run_that_took_its_result():
+    steps = [("submit_taker", 1), ("finish", 1), ("finish_and_release", 0)]
+    cluster = BusyCluster([("submit", 0), ("finish", 0)], [[], steps])
+    reading, absent = copy_values(cluster.read, cluster, Members())
+    assert (list(reading.plane.runs), absent) == (["run-2"], {})
+
+
 def test_a_value_that_the_cluster_has_lost_is_reported_and_its_run_kept():
     cluster = BusyCluster([("submit", 0), ("finish", 0)], [])
     del cluster.store["value", 2]
