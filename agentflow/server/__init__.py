@@ -7,7 +7,8 @@ comes to be and ends:
    `spawned` elsewhere. `be_node` reads from the folder what it is to be. A guard starts workers again that have died. On
    several machines, `agentflow master` and `agentflow worker` do the same by `standalone`.
 2. `NodeProcess` opens its `Links` to the others, and adds the node to the host: `MasterProcess` with its disk,
-   `WorkerProcess` with its launcher. `worker_launcher` in `work` makes that launcher.
+   `WorkerProcess` with its launcher. `worker_launcher` in `work` makes that launcher. At a home, `Projects` gives each
+   run a process with its program's modules. `task_programs` ends what tasks have started when the worker ends.
 3. Clients ask it for `operations`: `look` answers with all that is new, the events from its `PackedTrace`; `meet` tells it
    of a master that is to join. Who the members are, each master's `Announcer` tells all that are connected to it.
 4. `until_ended` waits until somebody ends it: a signal, a client, its own failure, or `Lifetime`, which finds that a home

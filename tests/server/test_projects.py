@@ -2,6 +2,7 @@
 
 import ast
 import io
+import json
 import subprocess
 import sys
 import zlib
@@ -177,6 +178,16 @@ def test_a_crash_in_the_process_of_a_second_project_is_retried(projects, tmp_pat
     for name, project in (("bob", bob), ("ann", ann)):
         assert project("result(call('whose', group='default'))") == [name]
     assert ann(f"result(call('crash_once', {str(tmp_path / 'mark')!r}, group='default'))") == ["ann"]
+
+
+def test_a_run_of_an_earlier_release_imports_from_the_folders_that_the_home_lists(
+    projects, tmp_path, monkeypatch
+):
+    cluster, _, _ = projects
+    (tmp_path / "earlier.py").write_text("NAME = 'earlier'")
+    (cluster.home.folder / "modules.json").write_text(json.dumps([str(tmp_path)]))
+    monkeypatch.setattr(run_code.CodeRecorder, "pack", lambda self: b"")
+    assert cluster.submit(lambda: __import__("earlier").NAME).result(timeout=120) == "earlier"
 
 
 def packed_calls(tmp_path, code):
