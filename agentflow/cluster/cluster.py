@@ -156,7 +156,9 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         Which of these nodes are neighbours; see `Simulation`.
     home : str or path, optional
         A folder. Each node is then a process of this machine, and the cluster outlives this one: `close` leaves it
-        running, the same `home` finds it again from another kernel, and `shutdown` ends it.
+        running, the same `home` finds it again from another kernel, and `shutdown` ends it. Opening it with another
+        `health`, `executor`, `config`, `linger_secs`, `max_result_bytes` or `lock_ttl_secs` changes that setting and
+        restarts its processes; this is refused while they have an unfinished run.
     linger_secs : float, optional
         After how long without a client or a run a cluster at a home ends by itself; by default a day.
     memory_limit : int, str or None

@@ -111,6 +111,8 @@ def write_failed(folder: str, error: OSError) -> StorageFailed:
         with suppress(OSError):  # the message is complete without the figure
             fact += f", with {shutil.disk_usage(folder).free:,} bytes free"
         step = "make room there (run.release() deletes the values of a run)"
+    elif error.errno in (errno.EMFILE, errno.ENFILE):
+        fact, step = "this process cannot open another file", "close some, or raise the limit (`ulimit -n`)"
     else:
         fact, step = f"the disk at {disk} refused the write", "check the disk and the folder's permissions"
     return StorageFailed(

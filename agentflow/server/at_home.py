@@ -61,18 +61,28 @@ def _run(home: Home, node_id: NodeId, lock: int) -> int:
     settings, before = home.settings(), home.node(node_id)
     life = 1 if before is None else before.life + 1
     home.mark_stopped(node_id, False)
-    home.write_node(node_id, NodeFile("", 0, life))
+    told = NodeFile("", 0, life)
+    home.write_node(node_id, told)
     process = _process(home, node_id, settings, life)
 
     def begin() -> None:
+        nonlocal told
         address = _start(home, process, settings, life)
-        home.write_node(node_id, NodeFile(*address, life))
+        told = NodeFile(*address, life)
+        home.write_node(node_id, told)
         _log.info("%s listens at %s:%s", node_id, *address)
 
     def look() -> None:
         # Without its files nobody can find this process any more, or end it. Windows deletes none that is open.
         if home.node(node_id) is None if sys.platform == "win32" else not os.fstat(lock).st_nlink:
             process.end("its home was deleted")
+            return
+        try:
+            node_lock.repair(lock)
+            if home.node(node_id) is None and os.path.exists(home.node_file(node_id)):
+                home.write_node(node_id, told)
+        except OSError as error:
+            _log.debug("%s could not check or repair its files: %s", node_id, error)
 
     if sys.platform == "win32":
         request = node_lock.end_request(home.lock_file(node_id))

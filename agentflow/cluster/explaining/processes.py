@@ -36,8 +36,8 @@ def _unwritable(folder: str, error: OSError) -> Finding:
     facts = {"folder": folder, "reason": error.strerror}
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         said = (
-            f"The disk of {folder} is full ({error.strerror}). Make room there, for example by releasing runs; the "
-            "nodes then continue by themselves."
+            f"The disk of {folder} is full ({error.strerror}). Make room there; nodes that are up then "
+            "continue by themselves."
         )
         return Finding("disk_full", said, facts)
     said = f"Cannot write in {folder} ({error.strerror}), so no value can be stored. Check that folder and its disk."

@@ -9,6 +9,7 @@ import msgspec
 from agentflow.cluster.explaining.findings import Explanation, Finding, error_words, plural, some, stopped
 from agentflow.cluster.explaining.masters import trouble
 from agentflow.cluster.explaining.nested_runs import first_of
+from agentflow.cluster.explaining.processes import silent_nodes
 from agentflow.cluster.explaining.ready_tasks import why_ready
 from agentflow.cluster.explaining.running_tasks import beside, leaked, running
 from agentflow.cluster.explaining.settled_tasks import cancelled, completed, failed, last_attempt, skipped
@@ -76,6 +77,8 @@ def _findings(situation: Situation, run_id: RunId, task_id: TaskId) -> list[Find
     task = run.ids.index(task_id)
     first = _finding(situation, run, task)
     more = beside(situation, run, task, _finding) if first.cause == "running" else []
+    if first.cause in ("no_worker", "no_group", "suspect", "alone"):
+        more = silent_nodes(situation)
     return [first, *more, *leaked(situation, run, task)]
 
 

@@ -261,10 +261,14 @@ class Home:
         """Name the file that a node's process writes its log to."""
         return self.folder / "nodes" / f"{node_id}.log"
 
+    def node_file(self, node_id: NodeId) -> Path:
+        """Name the file in which a node's process tells where it listens."""
+        return self.folder / "nodes" / f"{node_id}.json"
+
     def node(self, node_id: NodeId) -> NodeFile | None:
         """Read what a node told of its process last; None if it never ran."""
         try:
-            return msgspec.json.decode(_read(self.folder / "nodes" / f"{node_id}.json"), type=NodeFile)
+            return msgspec.json.decode(_read(self.node_file(node_id)), type=NodeFile)
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return None
 
@@ -276,7 +280,7 @@ class Home:
     def write_node(self, node_id: NodeId, told: NodeFile) -> None:
         """Tell where a node is."""
         told = msgspec.structs.replace(told, folder=str(self.folder))
-        _replace(self.folder / "nodes" / f"{node_id}.json", msgspec.json.encode(told))
+        _replace(self.node_file(node_id), msgspec.json.encode(told))
 
     def check_unmoved(self, nodes: Iterable[NodeId]) -> None:
         """Refuse a folder that was moved under processes that live: they look for values where it was.

@@ -23,6 +23,7 @@ from agentflow.cluster.processes.home import Home, HomeSettings
 from agentflow.cluster.processes.home_repair import certify
 from agentflow.cluster.processes.mirrors import Mirrors
 from agentflow.cluster.processes.node_lock import Signal
+from agentflow.cluster.processes.resources import is_out_of_files
 from agentflow.core.machine import Machine
 from agentflow.core.raft.messages import Stored, Write
 from agentflow.core.raft.quorum import majority
@@ -113,16 +114,22 @@ class HomeFleet(ProcessFleet):
         """Return `up`, `paused`, `starting` or `down`."""
         if self.is_gone:
             return "down"
-        if not self.home.is_alive(node_id):
+        if not self._is_alive(node_id):
             is_starting = any(each.poll() is None for each in self._launchers)
             return "starting" if is_starting and self._mirrors.sight(node_id) is None else "down"
         if self.home.is_stopped(node_id):
             return "paused"
         return "up" if self._mirrors.sight(node_id) is not None else "starting"
 
+    def _is_alive(self, node_id: NodeId) -> bool:
+        """Ask the node's lock file; go by the connection while this process cannot open a file."""
+        if self.home.is_alive(node_id):
+            return True
+        return any(peer.id == node_id for peer in self._links.peers()) and is_out_of_files()
+
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the mirror of a master that is not down; workers have none."""
-        return self._mirrors.master(node_id) if not self.is_gone and self.home.is_alive(node_id) else None
+        return self._mirrors.master(node_id) if not self.is_gone and self._is_alive(node_id) else None
 
     def life(self, node_id: NodeId) -> int:
         """Return how often the node was started."""

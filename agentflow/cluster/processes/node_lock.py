@@ -17,9 +17,10 @@ import time
 from pathlib import Path
 from typing import Final
 
+from agentflow.errors import Refused
 from agentflow.portable_files import AFTER_LOCK, open_descriptor, read_at, try_lock, write_at
 
-__all__ = ["Signal", "holder", "send", "take"]
+__all__ = ["Signal", "holder", "repair", "send", "take"]
 
 
 class Signal(enum.IntEnum):
@@ -34,6 +35,10 @@ class Signal(enum.IntEnum):
 
 _LONGEST: Final = 64
 """No lock file has more bytes."""
+
+
+NAMED_SECS: Final = 30.0
+"""How long a process may take to write its id into its lock file, or to `repair` it."""
 
 
 def take(path: str) -> int | None:
@@ -51,6 +56,14 @@ def take(path: str) -> int | None:
     return descriptor
 
 
+def repair(descriptor: int) -> None:
+    """Write this process's id into its lock file again, if the file has been overwritten."""
+    identity = _identity(os.getpid())
+    if read_at(descriptor, _LONGEST, AFTER_LOCK) != identity:
+        os.truncate(descriptor, 0)
+        write_at(descriptor, identity, AFTER_LOCK)
+
+
 def holder(path: str) -> int | None:
     """Return the id of the node's process, 0 if it has not written it yet; None if it is not alive."""
     try:
@@ -65,9 +78,14 @@ def holder(path: str) -> int | None:
 
 def send(path: str, number: int) -> bool:
     """Send a `Signal` to the node's process; return False if it is not alive."""
+    limit = time.monotonic() + NAMED_SECS
     while (pid := holder(path)) is not None:
         if pid > 0:
             return _send(path, pid, number)
+        if time.monotonic() > limit:
+            raise Refused(
+                f"{path} is damaged and does not name its process; find that with `lsof`, and end it with `kill`"
+            )
         time.sleep(0.001)
     return False
 
@@ -111,7 +129,10 @@ else:
         return str(pid).encode()
 
     def _holder(descriptor: int) -> int | None:
-        return None if try_lock(descriptor, shared=True) else int(read_at(descriptor, _LONGEST, 0) or 0)
+        if try_lock(descriptor, shared=True):
+            return None
+        written = read_at(descriptor, _LONGEST, 0).strip()
+        return int(written) if written.isdigit() else 0
 
     def _send(path: str, pid: int, number: int) -> bool:
         try:

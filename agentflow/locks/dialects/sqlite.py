@@ -41,6 +41,11 @@ FIRST_TOKEN: Final = "1 + coalesce((SELECT fencing_token FROM distributed_locks 
 TRUE: Final = frozenset({"1", "true", "t", "yes", "y", "on"})  # as SQLAlchemy reads them
 RETURNED: Final = f"fencing_token, acquired_at * 1000, expires_at * 1000, (expires_at - {NOW}) * 1000"
 
+REPAIR = (
+    "restore it, or stop the programs that use it (at a home: `agentflow stop`), delete it, and reset the tokens that the "
+    "protected resources have seen"
+)
+
 
 class Sqlite(Dialect):
     """SQLite 3.35 or newer, through the standard library's driver."""
@@ -176,15 +181,14 @@ class Sqlite(Dialect):
                 field="url",
             )
         if code == sqlite3.SQLITE_NOTADB:
-            return InvalidConfig(f"{where} is not a SQLite database; name another file", field="url")
+            return InvalidConfig(
+                f"{where} is not a SQLite database; name another file. If it is the file of the locks: {REPAIR}",
+                field="url",
+            )
         if code == sqlite3.SQLITE_FULL:
             return disk_full(where, said)
         if code == sqlite3.SQLITE_CORRUPT:
-            return InvalidConfig(
-                f"{where} is damaged ({said}); restore it, or begin a new file and reset the tokens that the protected "
-                "resources have seen",
-                field="url",
-            )
+            return InvalidConfig(f"{where} is damaged ({said}); {REPAIR}", field="url")
         if "no such table" in said:
             return no_table(where)
         if code == sqlite3.SQLITE_CONSTRAINT or "no such column" in said or "has no column" in said:

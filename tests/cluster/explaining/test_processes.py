@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from pathlib import Path
 
 import psutil
 import pytest
@@ -73,6 +74,29 @@ def test_a_node_that_is_out_of_files_is_named_and_works_again_afterwards(cluster
         process.rlimit(psutil.RLIMIT_NOFILE, usual)
     assert "Too many open files in worker-1" in said
     assert cluster.submit(os.getpid).result(timeout=SOON) == process.pid
+
+
+def test_a_client_that_is_out_of_files_does_not_take_the_nodes_for_dead(cluster):
+    well(cluster)
+    resource = pytest.importorskip("resource")
+    usual = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (3, usual[1]))
+    try:
+        said = diagnosis(cluster, lambda said: "no_answer" not in said.causes)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, usual)
+    assert said.causes == ("out_of_files",)
+    assert said.startswith("Too many open files in this program")
+
+
+def test_a_running_node_repairs_the_files_by_which_it_is_found(cluster):
+    well(cluster)
+    home, pid = cluster.home, process_of(cluster, "worker-1").pid
+    before = home.node("worker-1")
+    for path in (home.node_file("worker-1"), Path(home.lock_file("worker-1"))):
+        path.write_bytes(b"\xff junk")
+    assert cluster.wait(None, lambda: home.node("worker-1") == before, SOON)
+    assert process_of(cluster, "worker-1").pid == pid
 
 
 def test_a_master_that_cannot_write_is_named_with_its_file_and_needs_no_restart(cluster):
