@@ -6,6 +6,7 @@ Law: a file has its name only when it is complete. After a durable write its con
 from __future__ import annotations
 
 import errno
+import functools
 import os
 import shutil
 import threading
@@ -32,7 +33,9 @@ NO_ROOM: Final = {
 }
 
 
-def write_file(path: str, parts: Iterable[bytes | memoryview], *, is_durable: bool) -> None:
+def write_file(
+    path: str, parts: Iterable[bytes | memoryview], *, is_durable: bool, mode: int = 0o600
+) -> None:
     """Write a file under a temporary name and rename it.
 
     A durable write of a new file waits for one sync: those of the file and of its folder run at the same time.
@@ -42,7 +45,7 @@ def write_file(path: str, parts: Iterable[bytes | memoryview], *, is_durable: bo
     # What a power cut leaves of this write must not replace a durable file. Windows cannot rename an open file.
     syncs_first = is_durable and (os.name == "nt" or os.path.exists(path))
     try:
-        with open(new, "xb", opener=open_descriptor) as file:
+        with open(new, "xb", opener=functools.partial(open_descriptor, mode=mode)) as file:
             file.writelines(parts)
             file.flush()
             _stamp(new)

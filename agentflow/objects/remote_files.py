@@ -27,7 +27,7 @@ from agentflow.objects.remembered import Remembered
 from agentflow.objects.shared_files import file_name
 from agentflow.objects.shared_memory import Pages
 from agentflow.objects.temporary_values import plain_value
-from agentflow.objects.url_files import UrlFiles, open_url
+from agentflow.objects.url_files import SHARED_MODE, UrlFiles, open_url
 from agentflow.objects.value_files import (
     Damaged,
     Dumps,
@@ -75,7 +75,7 @@ class RemoteFiles:
     """
 
     def __init__(self, url: str, *, dumps: Dumps = plain_dumps, waits: bool = False) -> None:
-        self._files = open_url(url, _prepare, waits=waits)
+        self._files = open_url(url, functools.partial(_prepare, is_known=waits), waits=waits)
         self.url = self._files.url
         self._dumps = dumps
         self._remembered: Remembered[Key, Kept] = Remembered(REMEMBERED_BYTES)
@@ -176,7 +176,9 @@ class RemoteFiles:
         def upload() -> None:
             packed.seek(0)
             if self._files.is_local:
-                write_file(self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key))
+                write_file(
+                    self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key), mode=SHARED_MODE
+                )
                 return
             with self._files.fs.open(self._path(key), "wb") as file:
                 shutil.copyfileobj(packed, file)
@@ -217,11 +219,13 @@ class RemoteFiles:
         return f"{self._files.root}/{file_name(key)}"
 
 
-def _prepare(files: UrlFiles) -> None:
+def _prepare(files: UrlFiles, *, is_known: bool) -> None:
     """Make the folder if it is a local one, and check that files can be written."""
     if files.is_local:
+        # The parent of a known place is away if it is missing: an empty one would end the outage with all values lost.
+        mode = Path(files.root).parent.stat().st_mode & 0o777 if is_known else 0o700
         with suppress(FileExistsError):
-            make_folder(Path(files.root))
+            make_folder(Path(files.root), mode)
     files.probe(files.root)
 
 

@@ -27,7 +27,7 @@ from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.paths import url_of
 
-__all__ = ["UrlFiles", "open_url"]
+__all__ = ["SHARED_MODE", "UrlFiles", "open_url"]
 
 _log = logging.getLogger("agentflow")
 
@@ -41,6 +41,9 @@ PAUSE_SECS_MAX: Final = 5.0
 
 REMOVAL_SECS_MAX: Final = 1.0
 """How long a caller waits for a removal, which then continues in the background."""
+
+SHARED_MODE: Final = 0o666
+"""Machines may use a folder as different users, so its permissions and the umask decide who reads a file."""
 
 _NETWORK_ERRORS: Final = frozenset(
     {
@@ -248,7 +251,7 @@ class UrlFiles:
     def _write_local(self, path: str, data: bytes, is_durable: bool) -> None:
         if self._is_mounted and self._is_folder_away():
             raise FileNotFoundError(errno.ENOENT, "its disk is not mounted", self.root)
-        write_file(path, [data], is_durable=is_durable)
+        write_file(path, [data], is_durable=is_durable, mode=SHARED_MODE)
 
     def _remove_now(self, path: str) -> bool:
         try:

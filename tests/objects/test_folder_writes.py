@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agentflow.errors import ObjectLost, StorageFailed
-from agentflow.objects import SharedFiles, value_files
+from agentflow.objects import SharedFiles, url_files, value_files
 from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.remote_files import RemoteFiles
 
@@ -153,3 +153,20 @@ def test_a_url_waits_for_its_folder(folder, call):
             wait([result], 0.01)
         away.rename(folder)
         assert result.result(PATIENCE) is True
+
+
+def test_a_known_place_that_is_away_is_not_made_again(folder, monkeypatch):
+    monkeypatch.setattr(url_files, "OUTAGE_SECS_MAX", 0.0)
+    with pytest.raises(StoreUnavailable):
+        RemoteFiles((folder / "history").as_uri(), waits=True)
+    assert not folder.exists()
+
+
+def test_a_place_that_a_group_shares_stays_readable_for_it(folder):
+    usual = os.umask(0o027)
+    try:
+        folder.mkdir()
+        RemoteFiles((folder / "history").as_uri(), waits=True).put(CALLS, 1)
+    finally:
+        os.umask(usual)
+    assert [stat.S_IMODE(path.stat().st_mode) for path in sorted(folder.rglob("*"))] == [0o750, 0o640]
