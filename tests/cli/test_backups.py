@@ -95,6 +95,7 @@ def test_a_restored_home_has_its_values_and_finishes_open_runs_and_repeats_no_nu
             assert held.token > old_token
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("homes")
 def test_a_home_that_lost_two_of_three_disks_is_recovered(tmp_path):
     with af.Cluster(masters=3, workers=1, home="etl") as cluster:
