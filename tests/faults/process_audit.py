@@ -50,7 +50,10 @@ class Auditor:
         again = [*unfinished(told), *self.chosen(told, known)]
         if safe_until is not None:
             doubtful = [note["key"] for note in taken if note["key"] not in known][-FRESH:]
-            for key in [*(f"{folder.name}/last/{number}" for number in range(FRESH)), *doubtful]:
+            for key in [
+                *(process_flows.key_of(f"{folder.name}/last", 1 + each) for each in range(FRESH)),
+                *doubtful,
+            ]:
                 known[key] = process_flows.submit(cluster, key, folder).id
                 notes.note("submitted", key=key, run=known[key])
                 again.insert(0, key)

@@ -201,6 +201,8 @@ class Events:
 
     def swap(self):
         """Give every result that has a file the content of another."""
+        for _ in range(5):
+            self.await_work()
         self.nodes.kill_all()
         files = sorted((self.nodes.home.folder / "values").rglob("value-*"))
         contents = [path.read_bytes() for path in files]

@@ -140,8 +140,8 @@ class Storm:
         victims = [node for node in struck[:1] if self.nodes.state(node) == "up"]
         for node in victims:
             self.nodes.kill(node)
+            self.nodes.restart(node)  # It would replace a certificate that has expired already.
             self.nodes.certify(node, days=1e-6)
-            self.nodes.restart(node)
 
         limit = time.monotonic() + STARTING_S
 

@@ -4,7 +4,7 @@ A value is a pair: the number that the function must give, and the name of the e
 a value tells which execution's completion was applied. The numbers depend on the run's key, so the value of another run
 is recognised. Some values have ballast as a third part, which gives them a file of their own in the store.
 
-Every third workflow is on data instead: chains of brief tasks that change large arrays in place and keep only their
+Some workflows are on data instead: chains of brief tasks that change large arrays in place and keep only their
 totals. These run in batches, and most of their values are never stored.
 """
 
@@ -71,8 +71,13 @@ def total(folder, key, task, array, neighbor):
     return noted(folder, key, task, int(array.sum() + neighbor.sum()))
 
 
+def key_of(prefix, number, data_every=3):
+    """The idempotency key of a client's nth run, which decides all about its workflow."""
+    return f"{prefix}/{number}" + ("" if number % data_every else "-data")
+
+
 def is_on_data(key):
-    return int(key.rpartition("/")[2]) % 3 == 0
+    return key.endswith("-data")
 
 
 def submit(cluster, key, folder):

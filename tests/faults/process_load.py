@@ -57,9 +57,12 @@ class Load:
         Begins the names of all its clients.
     seed : int or str
         Fixes what they ask.
+    data_every : int
+        Every so many workflows are on data.
     """
 
-    def __init__(self, cluster, folder, name, seed):
+    def __init__(self, cluster, folder, name, seed, data_every=3):
+        self.data_every = data_every
         self.cluster, self.folder, self.name = cluster, Path(folder), name
         self.seed = f"{seed}/{name}/{os.getpid()}"
         self.is_ending, self.is_given_up = threading.Event(), threading.Event()
@@ -110,7 +113,7 @@ class Load:
         number = sum(note["what"] == "submitting" for note in earlier)
         while not self.is_ending.is_set():
             number += 1
-            key = f"{self.folder.name}/{who}/{number}"
+            key = process_flows.key_of(f"{self.folder.name}/{who}", number, self.data_every)
             notes.note("submitting", key=key)
             self.carry_out(notes, key)
 
@@ -214,7 +217,8 @@ def main(arguments=None):
     parser.add_argument("--patience", type=float, default=60.0)
     options = parser.parse_args(arguments)
     cluster = af.connect(options.place, tls=options.tls) if options.tls else af.Cluster(home=options.place)
-    load = Load(cluster, options.folder, options.name, options.seed)
+    # moto takes seconds for the arrays of one workflow on data.
+    load = Load(cluster, options.folder, options.name, options.seed, data_every=20 if options.tls else 3)
     load.begin()
     print("ready", flush=True)
     sys.stdin.read()

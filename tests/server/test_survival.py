@@ -84,7 +84,19 @@ def test_masters_that_forget_are_found():
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("planted", "promise"),
+    [("no_sync", "no acknowledged run lost"), ("swap", "results are those of the functions")],
+)
+def test_values_that_are_not_synced_or_are_swapped_are_found(planted, promise):
+    said = tried("--seconds", 4, "--seed", 3, "--faults", planted)
+    assert promise in broken(said), described(said)
+    shutil.rmtree(said["evidence"])
+
+
+@pytest.mark.long
 @pytest.mark.timeout(5400)
-def test_a_cluster_keeps_its_promises_for_an_hour():
-    said = tried("--kind", "processes", "--seconds", 3600, timeout=5000)
+@pytest.mark.parametrize("kind", ["processes", "machines"])
+def test_a_cluster_keeps_its_promises_for_an_hour(kind):
+    said = tried("--kind", kind, "--seconds", 3600, timeout=5000)
     assert said["ok"], described(said)

@@ -162,7 +162,7 @@ def test_a_wrong_value_is_found():
 
 @pytest.mark.parametrize("number", [1, 2, 3])
 def test_runs_have_no_value_in_common(number):
-    own, other = (process_flows.expected(f"chapter-{each}/c1-runs-0/{number}") for each in (1, 2))
+    own, other = (process_flows.expected(process_flows.key_of(f"c{each}", number)) for each in (1, 2))
     assert set(own.values()).isdisjoint(other.values())
 
 
