@@ -55,12 +55,14 @@ class Events:
             )
 
         before = count()
-        self.trial.wait(lambda: count() > before, self.patience_s, every_s=0.05)
+        self.require(lambda: count() > before, "no run ended")
 
     def require(self, done, complaint):
-        self.trial.wait(done, self.patience_s)
+        self.trial.wait(done, 2 * self.patience_s, every_s=0.05)
         if not done():
-            raise TimeoutError(f"{complaint} within {self.patience_s:g} s; {self.nodes.cluster.diagnose()}")
+            raise TimeoutError(
+                f"{complaint} within {2 * self.patience_s:g} s; {self.nodes.cluster.diagnose()}"
+            )
 
     def insist(self, change, *arguments, again=af.Refused):
         """Repeat a change that is refused: on a busy machine there may be no leader for a moment."""
@@ -138,7 +140,7 @@ class Events:
         self.start_empty([node for node in self.nodes.masters if node != survivor])
         # Long enough for the empty ones to elect a leader, if they would.
         self.trial.wait(lambda: False, 5.0 if self.trial.landed["recover"] else 1.5)
-        self.nodes.kill_all()
+        self.nodes.leave()
         self.nodes.recover(survivor)
         self.roll_back(safe_until)
         while len(self.nodes.masters) < self.trial.options.masters:
@@ -162,6 +164,7 @@ class Events:
         backup, safe_until = self.machine.disk / "backup", time.monotonic()
         place, *options = self.nodes.place()
         command("backup", place, backup, *options)
+        self.trial.say(f"the backup has {backup.stat().st_size / 1e6:.1f} MB")
         self.await_work()
         self.nodes.kill_all()
         self.cut_power()

@@ -356,12 +356,16 @@ class HomeNodes(SeparateNodes):
         command("restore", backup, self.home.folder)
 
     def recover(self, survivor):
+        self.stop()
         command("recover", self.home.folder, "--yes")
 
 
 def command(*arguments):
     """Run a command of agentflow, which must succeed."""
     words = ["agentflow", *map(str, arguments)]
-    done = subprocess.run([sys.executable, "-m", *words], capture_output=True, text=True, check=False)
+    # Linux shares a busy processor between sessions, and each node has one of its own.
+    done = subprocess.run(
+        [sys.executable, "-m", *words], capture_output=True, text=True, check=False, start_new_session=True
+    )
     if done.returncode:
         raise RuntimeError(f"`{' '.join(words)}` ended with {done.returncode}:\n{done.stdout}{done.stderr}")

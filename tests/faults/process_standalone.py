@@ -39,7 +39,7 @@ class StandaloneNodes(SeparateNodes):
         self.bucket = start_bucket(self.away)
         self.masters = [self.new_node(Role.MASTER) for _ in range(options.masters)]
         self.workers = [self.new_node(Role.WORKER) for _ in range(options.workers)]
-        self.founders = list(self.masters)
+        self.founders, self.peers_before = list(self.masters), None
 
     def new_node(self, role):
         node = f"{role.value}-{next(self.numbers)}"
@@ -79,7 +79,7 @@ class StandaloneNodes(SeparateNodes):
     def restart(self, node):
         self.kill(node)
         if node in self.masters:
-            peers = ",".join(f"{each}={self.address(each)}" for each in self.masters)
+            peers = ",".join(f"{each}={self.address(each)}" for each in self.peers_before or self.masters)
             arguments = ["master", node, "--peers", peers, "--data", self.disks / node]
             arguments += [] if node in self.founders else ["--join"]
         else:
@@ -113,6 +113,7 @@ class StandaloneNodes(SeparateNodes):
             process.wait()
 
     def start_master(self):
+        self.peers_before = None  # A master that was recovered is first started with the flags that it had.
         self.masters.append(self.new_node(Role.MASTER))
         self.again()
 
@@ -144,7 +145,9 @@ class StandaloneNodes(SeparateNodes):
         self.machine.sync(self.disks)
 
     def recover(self, survivor):
+        self.kill_all()
         command("recover", self.disks / survivor, "--yes")
+        self.peers_before = list(self.masters)
         for node in set(self.masters) - {survivor}:
             self.forget_master(node)
         self.founders = [survivor]

@@ -95,7 +95,8 @@ class Trial:
                 evidence.left = self.nodes.end()
                 return process_judge.judged(evidence)
             self.auditor.clear(self.cluster, evidence.notes)
-            shutil.rmtree(notes)
+            for path in notes.iterdir():
+                path.unlink()  # The folder stays: a task that is computed again makes its note there.
 
     def chapter(self, notes):
         """Begin a load, strike until the chapter is over, and audit it; return the evidence."""
