@@ -2,15 +2,18 @@ import asyncio
 import json
 import re
 import socket
+import sys
 import threading
 import urllib.error
 import urllib.request
+from contextlib import closing
 
 import pytest
 from tornado.web import Application, RequestHandler
 from tornado.websocket import WebSocketHandler, websocket_connect
 
 from agentflow.errors import InvalidConfig
+from agentflow.runtime.wait import wait_until
 from agentflow.web_server import WebServer, read_listen
 
 
@@ -87,3 +90,21 @@ def test_all_addresses_are_reached_by_the_loopback_one():
         assert socket.create_connection(("127.0.0.1", server.address[1])).close() is None
     finally:
         server.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems drop a connection that cannot be accepted")
+def test_a_server_that_is_out_of_descriptors_logs_one_line_and_answers_afterwards(caplog):
+    resource = pytest.importorskip("resource")
+    server, usual = WebServer(Application([])), resource.getrlimit(resource.RLIMIT_NOFILE)
+    with closing(server), socket.socket() as caller:
+        caller.settimeout(60)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, usual[1]))
+        try:
+            caller.connect(server.address)
+            assert wait_until(None, lambda: bool(caplog.records), 60)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, usual)
+        (line,) = caplog.records
+        caller.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        assert b" 404 " in caller.recv(100)
+    assert "Too many open files" in line.getMessage()

@@ -15,6 +15,7 @@ from agentflow.cluster.explaining.processes import no_answer, silent_nodes
 from agentflow.cluster.explaining.ready_tasks import why_ready
 from agentflow.cluster.explaining.situation import Situation
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import StateCode
 from agentflow.ids import NodeId, in_order
 
@@ -149,10 +150,17 @@ def _worker(situation: Situation, worker_id: NodeId, leader: NodeId | None) -> l
     facts = {"worker": worker_id, "state": state}
     if worker_id in situation.machines.unanswered:
         return []  # `silent_nodes` names it
+    if _is_out_of_reach(situation, worker_id, worker):
+        return [no_answer(situation, worker_id)]
     if state != "up":
         paused = state == "paused"
         way = f"cluster.resume({worker_id!r})" if paused else situation.way_back(worker_id)
         said = f"{worker_id} is {state}{'' if state == 'starting' else f'; {way} brings it back'}."
+        if state == "down" and not situation.deployment.starts_nodes and _went_silent(worker):
+            said += (
+                " It went silent with its connection open, so its process may still run: if a task holds the "
+                "interpreter lock (GIL), it returns by itself, and `--executor processes` prevents that."
+            )
         return [Finding("worker_paused" if paused else "worker_down", said, facts)]
     cut = leader is not None and situation.is_cut(worker_id, leader)
     mend = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
@@ -166,15 +174,24 @@ def _worker(situation: Situation, worker_id: NodeId, leader: NodeId | None) -> l
         heard = "" if silence is None else f" for {silence:.1f} s"
         said = f"{worker_id} has been silent{heard} and will be declared dead after {limit:g} s: {mend}"
         return [Finding("worker_cut", said, {**facts, "silence_s": silence, "leader": leader})]
-    if worker_id in situation.machines.unreached:
-        silence = situation.silence(worker_id)
-        if silence is not None and silence > situation.deployment.health.suspect_after_secs:
-            return [no_answer(situation, worker_id)]
     if worker.draining:
         running = len(worker.running)
         said = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
         return [Finding("worker_draining", said, {**facts, "running": running})]
     return []
+
+
+def _went_silent(worker: WorkerState | None) -> bool:
+    """Whether the masters gave a worker up while its connection was open."""
+    return worker is not None and not worker.alive and (worker.reason or "").endswith(STILL_CONNECTED)
+
+
+def _is_out_of_reach(situation: Situation, worker_id: NodeId, worker: WorkerState | None) -> bool:
+    """Whether this client cannot connect to a worker, and the leader does not hear it either."""
+    if worker_id not in situation.machines.unreached or worker is None:
+        return False
+    silence = situation.silence(worker_id) or 0.0
+    return _went_silent(worker) or (worker.alive and silence > situation.deployment.health.suspect_after_secs)
 
 
 def _absent(

@@ -34,7 +34,7 @@ class Machines(msgspec.Struct, frozen=True):
     unanswered : collection of str
         Nodes whose process exists, and which do not answer this client.
     unreached : collection of str
-        Workers on other machines to which this client has no connection.
+        Workers that should be listening, and to which this client has no connection.
     out_of_files : collection of str
         Processes that have reached the limit of open files.
     free_bytes : mapping

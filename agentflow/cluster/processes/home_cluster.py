@@ -233,7 +233,12 @@ class HomeCluster(ProcessCluster):
         return msgspec.structs.replace(
             found,
             unanswered=[node for node in (*found.unanswered, *found.unreached) if states[node] != "down"],
-            unreached=(),
+            # A worker that was silent before this client came has told it nothing, and so seems to be starting.
+            unreached=[
+                node
+                for node in self._fleet.settings.workers
+                if states[node] == "starting" and self.home.address_of(node) is not None
+            ],
             unwritable={} if error is None or error.errno in NO_FILES else {str(values): error},
             last_errors={
                 node: said

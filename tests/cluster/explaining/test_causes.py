@@ -1421,3 +1421,13 @@ def test_where_nodes_are_started_by_people_the_advice_is_their_command(monkeypat
     sim.kill("worker-1")
     sim.run_for(1)
     assert "`agentflow worker worker-1 ...` on its machine brings it back" in sim.diagnose()
+
+
+def test_a_worker_on_another_machine_that_went_silent_is_not_only_said_to_be_down(sim, monkeypatch):
+    monkeypatch.setattr(type(sim._deployment), "starts_nodes", False)
+    for master in map(sim._deployment.master, sim._deployment.master_ids):
+        master.config = msgspec.structs.replace(master.config, sees_connections=True)
+    sim.run_for(1)
+    sim.kill("worker-1")
+    assert "interpreter lock" not in sim.diagnose()
+    assert "its process may still run" in sim.run_for(20).diagnose()

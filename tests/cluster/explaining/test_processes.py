@@ -63,6 +63,18 @@ def test_a_process_that_does_not_answer_is_called_neither_well_nor_down(cluster,
     assert set(said.causes) == {"no_answer"}
 
 
+def test_a_client_that_comes_while_a_worker_is_silent_does_not_say_that_it_is_starting(cluster):
+    well(cluster)
+    process = process_of(cluster, "worker-1")
+    process.suspend()
+    try:
+        with af.Cluster(home=cluster.home) as late:
+            said = diagnosis(late, lambda said: "worker-1 does not answer" in said)
+    finally:
+        process.resume()
+    assert "starting" not in said
+
+
 def test_a_node_that_is_out_of_files_is_named_and_works_again_afterwards(cluster):
     well(cluster)
     process = process_of(cluster, "worker-1")
