@@ -49,10 +49,8 @@ HEAD_BYTES: Final = _HEAD.size
 _BUFFER: Final = struct.Struct("<QQ")
 """Length and checksum of a buffer."""
 
-_WORDS_AT_ONCE: Final = 1 << 16
-"""So many words stay in the processor's cache between the two passes of a checksum."""
-
-_ODD: Final = 0x9E3779B97F4A7C15
+_BLOCK_WORDS: Final = 256
+"""Half a page, so that every page of the disk contains a whole block, wherever the buffer begins."""
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -211,21 +209,30 @@ def _buffers(
         part = whole[begin:end]
         if part.nbytes != length:
             raise Damaged("it is cut short")
-        if checked and _checksum(part, counts_words=magic != _MAGIC) != checksum:
+        if checked and (_sum_of_words if magic == _MAGIC else _checksum)(part) != checksum:
             raise Damaged("the checksum of an array is another")
         yield part
 
 
-def _checksum(data: memoryview, *, counts_words: bool = True) -> int:
-    """Add up a large buffer in words of eight bytes, and count those that are not zero; a CRC takes several times as long.
+def _checksum(data: memoryview) -> int:
+    """Return a CRC of the sums of a large buffer's blocks; a CRC of all its bytes would take four times as long.
 
-    The sum alone, as in format 1, misses pages that a power cut filled with zeros: four times the float 2.0 add up to 0.
+    A sum does not notice that its words were zeroed if it was 0 before, as for four times the float 2.0. So from the first
+    such block to the last, the words that are not zero are counted too.
     """
     import numpy as np
 
+    words = np.frombuffer(data, np.uint64, data.nbytes // (8 * _BLOCK_WORDS) * _BLOCK_WORDS)
+    blocks = words.reshape(-1, _BLOCK_WORDS)
+    sums = np.add.reduce(blocks, axis=1)
+    unsure = np.flatnonzero(sums == 0)
+    count = int(np.count_nonzero(blocks[unsure[0] : unsure[-1] + 1])) if len(unsure) else 0
+    return (count << 32 | zlib.crc32(data[words.nbytes :], zlib.crc32(sums.data))) % (1 << 64)
+
+
+def _sum_of_words(data: memoryview) -> int:
+    """Return the checksum of a buffer in format 1."""
+    import numpy as np
+
     words = np.frombuffer(data, np.uint64, data.nbytes // 8)
-    total = zlib.crc32(data[words.nbytes :])
-    for start in range(0, len(words), _WORDS_AT_ONCE):
-        part = words[start : start + _WORDS_AT_ONCE]
-        total += int(np.add.reduce(part)) + (_ODD * int(np.count_nonzero(part)) if counts_words else 0)
-    return total % (1 << 64)
+    return (int(np.add.reduce(words)) + zlib.crc32(data[words.nbytes :])) % (1 << 64)
