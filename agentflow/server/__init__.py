@@ -11,6 +11,7 @@ comes to be and ends:
    run a process with its program's modules. `task_programs` ends what tasks have started when the worker ends.
 3. Clients ask it for `operations`: `look` answers with all that is new, the events from its `PackedTrace`; `meet` tells it
    of a master that is to join. Who the members are, each master's `Announcer` tells all that are connected to it.
+   Before anything else, processes exchange their `Standing`; `Admission` keeps a master out whose disk was lost.
 4. `until_ended` waits until somebody ends it: a signal, a client, its own failure, or `Lifetime`, which finds that a home
    has had neither a client nor a run for long.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 import time
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ from agentflow.core.raft.messages import RaftMessageType
 from agentflow.errors import StorageFailed
 from agentflow.ids import NodeId
 from agentflow.storage.base import Disk
+from agentflow.transport.tcp import Peer
 
 __all__ = ["Admission"]
 
@@ -55,11 +57,14 @@ class Admission:
         """The term whose leader counts on entries that the disk does not have."""
         self.is_open = False
         """Whether the master takes part."""
+        self.is_meeting = False
+        """Whether it only waits for the others as every master does at its start."""
 
-    def review(self, master: Master, known: tuple[NodeId, ...]) -> Standing | None:
+    def review(self, master: Master, known: tuple[NodeId, ...], connected: Iterable[Peer]) -> Standing | None:
         """Bring the master's standing up to date and return it; None while it replays its log.
 
-        Of the members, it waits only for those that are `known` to exist.
+        Of the members, it waits only for those that are `known` to exist. It founds no history while one is `connected` and
+        still reads its log.
         """
         raft, plane = master.raft, master.plane
         if self._overdue_at is None:
@@ -75,13 +80,18 @@ class Admission:
                 sorted({str(each.attributes[OBJECTS]) for each in workers if OBJECTS in each.attributes})
             ),
             is_led=raft.leader is not None,
+            was_led=self._standings.own.is_led or self._standings.own.was_led,
             members=tuple(sorted(members(raft.conf))),
             starts=self._starts,
         )
         self._standings.stand(own)
         others = [name for name in own.members if name != master.id and name in known]
-        objection = self._unfit(master.id, own) or self._waiting(others, time.monotonic() > self._overdue_at)
+        is_overdue = time.monotonic() > self._overdue_at
+        objection = self._unfit(master.id, own) or self._waiting(others, is_overdue, connected)
         self.is_open = objection is None
+        self.is_meeting = (
+            objection is not None and objection.cause == "waiting_for_masters" and not is_overdue
+        )
         return msgspec.structs.replace(own, objection=objection)
 
     def _unfit(self, name: NodeId, own: Standing) -> Objection | None:
@@ -92,15 +102,20 @@ class Admission:
             )
         return Objection("lost_disk", text) if text else None
 
-    def _waiting(self, others: list[NodeId], is_overdue: bool) -> Objection | None:
+    def _waiting(self, others: list[NodeId], is_overdue: bool, connected: Iterable[Peer]) -> Objection | None:
         if self._has_met:
             return None
+        is_reading = any(peer.id in others and peer.id not in self._standings.masters for peer in connected)
         awaited = self._standings.awaited(
-            others, is_overdue=is_overdue, needs_all_founders=self._needs_all_founders
+            others, is_overdue=is_overdue, needs_all_founders=self._needs_all_founders or is_reading
         )
         self._has_met = not awaited
         why = ": its own disk is empty, and theirs may hold the cluster's history" if is_overdue else ""
-        return Objection("waiting", f"waits to hear from {', '.join(awaited)}{why}") if awaited else None
+        return (
+            Objection("waiting_for_masters", f"waits to hear from {', '.join(awaited)}{why}")
+            if awaited
+            else None
+        )
 
     def admits(self, master: Master, message: Message) -> bool:
         """Whether the master may take a Raft message of a peer that is not refused."""

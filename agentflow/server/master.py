@@ -142,16 +142,19 @@ class MasterProcess(NodeProcess):
     def review(self, *, with_progress: bool = False) -> None:
         """Tell its peers its standing and the members that its log names, and act on their standings."""
         machine, admission = self.machine, self._admission
-        if machine is None or admission is None or (own := admission.review(machine, self.masters)) is None:
+        if (
+            machine is None
+            or admission is None
+            or (own := admission.review(machine, self.masters, self.links.peers())) is None
+        ):
             return
         super().review()
         self._announcer.stand(own, with_progress=with_progress)
         if (roster := roster_of(machine.raft, self.places)) is not None:
             self._follow(roster)
             self._announcer.announce(roster)
-        if own.objection != self._objection and own.objection is not None:
-            level = logging.INFO if own.objection.cause == "waiting" else logging.ERROR
-            _log.log(level, "%s", explained(self.id, own.objection), extra={"node": self.id})
+        if own.objection != self._objection and own.objection is not None and not admission.is_meeting:
+            _log.error("%s", explained(self.id, own.objection), extra={"node": self.id})
         self._objection = own.objection
         news = (machine.raft.term, admission.news(machine))
         if news != self._noted:
@@ -280,9 +283,9 @@ class MasterProcess(NodeProcess):
         """Tell what the master is, with what is new in its log."""
         sight = super().look(asked)
         machine = self.machine
-        if machine is None:
+        self.review()  # before the answer, which may name a new member or be of another history
+        if machine is None or not self.standings.own.members:
             return sight
-        self.review()  # before the answer, which may name a new member
         raft, lead = machine.raft, machine.lead
         log = raft.log
         follows = log.base <= asked.last <= log.last and log.term(asked.last) == asked.last_term

@@ -6,6 +6,7 @@ import signal
 import pytest
 
 import agentflow as af
+from agentflow.cluster.processes.connected_cluster import reach
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -49,7 +50,9 @@ def await_diagnosis(cluster, *words):
 
 
 def await_disks(cluster, count):
-    assert cluster.wait(None, lambda: cluster.read(lambda: len(cluster.plane().identity.disks)) == count, SOON)
+    assert cluster.wait(
+        None, lambda: cluster.read(lambda: len(cluster.plane().identity.disks)) == count, SOON
+    )
 
 
 @pytest.mark.parametrize("fate", ["restored", pytest.param("wiped", marks=pytest.mark.long)])
@@ -91,9 +94,11 @@ def test_a_worker_with_another_place_for_values_is_refused_by_name(machines_with
         assert machines.await_end("w2") == 2
         await_diagnosis(cluster, "w2 was refused", "valeus", "--objects")
         assert list(cluster.workers) == ["w1"]
-        with machines.connect(objects=str(machines.folder / "valeus"), name="other") as other:
-            with pytest.raises(af.InvalidConfig, match="does not hold the values"):
-                other.submit(abs, -2)
+        with (
+            machines.connect(objects=str(machines.folder / "valeus"), name="other") as other,
+            pytest.raises(af.InvalidConfig, match="does not hold the values"),
+        ):
+            other.submit(abs, -2)
         assert run.result() == 1
 
 
@@ -162,7 +167,8 @@ def test_two_wiped_masters_found_no_second_history(machines_with, third_is):
             shutil.rmtree(machines.folder / name)
         start(machines, "m1", "m2")
         if third_is == "down":
-            await_diagnosis(cluster, "m1 waits to hear from m3: its own disk is empty")
+            with reach(machines.addresses, machines.certs / "me") as newcomer:
+                await_diagnosis(newcomer, "m1 waits to hear from m3: its own disk is empty")
             start(machines, "m3")
         await_diagnosis(cluster, "m1 has lost its disk", "m2 has lost its disk", "agentflow recover")
         assert not cluster.wait(None, lambda: cluster.leader is not None, 5.0)
@@ -176,11 +182,12 @@ def test_a_master_goes_by_the_members_on_its_disk(machines_with):
         cluster.client("me").set("k", 1)
         start(machines, "m3")
         await_disks(cluster, 3)
-        assert cluster.wait(None, lambda: cluster.read(lambda: cluster._deployment.master("m3").raft.log.base), SOON)
+        assert cluster.wait(
+            None, lambda: cluster.read(lambda: cluster._deployment.master("m3").raft.log.base), SOON
+        )
         stop(machines, "m1", "m2", "m3")
         machines.master("m3", "--peers", f"m3={machines.places['m3']}")
         machines.await_words("m3")
         assert not cluster.wait(None, lambda: cluster.leader is not None, 5.0)
         start(machines, "m1")
-        assert cluster.wait(None, lambda: cluster.leader is not None, SOON)
-        assert cluster.client("me").get("k") == 1
+        assert cluster.client("me").get("k", timeout=SOON) == 1

@@ -1,11 +1,12 @@
 """Disks of a home that were copied back by hand, or deleted, never give a new run an old run's value."""
 
 import shutil
+import subprocess
+import sys
 
 import pytest
 
 import agentflow as af
-from agentflow.cli import main
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -27,7 +28,13 @@ def are_all_noted(cluster):
     """Whether the log has this start of every master, and every master has applied that."""
     told = cluster._history.standings.masters
     starts = {name: each.starts[-1] for name, each in told.items()}
-    return len(told) == len(cluster.masters) and all(each.identity and each.identity.disks == starts for each in told.values())
+    return len(told) == len(cluster.masters) and all(
+        each.identity and each.identity.disks == starts for each in told.values()
+    )
+
+
+def command(*words):
+    subprocess.run([sys.executable, "-m", "agentflow", *words], check=True, capture_output=True)
 
 
 def copy_back(home, *masters):
@@ -66,7 +73,9 @@ def test_a_master_with_an_older_disk_is_named_and_replaced(tmp_path):
             assert "master-1 started from an older copy" in str(cluster.diagnose())
             cluster.remove_master("master-1", timeout=SOON)
             cluster.add_master(timeout=SOON)
-            assert cluster.wait(None, lambda: "All is well" in str(cluster.diagnose()), SOON), cluster.diagnose()
+            assert cluster.wait(None, lambda: "All is well" in str(cluster.diagnose()), SOON), (
+                cluster.diagnose()
+            )
         finally:
             cluster.shutdown()
 
@@ -82,8 +91,8 @@ def test_a_home_without_a_majority_of_its_disks_is_refused_and_can_be_recovered(
         with pytest.raises(af.Refused, match=f"master-1 .*{said}.*master-2 .*{said}.*agentflow recover"):
             af.Cluster(home=home)
     finally:
-        main(["stop", str(home)])
-    assert main(["recover", str(home), "--yes"]) == 0
+        command("stop", home)
+    command("recover", home, "--yes")
     with af.Cluster(home=home) as cluster:
         try:
             assert cluster.attach("run-4").result(timeout=SOON) == "OLDEST"

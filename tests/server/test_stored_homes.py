@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
+from agentflow.cluster.work.shared_values import shared_values
 
 STORED = Path(__file__).with_name("testdata") / "home_format_1"
 
@@ -40,3 +41,17 @@ def test_a_home_of_a_newer_format_is_refused(home):
     path.write_text(json.dumps(json.loads(path.read_text()) | {"format": 9}))
     with pytest.raises(af.InvalidConfig, match="has format 9, this agentflow supports up to 3"):
         af.Cluster(home=home)
+
+
+def test_a_home_of_format_1_gets_an_identity_and_keeps_its_values(home):
+    values = shared_values(home / "values")
+    values.put(("value", 1), "of run-1")
+    for attempt in (2, 3):
+        values.put(("value", attempt), "of a run that this copy of the disk does not know")
+    with af.Cluster(home=home) as cluster:
+        try:
+            assert cluster.submit(pow, 2, 3).result(timeout=60) == 8
+            assert cluster.attach("run-1").result(timeout=60) == "of run-1"
+            assert cluster.read(lambda: cluster.plane().identity.folder) == ""
+        finally:
+            cluster.shutdown()

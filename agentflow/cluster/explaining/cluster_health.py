@@ -38,7 +38,9 @@ def diagnose(situation: Situation) -> Explanation:
 
 def _findings(situation: Situation) -> list[Finding]:
     leader = situation.deployment.leader()
-    found = excluded(situation.objections) + trouble(situation)
+    found = excluded(situation.objections)
+    # Masters that take no part are up, but they are the reason why elections fail.
+    found += [each for each in trouble(situation) if not found or each.cause != "no_winner"]
     if not any(each.cause == "lost_quorum" for each in found):  # which names them
         found += missed(situation, leader)
     if leader is not None:

@@ -22,7 +22,7 @@ _WAYS_BACK: Final = {
     "other_history": f"It is not heard. If it is another cluster's, correct the addresses. To take it back, {_REJOIN}; "
     "what only its disk holds is then lost.",
     "other_founders": "Start all masters with the same --peers.",
-    "waiting": "Start the missing masters; if their disks are lost, start them with empty ones.",
+    "waiting_for_masters": "Start the missing masters; if their disks are lost, start them with empty ones.",
     "other_objects": "Start it again with the right --objects.",
 }
 

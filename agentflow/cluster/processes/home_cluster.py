@@ -289,6 +289,8 @@ class HomeCluster(ProcessCluster):
         """Wait for a leader; where masters live that cannot elect one, whoever opens the cluster may mend that."""
         limit = time.monotonic() + patience_s
         while self.leader is None:
+            if self._history.superseded:
+                raise Closed(self._superseded())
             if not self._looks_on:
                 self.read(self._check_disks)
             if time.monotonic() > limit or (
@@ -303,8 +305,9 @@ class HomeCluster(ProcessCluster):
 
     def _check_disks(self) -> None:
         """Refuse a home in which too few masters have their own disks to elect a leader."""
-        standings, masters = self._history.standings, self._fleet.settings.masters
-        lost = {name: each.text for name, each in standings.refused.items() if each.cause == "lost_disk"}
+        masters = self._fleet.settings.masters
+        said = {name: each.objection for name, each in self._history.standings.masters.items()}
+        lost = {name: each.text for name, each in said.items() if each and each.cause == "lost_disk"}
         if len(set(masters) - lost.keys()) < majority(masters):
             facts = "; ".join(f"{name} {text}" for name, text in sorted(lost.items()))
             raise Refused(

@@ -208,13 +208,7 @@ class ProcessCluster(SharedRuns):
         if self._history.superseded:
             for run in list(self._runs.values()):
                 run._end()
-        # A master that has not said its standing yet may be of another history.
-        connected = {
-            peer.id
-            for peer in self._links.peers()
-            if (peer.role is not Role.MASTER or peer.id in self._history.standings.masters)
-            and not self._history.refuses(peer.id)
-        }
+        connected = {peer.id for peer in self._links.peers() if not self._history.refuses(peer.id)}
         host = self._deployment.host
         news = host.trace.since(self._told_records)
         self._told_records = host.trace.next

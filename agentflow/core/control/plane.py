@@ -38,7 +38,7 @@ from agentflow.core.control.commands import (
     Waits,
     WorkerLost,
 )
-from agentflow.core.control.identity import BeginEra, ClusterIdentity
+from agentflow.core.control.identity import BeginEra, ClusterIdentity, DiskSeen
 from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
 from agentflow.core.control.poison import POISON_DEATHS, poison_message
 from agentflow.core.control.ranks import rank_all
@@ -100,7 +100,7 @@ class Plane(TaskLife):
                 self._lend(op)
             elif isinstance(op, BeginEra):
                 self._begin_era(op)
-            elif self.identity is not None:
+            elif isinstance(op, DiskSeen) and self.identity is not None:
                 self.identity = self.identity.after(op)
         while self._fed:
             self._feed(*self._fed.popleft())

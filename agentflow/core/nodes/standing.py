@@ -30,7 +30,7 @@ ELECTION_SECS: Final = 5.0
 class Objection(msgspec.Struct, frozen=True, array_like=True):
     """Why a process takes no part. `text` has no subject: it follows the name of that process."""
 
-    cause: Literal["other_history", "lost_disk", "other_founders", "waiting", "other_objects"]
+    cause: Literal["other_history", "lost_disk", "other_founders", "waiting_for_masters", "other_objects"]
     text: str
 
 
@@ -47,8 +47,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         Whether the tables hold a run.
     objects : tuple of str
         Where the registered workers keep values.
-    is_led : bool
-        Whether this master knows a leader.
+    is_led, was_led : bool
+        Whether this master knows a leader, and whether it has known one since it started.
     members : tuple of str
         The masters, as this one has them.
     starts : tuple of DiskMark
@@ -62,6 +62,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     has_runs: bool = False
     objects: tuple[str, ...] = ()
     is_led: bool = False
+    was_led: bool = False
     members: tuple[NodeId, ...] = ()
     starts: tuple[DiskMark, ...] = ()
     objection: Objection | None = None
@@ -195,8 +196,9 @@ class Standings:
         """Return the other members that a starting master must hear first: one of them may hold more than the rest.
 
         Once they are overdue it goes on without them, unless it would found a history although there may be one already.
+        It does not wait if it meets a master that has been following the log.
         """
-        if any(standing.is_led for standing in self.accepted.values()):
+        if any(standing.is_led or standing.was_led for standing in self.accepted.values()):
             return ()
         is_doubtful = needs_all_founders or any(standing.identity for standing in self.others.values())
         if is_overdue and (self.newest.index or not is_doubtful):

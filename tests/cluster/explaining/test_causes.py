@@ -19,6 +19,7 @@ import agentflow as af
 from agentflow.cluster.explaining import CAUSES, Finding, Machines
 from agentflow.cluster.explaining.cluster_health import diagnose
 from agentflow.core.control.commands import DrainWorker
+from agentflow.core.nodes.standing import Objection
 from agentflow.notebook.reprs import cluster_text
 
 SOON = 60.0
@@ -1399,6 +1400,26 @@ def test_a_cluster_in_the_kernel_does_not_vouch_for_a_store_or_a_database_outsid
         masters=1, workers=1, objects=tmp_path, locks=f"sqlite:///{tmp_path}/locks.db"
     ) as cluster:
         assert cluster.read(cluster._scene).unchecked == ("the store of values", "the database of locks")
+
+
+@shows("other_history", "lost_disk", "other_founders", "waiting_for_masters", "other_objects")
+def test_a_node_that_is_left_out_is_named_with_its_way_back(sim):
+    sim.run_for(1)
+    ways = {
+        "other_history": "correct the addresses",
+        "lost_disk": "cluster.remove_master('m9')",
+        "other_founders": "the same --peers",
+        "waiting_for_masters": "Start the missing masters",
+        "other_objects": "the right --objects",
+    }
+    told = []
+    for cause, way in ways.items():
+        scene = msgspec.structs.replace(sim._scene(), objections={"m9": Objection(cause, "is out")})
+        told.append(diagnose(scene))
+        assert told[-1].causes == (cause,)
+        assert told[-1].startswith("m9 is out. ")
+        assert way in told[-1]
+    return told
 
 
 def test_every_cause_of_the_table_is_produced_above():

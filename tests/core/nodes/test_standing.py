@@ -113,6 +113,7 @@ def test_a_starting_master_waits_for_all_members_until_they_are_overdue():
     assert awaited(found, True) == ("m3",), "a worker knows that there is a history"
     assert awaited(standings(Standing(ETL, 9), m2=EMPTY), True, True) == ()
     assert awaited(standings(EMPTY, m2=Standing(ETL, 9, is_led=True)), False) == ()
+    assert awaited(standings(EMPTY, m2=Standing(ETL, 9, was_led=True)), False) == ()
 
 
 def test_a_new_worker_takes_the_history_that_has_a_leader():
