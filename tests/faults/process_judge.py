@@ -143,7 +143,10 @@ def no_acknowledged_run_is_lost(evidence):
     promise = "no acknowledged run lost"
     excused, names, last = {note["key"] for note in given_up(evidence)}, {}, {}
     for note in sorted(evidence.noted("submitted", "results", "failed"), key=lambda note: note["at"]):
-        if evidence.is_doubtful(note):
+        # A rollback may make a run vanish, but it is no reason for a task to fail.
+        if evidence.is_doubtful(note) and not note.get("error", "").startswith(
+            ("TaskFailed", "UpstreamFailed")
+        ):
             continue
         if last.setdefault(note["key"], note)["what"] != "failed" and note["what"] != "submitted":
             last[note["key"]] = note

@@ -219,6 +219,16 @@ def test_a_restore_may_lose_only_runs_acknowledged_after_the_backup_began(safe_u
     assert guilty(evidence) == found
 
 
+@pytest.mark.parametrize(
+    ("error", "found"), [("Closed", set()), ("TaskFailed", {"no_acknowledged_run_is_lost"})]
+)
+def test_a_later_restore_does_not_excuse_a_task_that_failed(error, found):
+    evidence = honest()
+    evidence.notes.append({"what": "failed", "at": 5, "key": KEY, "run": "run-1", "error": error})
+    evidence.notes.append({"what": "rollback", "at": 10, "safe_until": 0.5})
+    assert guilty(evidence) == found
+
+
 def test_a_value_of_an_earlier_chapter_that_has_changed_is_found():
     evidence = honest()
     evidence.notes.append({"what": "witness", "at": 20, "name": "k", "before": "b", "found": "b"})
