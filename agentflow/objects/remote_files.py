@@ -1,7 +1,8 @@
 """Values under a URL that several machines use at once: a bucket, or a folder that all of them have mounted.
 
 Law: a value is there for every machine as soon as `put` has returned, and is read as it was written; one that is damaged or
-gone counts as lost. A key is written once, so a process reads a value once and remembers it.
+gone counts as lost. A result is written once, so a process reads it once and remembers it. A run's calls are checked for a
+newer file at each read: their key is its idempotency key, which may be used again after a release.
 
 The checksums find damage, not malice: reading a pickle can run code, so the place must be the cluster's alone.
 """
@@ -78,7 +79,7 @@ class RemoteFiles:
         self._files = open_url(url, functools.partial(_prepare, is_known=waits), waits=waits)
         self.url = self._files.url
         self._dumps = dumps
-        self._remembered: Remembered[Key, Kept] = Remembered(REMEMBERED_BYTES)
+        self._remembered: Remembered[Key, tuple[Kept, object]] = Remembered(REMEMBERED_BYTES)
         self._lock = free_in_children(threading.Lock())
         self._counts = {"puts": 0, "gets": 0, "deletes": 0, "lost": 0}
 
@@ -118,12 +119,14 @@ class RemoteFiles:
         Unpicklable
             It is there, but this process lacks something that it is made of, as a module.
         """
+        version = self._files.info(self._path(key)) if key[0] == "payload" else None
         known = self._remembered.get(key)
-        if known is None:
-            known, size = self._read(key)
+        if known is None or known[1] != version:
+            value, size = self._read(key)
+            known = (value, version)
             self._remembered.add(key, known, size)
         self._count("gets")
-        return known
+        return known[0]
 
     def take(self, key: Key) -> Kept:
         """Return the value for its last reader, and remember it no longer."""

@@ -184,14 +184,17 @@ class UrlFiles:
 
     def exists(self, path: str) -> bool:
         """Return whether there is such a file; one that is waiting for its removal does not count."""
+        return self.info(path) is not None  # `fs.exists` may answer False for any error
+
+    def info(self, path: str) -> dict[str, Any] | None:
+        """Return a file's metadata, which changes when the file is replaced; None if it does not exist."""
         removal = self._removals.get(path)
         if removal is not None and not removal.done():
-            return False
+            return None
         try:
-            self.retry(self.fs.info, path)  # `fs.exists` may answer False for any error
+            return dict(self.retry(self.fs.info, path))
         except FileNotFoundError:
-            return False
-        return True
+            return None
 
     def remove(self, path: str) -> bool:
         """Remove a file, in the background if the service is slow; return False if it is known not to exist."""

@@ -18,7 +18,7 @@ from agentflow.cluster.work.run_code import RunCode, Source, code_in, unpack_cod
 from agentflow.cluster.work.shipped_batch import forget_shipped
 from agentflow.core.nodes.messages import Order
 from agentflow.executors.own_modules import is_installed
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.runtime.ports import Report
 from agentflow.server.guest_process import GuestProcess
@@ -75,7 +75,7 @@ class Projects:
         self._first_path = tuple(sys.path)
         self._modules = ProgramModules()
         self._guests: dict[tuple[str, ...], GuestProcess] = {}
-        self._places: dict[str, _Place] = {}
+        self._places: dict[tuple[RunId, str], _Place] = {}
         self._admissions = 0
 
     def launch(
@@ -89,8 +89,9 @@ class Projects:
         is_idle: Callable[[], bool],
     ) -> bool:
         """Give work to a guest and return True; or prepare this process for it and return False."""
-        payload = (work if isinstance(work, Order) else work[0]).payload
-        place = self._places.get(payload)
+        first = work if isinstance(work, Order) else work[0]
+        run, payload = first.run, first.payload
+        place = self._places.get((run, payload))
         if place is None or (
             not place.guest.keep() if place.guest else place.edition != self._modules.edition
         ):
@@ -98,7 +99,7 @@ class Projects:
                 return False  # reading the calls reports that they are lost
             if len(self._places) >= REMEMBERED_RUNS:
                 del self._places[next(iter(self._places))]
-            place = self._places[payload] = self._place(code, is_idle())
+            place = self._places[run, payload] = self._place(code, is_idle())
             self._forget(payload)
         if place.guest is None:
             return False

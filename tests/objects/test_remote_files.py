@@ -44,6 +44,15 @@ def test_another_machine_reads_what_was_written_and_misses_what_was_deleted(url)
     assert ("value", 1) not in mine
 
 
+def test_calls_that_another_machine_replaced_are_read_again(url):
+    client, worker, key = RemoteFiles(url), RemoteFiles(url), ("payload", "nightly")
+    client.put(key, ["old"])
+    assert worker.kept(key) is worker.kept(key)
+    client.delete(key)
+    client.put(key, ["new"])
+    assert worker.get(key) == ["new"]
+
+
 def test_every_reader_gets_a_value_of_its_own(url):
     store = RemoteFiles(url)
     store.put(KEY, [[1], np.zeros(200_000)])

@@ -35,7 +35,7 @@ from agentflow.errors import (
     Unpicklable,
 )
 from agentflow.executors.base import CallOutcome
-from agentflow.ids import AttemptId, TaskId
+from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
 from agentflow.objects.copying import Copying
 from agentflow.objects.immutable import IMMUTABLE
@@ -145,8 +145,8 @@ class CallRunner:
         self.speed = speed
         self.max_result_bytes = max_result_bytes
         self._prepare = prepare
-        self._latest: tuple[str, CallTable | None, float] = ("", None, 0.0)
-        """A payload, its table, and until when that is believed without a look at the store."""
+        self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
+        """A payload, its run, its table, and until when that is believed without a look at the store."""
 
     def perform(self, order: Order, given: Given | None = None) -> Any:
         """Do what an order says, on the thread that calls; `given` is emptied.
@@ -224,20 +224,21 @@ class CallRunner:
 
     def table(self, order: Order) -> CallTable:
         """Return the calls of the workflow that an order's task came with."""
-        payload, table, until = self._latest
-        if table is None or payload != order.payload or time.monotonic() > until:
-            if payload != order.payload:
+        payload, run, table, until = self._latest
+        # The payload of a run never changes, but a later run may have the same key. Asking the store can cost a system call.
+        is_other = payload != order.payload or run != order.run
+        if table is None or is_other or time.monotonic() > until:
+            if is_other:
                 self._prepare()
-            # A payload never changes, and the store may have to ask the disk whether it is still there.
             with reading_calls():
                 table = self.objects.get(("payload", order.payload))
-            self._latest = (order.payload, table, time.monotonic() + BELIEVED_SECS)
+            self._latest = (order.payload, order.run, table, time.monotonic() + BELIEVED_SECS)
         return table
 
     def forget(self, payload: str) -> None:
         """Drop the cached calls of a payload that was deleted from the store."""
         if self._latest[0] == payload:
-            self._latest = ("", None, 0.0)
+            self._latest = ("", "", None, 0.0)
 
     def _resolve(
         self,

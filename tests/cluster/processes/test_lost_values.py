@@ -123,6 +123,13 @@ def test_calls_that_a_power_cut_left_under_a_key_are_not_run(cluster):
         assert cluster.submit(str, "new", idempotency_key=key).result(timeout=SOON) == "new"
 
 
+def test_a_key_that_is_used_again_after_a_release_runs_the_new_work(cluster):
+    for text in "abcdef":
+        run = cluster.submit(str.upper, text, idempotency_key="used again")
+        assert run.result(timeout=SOON) == text.upper()
+        run.release()
+
+
 def test_a_map_syncs_one_file_and_its_folder(cluster, monkeypatch):
     synced = []
     monkeypatch.setattr(os, "fsync", synced.append)
