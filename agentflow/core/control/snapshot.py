@@ -123,8 +123,7 @@ def load(data: bytes) -> Plane:
         )
     image = _decoder.decode(data)
     plane = Plane()
-    plane.at, plane.identity = image.at, image.identity
-    plane.at, plane.steps = image.at, image.steps
+    plane.at, plane.identity, plane.steps = image.at, image.identity, image.steps
     plane.runs = {run.id: run for run in image.runs}
     for taker in image.runs:
         for source, _ in taker.borrowed.values():

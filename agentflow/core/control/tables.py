@@ -81,10 +81,9 @@ class Tables:
     Attributes
     ----------
     at : float
-        The time of the last command; it never goes back.
+        The time of the last command. It goes back only by a step, while no run is open.
     identity : ClusterIdentity or None
         Which history this is; only masters that are processes give it one.
-        The time of the last command. It goes back only by a step, while no run is open.
     steps : list
         The steps that tasks in the queue or under way may have seen: the time before each, and its size.
     runs, workers : dict
