@@ -111,6 +111,9 @@ def test_a_worker_may_reach_the_values_by_another_path(machines_with):
         (machines.folder / "mount").symlink_to(machines.folder / "values")
         machines.worker("w2", "--objects", str(machines.folder / "mount"), "--group", "far")
         assert cluster.submit(abs, -2, group="far").result(timeout=SOON) == 2
+        await_diagnosis(cluster, "w2 keeps values in", "mount, but w1 in")
+    with machines.connect(objects=str(machines.folder / "mount")) as cluster:
+        await_diagnosis(cluster, "All is well")
 
 
 @pytest.mark.long

@@ -66,7 +66,7 @@ CAUSES: Final[dict[str, str]] = {
     "lost_disk": "a master started with an empty disk or an older copy",
     "other_founders": "masters with empty disks were given different --peers",
     "waiting_for_masters": "a master that starts has yet to hear from the others",
-    "other_objects": "a worker was refused because its --objects does not hold the cluster's values",
+    "other_objects": "a worker's --objects is not the cluster's place for values",
     "stopped": "the cluster's clock is stopped",
     "slowed": "the cluster's clock runs slower than real time",
     "closed": "the cluster was closed",

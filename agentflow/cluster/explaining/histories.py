@@ -23,7 +23,7 @@ _WAYS_BACK: Final = {
     "what only its disk holds is then lost.",
     "other_founders": "Start all masters with the same --peers.",
     "waiting_for_masters": "Start the missing masters; if their disks are lost, start them with empty ones.",
-    "other_objects": "Start it again with the right --objects.",
+    "other_objects": "Start every worker with the right --objects.",
 }
 
 

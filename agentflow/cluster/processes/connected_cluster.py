@@ -14,10 +14,13 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+import msgspec
+
 from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.base import CLIENT
 from agentflow.cluster.cluster import Cluster, LeftRunning
 from agentflow.cluster.deploy.checks import checked_timeout, checked_type
+from agentflow.cluster.explaining import Situation
 from agentflow.cluster.explaining.findings import plural
 from agentflow.cluster.processes.announced_values import AnnouncedValues
 from agentflow.cluster.processes.connected_fleet import REACH_SECS, ConnectedDeployment, ConnectedFleet, until
@@ -29,7 +32,7 @@ from agentflow.cluster.processes.values import OBJECTS
 from agentflow.cluster.run_retention import KEPT_RUNS
 from agentflow.cluster.work.locks import ClusterLocks, UnsharedLocks
 from agentflow.core.control.commands import RemoveWorker
-from agentflow.core.nodes.standing import Standing
+from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import NoQuorum, Refused, TimedOut
@@ -198,6 +201,7 @@ class ConnectedCluster(ProcessCluster):
         self._raft = RaftConfig(**introduction.raft)
         self._health = HealthCheckConfig(**introduction.health)
         self._unreached: list[NodeId] = []
+        self._knows_place = objects is not None
         self._open(
             credentials,
             name=name or credentials.cluster.rpartition(".")[0],
@@ -242,18 +246,28 @@ class ConnectedCluster(ProcessCluster):
 
     def _announced(self) -> dict[NodeId, str]:
         """Where each worker that is up keeps values; a cluster that begins gets a moment for its first worker."""
-
-        def look() -> dict[NodeId, str]:
-            workers = self._deployment.plane().workers.values()
-            return {
-                each.id: str(each.attributes[OBJECTS])
-                for each in workers
-                if each.alive and OBJECTS in each.attributes
-            }
-
         if not self._loops.here:
-            self.wait(None, lambda: bool(self.read(look)), FIRST_WORKER_SECS)
-        return self.read(look)
+            self.wait(None, lambda: bool(self.read(self._places)), FIRST_WORKER_SECS)
+        return self.read(self._places)
+
+    def _places(self) -> dict[NodeId, str]:
+        workers = self._deployment.plane().workers.values()
+        return {
+            each.id: str(each.attributes[OBJECTS])
+            for each in workers
+            if each.alive and OBJECTS in each.attributes
+        }
+
+    def _scene(self) -> Situation:
+        """Add the workers that disagree on the place of the values: the first ones of a cluster cannot be checked."""
+        scene, places = super()._scene(), {} if self._knows_place else self._places()
+        first = next(iter(places), "")
+        odd = {
+            worker: Objection("other_objects", f"keeps values in {url}, but {first} in {places[first]}")
+            for worker, url in places.items()
+            if url != places[first]
+        }
+        return msgspec.structs.replace(scene, objections={**scene.objections, **odd})
 
     def _standing(self) -> Standing:
         """Return what the masters say of their history, once they have one."""
