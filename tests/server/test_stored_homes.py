@@ -51,6 +51,7 @@ def test_a_home_of_format_1_gets_an_identity_and_keeps_its_values(home):
     with af.Cluster(home=home) as cluster:
         try:
             assert cluster.submit(pow, 2, 3).result(timeout=60) == 8
+            assert cluster.read(lambda: cluster.plane().runs["run-2"].value[0]) > 3
             assert cluster.attach("run-1").result(timeout=60) == "of run-1"
             assert cluster.read(lambda: cluster.plane().identity.folder) == ""
         finally:
