@@ -52,7 +52,7 @@ STORM_S, CALM_S = 6.0, 2.0
 """How long faults strike, and how long they then leave the cluster alone."""
 
 CHAPTER_S = 60.0
-"""After so long a chapter ends, unless a rollback has ended it."""
+"""After so long a chapter ends, unless a rollback has ended it or the time of the whole run is over."""
 
 EXTRA_S = 120.0
 """A short run goes on this long at most, until faults of every sort have had an effect."""
@@ -105,7 +105,7 @@ class Trial:
         events.await_work()  # Before that there is nothing to be lost.
         if not self.storms:
             self.began = time.monotonic()
-        while time.monotonic() < ends and not self.is_stuck():
+        while (time.monotonic() < ends or self.left_s() <= 0) and not self.is_stuck():
             if kinds := self.kinds():
                 self.storm(kinds)
             if (event := self.next_event()) is not None:

@@ -46,9 +46,11 @@ def described(said):
     return "\n".join([*lines, f"counts: {said['counts']}", f"evidence: {said['evidence']}"])
 
 
+@pytest.mark.timeout(900)
 def test_a_cluster_keeps_its_promises():
-    faults = "kill,pause,cut,delay,loss,disk,certificate,client,clock"
-    said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", faults)
+    """`wipe` changes the members too. Each of the other events, and the bucket, costs another start of a cluster."""
+    faults = "kill,pause,cut,delay,loss,disk,certificate,client,clock,power,wipe,restore"
+    said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", faults, timeout=800)
     assert said["ok"], described(said)
 
 
