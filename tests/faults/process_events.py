@@ -20,7 +20,7 @@ import agentflow as af
 ROLLBACKS = ("restore", "recover", "copy_back")
 """The events that take the cluster back in time. The clients do not return, and the chapter ends."""
 
-EVENTS = ("power", "members", "wipe", *ROLLBACKS, "no_sync", "swap")
+EVENTS = ("power", "members", "wipe", *ROLLBACKS, "amnesia", "no_sync", "swap")
 
 
 class Events:
@@ -194,6 +194,13 @@ class Events:
         self.nodes.again()
 
     # --- planted faults, which the judges must notice -----------------------------------------------------
+
+    def amnesia(self):
+        """Take all masters' disks away."""
+        self.nodes.kill_all()
+        for node in self.nodes.masters:
+            self.nodes.wipe_disk(node)
+        self.nodes.again()
 
     def no_sync(self):
         """Cut the power of a machine on which syncs of values do nothing."""

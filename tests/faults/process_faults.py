@@ -28,7 +28,6 @@ DRAWN = {
     "client": (af.Nemesis("crash", every=(2.5, 6.0), seconds=(0.1, 0.5)), "clients"),
     "clock": (af.Nemesis("loss", every=(1.9, 4.0), seconds=(0.1, 0.2)), "masters"),
     "bucket": (af.Nemesis("loss", every=(3.0, 9.0), seconds=(1.0, 2.9)), "masters"),
-    "amnesia": (af.Nemesis("crash", every=(2.0, 3.0), seconds=(0.1, 0.5)), "masters"),
 }
 """For each sort of fault how often it comes, and whom it strikes."""
 
@@ -126,14 +125,6 @@ class Storm:
                 self.nodes.restart(node)
 
         return mend
-
-    def amnesia(self, struck, fault):
-        """Take all masters' disks away. No cluster can survive that: it shows that the judges would notice."""
-        for node in self.nodes.masters:
-            self.nodes.kill(node)
-            self.nodes.wipe_disk(node)
-            self.landed["amnesia"] += 1
-        return lambda: self.each(self.nodes.restart, self.nodes.masters, "down")
 
     def certificate(self, struck, fault):
         """Let a master begin again with a certificate that expires meanwhile: until it gets another, nobody hears it."""

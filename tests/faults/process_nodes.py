@@ -54,7 +54,8 @@ class KernelNodes(Nodes):
     def __init__(self, options, folder):
         self.seed, self.load = options.seed, None
         self.threads = set(threading.enumerate())
-        self.cluster = af.Cluster(options.masters, options.workers, seed=options.seed)
+        # The audit reads runs that no variable holds.
+        self.cluster = af.Cluster(options.masters, options.workers, seed=options.seed, keep_bytes=8 << 30)
         self.masters, self.workers = list(self.cluster.masters), list(self.cluster.workers)
         super().__init__()
 

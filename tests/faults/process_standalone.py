@@ -26,7 +26,7 @@ class StandaloneNodes(SeparateNodes):
 
     faults = ("kill", "pause", "cut", "delay", "loss", "client", "clock", "bucket")
     faults += ("power", "members", "wipe", "restore", "recover", "copy_back")
-    planted = ("amnesia",)
+    planted = ()
 
     def __init__(self, options, folder):
         super().__init__(options, folder)
@@ -162,7 +162,7 @@ class StandaloneNodes(SeparateNodes):
 def start_bucket(away):
     """Start the bucket's server, and name it in the environment of this process and of those that it starts."""
     program = [sys.executable, Path(__file__).with_name("process_bucket.py"), away]
-    server = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    server = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
     for name in [name for name in os.environ if name.startswith(("AWS_", "FSSPEC_"))]:
         del os.environ[name]
     os.environ.update(

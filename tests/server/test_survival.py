@@ -80,7 +80,7 @@ def test_commands_that_take_effect_twice_are_found():
 
 @pytest.mark.long
 def test_masters_that_forget_are_found():
-    said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", "amnesia", "--patience", 5)
+    said = tried("--kind", "processes", "--seconds", 4, "--seed", 7, "--faults", "amnesia")
     assert {"no acknowledged write lost", "no acknowledged run lost"} <= set(broken(said)), described(said)
     shutil.rmtree(said["evidence"])
 
