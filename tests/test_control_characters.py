@@ -38,3 +38,10 @@ def test_explanations_and_logs_show_a_name_escaped():
     stream = io.StringIO()
     LineHandler(json=False, stream=stream).handle(logging.makeLogRecord({"msg": NAME}))
     assert stream.getvalue().endswith(f" {SHOWN}\n")
+
+
+def test_logs_show_the_text_of_an_exception_escaped():
+    stream, error = io.StringIO(), ValueError(NAME)
+    record = logging.makeLogRecord({"msg": "failed", "exc_info": (ValueError, error, None)})
+    LineHandler(json=False, stream=stream).handle(record)
+    assert stream.getvalue().endswith(f" failed\nValueError: {SHOWN}\n")

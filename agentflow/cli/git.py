@@ -11,6 +11,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.git.service import GitService
 from agentflow.git.settings import read_settings
 from agentflow.git.submitting import Place
+from agentflow.monitoring.logs import LineHandler
 
 __all__ = ["run_service"]
 
@@ -35,7 +36,7 @@ def run_service(
     place = Place(
         home="" if home is None else str(home.expanduser().absolute()), masters=masters, tls=str(tls or "")
     )
-    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s")
+    logging.basicConfig(level=logging.WARNING, handlers=[LineHandler(json=False)])
     logging.getLogger("agentflow").setLevel(logging.INFO)
     end = ToldToEnd()
     service = GitService(settings, place, listen)

@@ -92,9 +92,13 @@ class TextFormatter(logging.Formatter):
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)s %(message)s")
 
+    def format(self, record: logging.LogRecord) -> str:
+        """Give the line and its traceback, with control characters escaped."""
+        return visible_lines(super().format(record))
+
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Give the line without a traceback."""
-        line, stamp = visible_lines(super().formatMessage(record)), getattr(record, STAMP, None)
+        line, stamp = super().formatMessage(record), getattr(record, STAMP, None)
         if stamp is None:
             return line
         return f"{line} [{visible(stamp['task'])} of {stamp['run']}, attempt {stamp['attempt']} on {stamp['worker']}]"
