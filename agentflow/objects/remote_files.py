@@ -56,7 +56,8 @@ class RemoteFiles:
     dumps : callable
         Pickles a value.
     waits : bool
-        Whether to wait for a service that is unavailable from the start: the URL is known to be right.
+        Whether to wait for a service that is unavailable from the start: the URL is known to be right. A local folder
+        that is missing is then waited for, not created.
 
     Raises
     ------
@@ -223,12 +224,11 @@ class RemoteFiles:
 
 
 def _prepare(files: UrlFiles, *, is_known: bool) -> None:
-    """Make the folder if it is a local one, and check that files can be written."""
-    if files.is_local:
-        # The parent of a known place is away if it is missing: an empty one would end the outage with all values lost.
-        mode = Path(files.root).parent.stat().st_mode & 0o777 if is_known else 0o700
+    """Make a new local folder, and check that files can be written."""
+    # A known folder that is missing is away: an empty one would end the outage with all values lost.
+    if files.is_local and not is_known:
         with suppress(FileExistsError):
-            make_folder(Path(files.root), mode)
+            make_folder(Path(files.root))
     files.probe(files.root)
 
 

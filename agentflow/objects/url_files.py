@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from pathlib import Path
 from secrets import token_hex
 from typing import Any, Final, TypeVar
 
@@ -27,7 +28,7 @@ from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.paths import url_of
 
-__all__ = ["SHARED_MODE", "UrlFiles", "open_url"]
+__all__ = ["SHARED_MODE", "UrlFiles", "missing_folder", "open_url"]
 
 _log = logging.getLogger("agentflow")
 
@@ -94,6 +95,7 @@ def open_url(url: str, prepare: Callable[[UrlFiles], None], *, waits: bool = Fal
     except ImportError as error:
         raise MissingExtra.of("fsspec", "files", f"objects={url!r}") from error
     full_url = url_of(url, "objects")
+    _check_chain(full_url)
     try:
         # A cached client has old credentials, and a cached listing does not show what other machines write.
         options = {**_changed_options(full_url), "skip_instance_cache": True, "use_listings_cache": False}
@@ -109,6 +111,25 @@ def open_url(url: str, prepare: Callable[[UrlFiles], None], *, waits: bool = Fal
         fact = str(error) or type(error).__name__
         raise InvalidConfig(f"objects={url!r} cannot be written to: {fact}", field="objects") from error
     return files
+
+
+def missing_folder(url: str) -> Path | None:
+    """Return the local folder that a URL names, if it does not exist. Nothing is created."""
+    files = open_url(url, lambda _: None)
+    return Path(files.root) if files.is_local and not os.path.lexists(files.root or "/") else None
+
+
+def _check_chain(url: str) -> None:
+    """Refuse "::" inside a path: fsspec reads it as a chain of file systems, and would use another folder."""
+    first, *rest = url.split("::")
+    protocol, mark, _ = first.partition("://")
+    is_local = protocol in ("file", "local") if mark else os.path.basename(first) != first
+    if rest and (is_local or (mark and "://" not in rest[-1] and not os.path.isabs(rest[-1]))):
+        raise InvalidConfig(
+            f"objects={url!r} has '::' in its path, which fsspec reads as a chain of file systems; name a folder "
+            "without it, or a symbolic link to this one",
+            field="objects",
+        )
 
 
 def _changed_options(url: str) -> dict[str, Any]:

@@ -101,7 +101,7 @@ class _Worker(WorkerProcess):
         """Open the history's values. If they are elsewhere, tell the masters why this worker stays out, and raise."""
         standing = self.standings.newest
         try:
-            values = open_place(url, standing)
+            values = open_place(url, standing, waits_for_folder=False)
         except InvalidConfig as error:
             refused = Standing(objection=Objection("other_objects", f"was refused: {error}"))
             self.driver.call(lambda: [self.links.send_standing(each, refused) for each in self.masters])

@@ -160,13 +160,3 @@ def test_a_known_place_that_is_away_is_not_made_again(folder, monkeypatch):
     with pytest.raises(StoreUnavailable):
         RemoteFiles((folder / "history").as_uri(), waits=True)
     assert not folder.exists()
-
-
-def test_a_place_that_a_group_shares_stays_readable_for_it(folder):
-    usual = os.umask(0o027)
-    try:
-        folder.mkdir()
-        RemoteFiles((folder / "history").as_uri(), waits=True).put(CALLS, 1)
-    finally:
-        os.umask(usual)
-    assert [stat.S_IMODE(path.stat().st_mode) for path in sorted(folder.rglob("*"))] == [0o750, 0o640]

@@ -99,6 +99,14 @@ def test_a_place_that_cannot_be_written_to_is_refused_at_once(tmp_path, bucket):
         assert refused.value.field == "objects"
 
 
+@pytest.mark.parametrize("url", ["file://{}/a::b", "{}/a::b", "{0}/a::{0}/b", "memory://a::b"])
+def test_two_colons_in_a_path_are_refused_by_name(tmp_path, monkeypatch, url):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InvalidConfig, match="'::' in its path"):
+        RemoteFiles(url.format(tmp_path))
+    assert not list(tmp_path.iterdir())
+
+
 def test_names_are_safe_whatever_the_key(tmp_path):
     store = RemoteFiles(str(tmp_path / "values"))
     keys = ["../../x", ("value", "a/b"), "..", "x" * 5000, "x" * 5001]

@@ -22,6 +22,7 @@ from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.cluster.work.compile import compile_flow
 from agentflow.core.control.commands import Settlement, TaskKind
 from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.standing import Standing
 from agentflow.errors import StorageFailed
 from agentflow.executors.base import CallOutcome
 from agentflow.objects import FileStore, url_files
@@ -128,7 +129,7 @@ def test_reads_and_writes_wait_for_the_end_of_an_outage(service, url, kind, how,
 
 
 def test_the_first_submission_of_a_connection_waits_too(service, url):
-    values = AnnouncedValues(lambda: {"w1": url}, None)
+    values = AnnouncedValues(lambda: {"w1": url}, Standing, None)
     through_outage(service, lambda: values.put(KEY, 1))
     assert through_outage(service, lambda: KEY in values), "an outage is not a missing value"
     assert values.get(KEY) == 1

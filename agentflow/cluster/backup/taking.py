@@ -33,6 +33,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.raft.quorum import majority
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
 from agentflow.ids import RunId
+from agentflow.objects.url_files import missing_folder
 from agentflow.transport.tcp import Address, Credentials, Role
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters
 
@@ -88,17 +89,23 @@ def back_up_machines(
             return runner.run(read_running(credentials, masters, masters.get))
 
         taken = time.time()
-        values = remote_values(_url_of_values(read().plane, objects))
+        url = _url_of_values(read().plane, objects)
+        if (folder := missing_folder(url)) is not None:
+            raise _no_values(f"{folder} does not exist")
+        values = remote_values(url)
         reading, absent = copy_values(read, values, writer)
         if absent and writer.is_empty and MARKER not in values:
-            raise InvalidConfig(
-                f"{values.url} has none of this cluster's values, so no backup was written; say with --objects how this machine "
-                "reaches the workers' place of values",
-                field="objects",
-            )
+            raise _no_values(f"{values.url} has none of this cluster's values")
         manifest = Manifest(taken=taken, index=reading.index)
         writer.describe(manifest, reading.plane)
     return reading.plane, absent
+
+
+def _no_values(fact: str) -> InvalidConfig:
+    return InvalidConfig(
+        f"{fact}, so no backup was written; say with --objects how this machine reaches the workers' place of values",
+        field="objects",
+    )
 
 
 def _url_of_values(plane: Plane, objects: str | None) -> str:
