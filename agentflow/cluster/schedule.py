@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
 from agentflow.cells import current_cell
-from agentflow.cluster.schedule_names import Work, default_name, digest_of, is_same_work, plain_name
+from agentflow.cluster.schedule_names import Work, default_name, is_same_work, plain_name, work_digest
 from agentflow.cluster.submit import Submitting, flow_of
 from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.core.control.commands import Tick
@@ -87,7 +87,7 @@ class Schedule:
                 f"every must be seconds or a timedelta, not {every!r}", field="every", value=every
             )
         self.name = name or default_name(work)
-        self._digest = "" if name else digest_of(work)
+        self._digest = "" if name else work_digest(work)
         """Lets the masters notice other work under this name; empty if the caller chose the name."""
         self._cell = current_cell()
         self.last: Run | None = None
@@ -169,7 +169,10 @@ class Schedule:
             self._due = self._latest(self._seen)
             try:
                 self.submit(self._due)
-            except Closed:
+            except Closed as error:
+                if not self._end.is_set():
+                    _log.warning("schedule %r has stopped: %s", self.name, error)
+                    self.end()
                 return
             except (NoQuorum, NotLeader, Unknown) as error:
                 if self._end.is_set():

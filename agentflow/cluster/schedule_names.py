@@ -5,21 +5,24 @@ Law: a name depends only on code and immutable values, so it is the same in ever
 
 from __future__ import annotations
 
+import contextlib
 import datetime as dt
 import enum
 import functools
 import hashlib
+import sys
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, TypeAlias
 
 from agentflow.cluster.work.code_reading import reading_of
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.executors.own_modules import fact_of, is_own
 
-__all__ = ["Work", "default_name", "digest_of", "is_same_work", "plain_name"]
+__all__ = ["Work", "default_name", "is_same_work", "plain_name", "work_digest"]
 
 Work: TypeAlias = Workflow | Callable[[], Any]
 
@@ -50,6 +53,25 @@ def digest_of(work: Work) -> str:
     """Return a short digest of the code and immutable arguments; of other objects only the type counts."""
     parts = [each if type(each) is str else type(each).__name__ for each in _parts(work, {}, (tuple,))]
     return hashlib.sha256(ascii(parts).encode()).hexdigest()[:8]
+
+
+def work_digest(work: Work) -> str:
+    """Return `digest_of`, extended by the source of the program's own modules that the work is in or names.
+
+    Two projects can have equal calls of `utils.report` and mean different work.
+    """
+    seen: dict[int, Any] = {}
+    used = list(_parts(work, seen, (tuple,)))
+    for function in [each for each in seen.values() if isinstance(each, FunctionType)]:
+        used += [function, *map(function.__globals__.get, reading_of(function.__code__).names)]
+    sources = set()
+    for each in used:
+        module = sys.modules.get(each.__module__) if isinstance(each, FunctionType | type) else each
+        file = fact_of(module, "__file__") if isinstance(module, ModuleType) else None
+        if isinstance(file, str) and is_own(file) and fact_of(module, "__name__") != "__main__":
+            with contextlib.suppress(OSError):  # it was deleted, or lies in an archive
+                sources.add(Path(file).read_text(encoding="latin-1"))
+    return hashlib.sha256(ascii([digest_of(work), *sorted(sources)]).encode()).hexdigest()[:8]
 
 
 def is_same_work(old: Work, new: Work) -> bool:

@@ -2,8 +2,9 @@
 
 import datetime as dt
 import functools
+import sys
 import time
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster import schedule
 from agentflow.cluster.schedule import next_time
+from agentflow.cluster.schedule_names import work_digest
 from agentflow.core.control.commands import Tick
 from agentflow.core.scheduling.cron import Cron
 
@@ -216,3 +218,28 @@ def test_an_edited_cell_replaces_its_own_schedules_and_no_others(fresh, monkeypa
     new = run_cell(("top", 3), lambda: 10, lambda: 2, job_for("b"))
     assert all(each.is_stopped for each in old)
     assert not any(each.is_stopped for each in others + new)
+
+
+@pytest.mark.parametrize("call", ["utils.report", "lambda: utils.report()", "lambda: report()"])
+def test_equal_calls_into_other_projects_are_other_work(tmp_path, monkeypatch, call):
+    def work(project, rate):
+        (file := tmp_path / f"{project}.py").write_text(f"RATE = {rate}\ndef report(): return RATE\n")
+        utils = ModuleType("utils")
+        utils.__file__ = str(file)
+        exec(file.read_text(), vars(utils))
+        monkeypatch.setitem(sys.modules, "utils", utils)
+        return work_digest(eval(call, {"utils": utils, "report": utils.report, "__name__": "__main__"}))
+
+    assert work("sales", 1) == work("copy", 1) != work("stock", 2)
+
+
+def test_a_schedule_whose_home_is_gone_stops_and_says_why(monkeypatch, caplog):
+    def refuse(self, due):
+        raise af.Closed("etl was deleted")
+
+    monkeypatch.setattr(schedule.Schedule, "submit", refuse)
+    with af.Cluster(masters=1, workers=1) as cluster:
+        kept = cluster.schedule(int, every=0.01)
+        kept.wait()
+        assert kept.is_stopped
+    assert "schedule 'int' has stopped: etl was deleted" in caplog.text
