@@ -14,6 +14,7 @@ from __future__ import annotations
 import io
 import os
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import chain
@@ -23,7 +24,7 @@ from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.forks import free_in_children
-from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
+from agentflow.objects.base import Key, StoreStats, StoreUnavailable, is_irreplaceable, lost
 from agentflow.objects.folder_writes import (
     NEW,
     check_folder,
@@ -81,6 +82,8 @@ class SharedFiles:
         Pickles a value.
     remembered_bytes : int
         How many bytes of values this process remembers. The one that was read last always is.
+    is_replaced : callable
+        Tells whether the folder's path leads to the values of another cluster, which has the same keys.
 
     Raises
     ------
@@ -104,6 +107,7 @@ class SharedFiles:
         *,
         dumps: Dumps = plain_dumps,
         remembered_bytes: int = REMEMBERED_BYTES,
+        is_replaced: Callable[[], bool] = lambda: False,
     ) -> None:
         self.folder = Path(folder).absolute()
         try:
@@ -114,6 +118,7 @@ class SharedFiles:
         self._root = f"{self.folder}/"
         self._small = SmallValues(f"{self.folder}/{_SMALL}")
         self._dumps = dumps
+        self._is_replaced = is_replaced
         self._lock = free_in_children(threading.Lock())
         self._known: Remembered[Key, _Remembered] = Remembered(remembered_bytes)
         self._puts = self._gets = self._deletes = self._lost = 0
@@ -140,6 +145,7 @@ class SharedFiles:
             The disk is full or fails, or the folder is gone.
         """
         pickled, buffers = pickle_value(plain_value(value), self._dumps)
+        self._check_owner()
         try:
             length = self._write(key, pickled, buffers)
         except OSError as error:
@@ -152,6 +158,7 @@ class SharedFiles:
 
     def get(self, key: Key) -> Any:
         """Return the value, as the caller's own; raise `ObjectLost` if it is not there as it was written."""
+        self._check_owner()
         small = self._small_value(key)
         return self.kept(key).lend() if small is None else self._read_small(small)
 
@@ -172,6 +179,7 @@ class SharedFiles:
         return self._kept(key, remember=False)
 
     def _kept(self, key: Key, *, remember: bool) -> Kept:
+        self._check_owner()
         small = self._small_value(key)
         if small is not None:
             value = self._read_small(small)
@@ -224,6 +232,8 @@ class SharedFiles:
     def delete(self, key: Key) -> bool:
         """Remove a value, for every process; return whether there was one."""
         self._known.forget(key)
+        if self._is_replaced():
+            return False
         attempt = _attempt_of(key)
         if attempt is None or not self._small.delete(attempt):
             try:
@@ -268,6 +278,15 @@ class SharedFiles:
             )
 
     # --- how ----------------------------------------------------------------------------------------------
+
+    def _check_owner(self) -> None:
+        if self._is_replaced():
+            raise StoreUnavailable(
+                f"the values in {self.folder} are another cluster's: this cluster's home was deleted or moved, and a new "
+                "one made in its place; open the home again",
+                path=str(self.folder),
+                reason="the folder is another cluster's",
+            )
 
     def _small_value(self, key: Key) -> bytes | None:
         """Return the pickle of a small result; None if there is none, or the value has a file."""

@@ -344,6 +344,10 @@ class ProcessCluster(SharedRuns):
         if self._history.superseded:
             raise Closed(self._superseded())
 
+    def why_no_retry(self, run: RunId) -> str:
+        """Say why a run cannot be retried, also if the masters have gone on with another history; empty if it can."""
+        return self._superseded() if self._history.superseded else super().why_no_retry(run)
+
     def _superseded(self) -> str:
         return (
             f"the masters of {self.called} were wiped or restored since this program connected: "

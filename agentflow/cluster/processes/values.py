@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import Final
 
-from agentflow.cluster.processes.home import Home, HomeSettings
+from agentflow.cluster.processes.home import SETTINGS, Home, HomeSettings
 from agentflow.cluster.work.shared_values import shared_values
+from agentflow.errors import InvalidConfig
 from agentflow.objects.shared_files import SharedFiles
+from agentflow.objects.shared_memory import version_of
 from agentflow.paths import sqlite_url
 
 __all__ = ["ADDRESS", "OBJECTS", "home_locks", "home_values"]
@@ -20,7 +24,24 @@ ADDRESS: Final = "address"
 
 def home_values(home: Home) -> SharedFiles:
     """Open the store of functions, arguments, results and errors."""
-    return shared_values(home.folder / "values")
+    return shared_values(home.folder / "values", is_replaced=_Replacement(home).has_happened)
+
+
+class _Replacement:
+    """Notices that another cluster was made at a home's path. Its attempts, and so its values, have the same numbers."""
+
+    def __init__(self, home: Home) -> None:
+        self._home, self._path = home, str(home.folder / SETTINGS)
+        self._cluster = home.settings().cluster
+        self._seen: tuple[object, bool] = (None, False)
+        """The version of `cluster.json` that was read last, and the answer that it gave."""
+
+    def has_happened(self) -> bool:
+        """Answer by one `stat`, unless the settings have changed. While they cannot be read, the last answer holds."""
+        with suppress(OSError, InvalidConfig):
+            if (version := version_of(os.stat(self._path))) != self._seen[0]:
+                self._seen = version, self._home.settings().cluster != self._cluster
+        return self._seen[1]
 
 
 def home_locks(home: Home, settings: HomeSettings) -> str:

@@ -7,21 +7,24 @@ from __future__ import annotations
 
 import functools
 import os
+from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.cluster.work.compile import ITEMS_SUFFIX, CallTable
 from agentflow.executors.pickling import MAKE_IT, BufferCallback, can_travel, pack, with_class_versions
 from agentflow.objects.remote_files import RemoteFiles
-from agentflow.objects.shared_files import REMEMBERED_BYTES, SharedFiles
+from agentflow.objects.shared_files import SharedFiles
 
 __all__ = ["remote_values", "shared_values"]
 
 _ADVICE: Final = f"{MAKE_IT}, or use a Cluster without home=, whose tasks run in your own process"
 
 
-def shared_values(folder: str | os.PathLike[str], *, remembered_bytes: int = REMEMBERED_BYTES) -> SharedFiles:
+def shared_values(
+    folder: str | os.PathLike[str], *, is_replaced: Callable[[], bool] = lambda: False
+) -> SharedFiles:
     """Open the folder in which the processes of a cluster keep functions, arguments, results and errors."""
-    return SharedFiles(folder, dumps=_dumps, remembered_bytes=remembered_bytes)
+    return SharedFiles(folder, dumps=_dumps, is_replaced=is_replaced)
 
 
 def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:

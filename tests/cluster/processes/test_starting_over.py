@@ -3,10 +3,13 @@
 import shutil
 import time
 
+import msgspec
 import psutil
 import pytest
 
 import agentflow as af
+from agentflow.cluster.processes.home import FORMAT, Home, HomeSettings
+from agentflow.cluster.processes.values import home_values
 
 SOON = 60.0
 
@@ -29,6 +32,7 @@ def test_a_cell_that_runs_again_starts_a_home_that_somebody_else_ended(tmp_path)
 def test_a_home_that_is_deleted_ends_its_processes_and_its_client_leaves_the_next_alone(tmp_path):
     home = tmp_path / "etl"
     with cell(home, linger_secs=4) as old:
+        unread = old.submit(str.upper, "old").wait(SOON)
         run = old.submit(time.sleep, 3600)
         assert old.wait(None, lambda: len(run.frames.attempts()) == 1, SOON)
         processes = [psutil.Process(int(each.read_text())) for each in home.glob("nodes/*.lock")]
@@ -45,7 +49,29 @@ def test_a_home_that_is_deleted_ends_its_processes_and_its_client_leaves_the_nex
             old.shutdown()
             assert new.wait(None, lambda: not any(map(lives, processes)), SOON)
             assert new.submit(pow, 2, 5).result(timeout=SOON) == 32
+            with pytest.raises(af.StorageFailed, match="another cluster's"):
+                unread.result()
             new.shutdown()
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_processes_of_a_deleted_home_do_not_touch_the_values_of_the_next(tmp_path, size):
+    home, key = Home(tmp_path / "etl"), ("value", 1)
+
+    def found(cluster):
+        home.found(lambda: HomeSettings(FORMAT, cluster, 0.0, {}, {}, {}, (), {}, (0, 0)))
+        return home_values(home)
+
+    old = found("old")
+    home.change(lambda settings: msgspec.structs.replace(settings, seed=1))
+    old.put(key, "o" * size)
+    shutil.rmtree(home)
+    found("new").put(key, "n" * size)
+    for use in (old.get, old.kept, old.take, lambda key: old.put(key, "o" * size)):
+        with pytest.raises(af.StorageFailed, match="another cluster's"):
+            use(key)
+    assert not old.delete(key)
+    assert home_values(home).get(key) == "n" * size
 
 
 def test_a_cell_that_runs_again_after_its_home_was_deleted_makes_a_new_cluster(tmp_path):
