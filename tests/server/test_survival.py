@@ -73,7 +73,7 @@ def test_commands_that_take_effect_twice_are_found():
             break
     assert "linearizable" in broken(said), described(said)
     evidence = Path(said["evidence"])
-    assert list((evidence / "notes").glob("*.notes"))
+    assert list((evidence / "notes").glob("chapter-*/*.notes"))
     assert (evidence / "tables" / "events.csv").stat().st_size
     shutil.rmtree(evidence)
 
