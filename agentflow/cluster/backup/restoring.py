@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -22,8 +23,7 @@ from agentflow.cluster.processes.home import FORMAT, SETTINGS, Home, new_cluster
 from agentflow.cluster.processes.value_places import MARKER
 from agentflow.cluster.processes.values import home_values
 from agentflow.cluster.work.shared_values import remote_values
-from agentflow.core.control.identity import values_url
-from agentflow.core.control.snapshot import load
+from agentflow.core.control.identity import ClusterIdentity, values_url
 from agentflow.core.raft import Write
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
@@ -77,10 +77,11 @@ def restore_machines(path: Path, target: Path, masters: Sequence[NodeId], object
     masters = _checked_masters(masters)
     _check_empty(target)
     with read_backup(path) as backup, contextlib.ExitStack() as on_error:
+        # The old place has no folder of this name, so a worker that still names that place is refused.
+        token = secrets.token_hex(8)
+        before = backup.plane.identity or ClusterIdentity(token, folder="")
+        identity = backup.plane.identity = msgspec.structs.replace(before, folder=token)
         write = _first_write(backup, masters)
-        assert write.snapshot is not None
-        identity = load(write.snapshot.data).identity
-        assert identity is not None
         with _staged(target) as folder:
             if remote_values(objects).stats().count:
                 raise InvalidConfig(

@@ -83,7 +83,7 @@ def _make_folder(url: str, folder: Path) -> None:
 
 
 def _elsewhere(url: str, standing: Standing) -> InvalidConfig:
-    known = " or ".join(standing.objects) or "the place to which its runs were submitted"
+    known = " or ".join(standing.objects) or "the place to which its runs were submitted or restored"
     return InvalidConfig(
         f"{url} does not hold the values of this cluster, which are in {known}; give that as --objects (objects= of "
         "af.connect), or copy all its files to the new place first",

@@ -16,10 +16,12 @@ from agentflow.cluster.backup.restoring import restore_home, restore_machines
 from agentflow.cluster.backup.tables import read_disks
 from agentflow.cluster.backup.taking import back_up_home
 from agentflow.cluster.processes.home import FORMAT, Home, HomeSettings
+from agentflow.cluster.processes.value_places import open_place
 from agentflow.cluster.processes.values import home_values
-from agentflow.cluster.work.shared_values import remote_values
 from agentflow.core.control.commands import Batch, ClientOp, RegisterWorker, SubmitRun, TaskOptions, encode
+from agentflow.core.control.incarnations import replayed
 from agentflow.core.control.runs import StateCode
+from agentflow.core.nodes.standing import Standing
 from agentflow.core.raft import Entry, HardState, Write
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
 from agentflow.objects.shared_files import SharedFiles
@@ -90,10 +92,24 @@ def test_two_restores_of_one_backup_share_no_incarnation_and_no_run_id(file, tmp
     assert 1_000_000 < planes[0].made[0] < planes[1].made[0]
 
 
+def standing_of(disks):
+    with closing(SqliteDisk(disks / "m1.db", "m1")) as disk:
+        return Standing(replayed(disk.load()).identity, has_runs=True)
+
+
+def test_a_restored_cluster_refuses_the_place_of_another_incarnation(file, tmp_path):
+    for name in ("old", "new"):
+        restore_machines(file, tmp_path / name, ["m1"], f"file://{tmp_path}/{name}-values")
+    standing = standing_of(tmp_path / "new")
+    assert open_place(f"file://{tmp_path}/new-values", standing).get(("payload", "key-2")) == "calls 2"
+    with pytest.raises(InvalidConfig, match="does not hold the values"):
+        open_place(f"file://{tmp_path}/old-values", standing)
+
+
 @pytest.mark.long
 def test_values_are_restored_to_a_bucket_and_can_be_backed_up_from_there(file, home, bucket, tmp_path):
     restore_machines(file, tmp_path / "disks", ["m1"], bucket)
-    values, key = remote_values(bucket), ("payload", "key-2")
+    values, key = open_place(bucket, standing_of(tmp_path / "disks")), ("payload", "key-2")
     assert values.get(key) == "calls 2"
     with values.open_packed(key) as there, home_values(home).open_packed(key) as here:
         assert there.read() == here.read()
