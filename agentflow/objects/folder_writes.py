@@ -99,7 +99,7 @@ def check_folder(folder: str) -> None:
     if not os.path.isdir(folder):
         raise StoreUnavailable(
             f"the folder of values {folder} is gone: it was deleted or moved, or its disk is not mounted; put it back "
-            "and repeat the call, or start a new cluster",
+            "and repeat the call; if the values are lost for good, create an empty folder there",
             path=folder,
             reason="the folder is gone",
         ) from None

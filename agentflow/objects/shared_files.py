@@ -77,13 +77,15 @@ class SharedFiles:
     Parameters
     ----------
     folder : str or Path
-        Where; it is made if it is not there, readable by its owner only.
+        Where.
     dumps : callable
         Pickles a value.
     remembered_bytes : int
         How many bytes of values this process remembers. The one that was read last always is.
     is_replaced : callable
         Tells whether the folder's path leads to the values of another cluster, which has the same keys.
+    is_known : bool
+        Whether a folder that is missing counts as away. By default it is made, readable by its owner only.
 
     Raises
     ------
@@ -108,10 +110,12 @@ class SharedFiles:
         dumps: Dumps = plain_dumps,
         remembered_bytes: int = REMEMBERED_BYTES,
         is_replaced: Callable[[], bool] = lambda: False,
+        is_known: bool = False,
     ) -> None:
         self.folder = Path(folder).absolute()
         try:
-            make_folder(self.folder)
+            if not is_known:
+                make_folder(self.folder)
             self._remove_remains()
         except OSError as error:
             raise InvalidConfig(f"{self.folder} cannot hold values: {error}", field="folder") from error

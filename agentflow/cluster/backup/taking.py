@@ -33,6 +33,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.raft.quorum import majority
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
 from agentflow.ids import RunId
+from agentflow.objects.folder_writes import check_folder
 from agentflow.objects.url_files import missing_folder
 from agentflow.transport.tcp import Address, Credentials, Role
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters
@@ -49,6 +50,7 @@ Absent = dict[RunId, list[Item]]
 def back_up_home(home: Home, path: Path) -> tuple[Plane, Absent]:
     """Back up a home, whether or not it runs; return the tables that were written, and what the store lacked."""
     home.check_release()
+    check_folder(str(home.folder / "values"))
     with write_backup(path) as writer:
         taken = time.time()
         reading, absent = copy_values(lambda: _read_home(home), home_values(home), writer)
@@ -91,19 +93,20 @@ def back_up_machines(
         taken = time.time()
         url = _url_of_values(read().plane, objects)
         if (folder := missing_folder(url)) is not None:
-            raise _no_values(f"{folder} does not exist")
+            raise _no_values(f"{folder}, which does not exist,")
         values = remote_values(url)
         reading, absent = copy_values(read, values, writer)
         if absent and writer.is_empty and MARKER not in values:
-            raise _no_values(f"{values.url} has none of this cluster's values")
+            raise _no_values(values.url)
         manifest = Manifest(taken=taken, index=reading.index)
         writer.describe(manifest, reading.plane)
     return reading.plane, absent
 
 
-def _no_values(fact: str) -> InvalidConfig:
+def _no_values(place: str) -> InvalidConfig:
     return InvalidConfig(
-        f"{fact}, so no backup was written; say with --objects how this machine reaches the workers' place of values",
+        f"{place} has none of this cluster's values, so no backup was written; say with --objects how this machine "
+        "reaches the workers' place of values",
         field="objects",
     )
 

@@ -208,8 +208,11 @@ class Home:
     def found(self, make: Callable[[], HomeSettings]) -> tuple[HomeSettings, bool]:
         """Give the settings, made now if there is no cluster yet; and whether they were."""
         with self.writing():
-            for name in ("nodes", "disks", "certs", "values"):
+            for name in ("nodes", "disks", "certs"):
                 make_folder(self.folder / name)
+            # Running nodes wait for values that are away; in an empty folder they would all count as lost.
+            if not (self.exists and self.living()):
+                make_folder(self.folder / "values")
             self.folder.chmod(0o700)
             with self.alone():
                 if self.exists:

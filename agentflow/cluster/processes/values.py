@@ -24,7 +24,7 @@ ADDRESS: Final = "address"
 
 def home_values(home: Home) -> SharedFiles:
     """Open the store of functions, arguments, results and errors."""
-    return shared_values(home.folder / "values", is_replaced=_Replacement(home).has_happened)
+    return shared_values(home.folder / "values", is_replaced=_Replacement(home).has_happened, is_known=True)
 
 
 class _Replacement:

@@ -21,10 +21,10 @@ _ADVICE: Final = f"{MAKE_IT}, or use a Cluster without home=, whose tasks run in
 
 
 def shared_values(
-    folder: str | os.PathLike[str], *, is_replaced: Callable[[], bool] = lambda: False
+    folder: str | os.PathLike[str], *, is_replaced: Callable[[], bool] = lambda: False, is_known: bool = False
 ) -> SharedFiles:
     """Open the folder in which the processes of a cluster keep functions, arguments, results and errors."""
-    return SharedFiles(folder, dumps=_dumps, is_replaced=is_replaced)
+    return SharedFiles(folder, dumps=_dumps, is_replaced=is_replaced, is_known=is_known)
 
 
 def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:

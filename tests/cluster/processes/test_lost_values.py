@@ -9,6 +9,8 @@ import numpy as np
 import pytest
 
 import agentflow as af
+from agentflow.cluster.backup.taking import back_up_home
+from agentflow.cluster.processes.home_cluster import Onlooker
 from agentflow.cluster.work.compile import compile_flow
 from agentflow.objects.shared_files import file_name
 
@@ -165,6 +167,11 @@ def test_tasks_wait_for_a_folder_of_values_that_is_away(cluster):
         assert set(run.frames.attempts().state[:2]) <= {"POSTPONED", "RUNNING"}
         with pytest.raises(af.StorageFailed, match=r"is gone.*\n.*not submitted"):
             cluster.submit(int)
+        with Onlooker(home=cluster.home.folder) as other:
+            assert "Cannot write in" in other.diagnose()
+        with pytest.raises(af.StorageFailed, match="is gone"):
+            back_up_home(cluster.home, away.with_name("backup"))
+        assert not values.exists()
     finally:
         away.rename(values)
     assert run.result(timeout=SOON) == bytes(10_000)
