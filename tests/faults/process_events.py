@@ -163,6 +163,7 @@ class Events:
         """Take a backup under load, go on working, lose power and all of the cluster's files, and restore it."""
         backup, safe_until = self.machine.disk / "backup", time.monotonic()
         place, *options = self.nodes.place()
+        backup.unlink(missing_ok=True)  # a power cut may have undone the deletion of the last one
         command("backup", place, backup, *options)
         self.trial.say(f"the backup has {backup.stat().st_size / 1e6:.1f} MB")
         self.await_work()

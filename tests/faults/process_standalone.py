@@ -136,7 +136,7 @@ class StandaloneNodes(SeparateNodes):
         shutil.rmtree(self.disks)
         fsspec.filesystem("s3", use_listings_cache=False).rm(self.objects, recursive=True)
         self.objects, self.founders = f"s3://values/{next(self.numbers)}", list(self.masters)
-        restored = self.machine.disk / "restored"
+        restored = self.machine.disk / f"restored-{next(self.numbers)}"
         command("restore", backup, restored, "--masters", ",".join(self.masters), "--objects", self.objects)
         for node in self.masters:
             (self.disks / node).mkdir(parents=True)
