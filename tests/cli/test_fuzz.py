@@ -14,7 +14,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.labs.fuzzing import Fuzz
 from agentflow.simulation.sweep import trials
 
-SEEDS = 20
+SEEDS = 10
 """As many as are done in time on a machine that does much else."""
 
 
@@ -29,7 +29,7 @@ def fuzz(seeds="0:4", settings=None, **options):
 
 
 @pytest.mark.parametrize(
-    "first", [0, *(pytest.param(each * SEEDS, marks=pytest.mark.long) for each in range(1, 10))]
+    "first", [0, *(pytest.param(each * SEEDS, marks=pytest.mark.long) for each in range(1, 20))]
 )
 def test_some_hundred_seeds_keep_every_promise_under_every_fault(first):
     done = command("--seeds", f"{first}:{first + SEEDS}", "--json")
