@@ -8,6 +8,7 @@ Law: a power cut keeps all that a sync covered. A file's sync covers its content
 
 from __future__ import annotations
 
+import ctypes
 import mmap
 import os
 import shutil
@@ -45,8 +46,10 @@ def build(folder):
         (folder / name).mkdir()
     (folder / "controls").write_bytes(bytes(_CONTROLS.size))
     # Not in the folder: nothing can be loaded from a file system in memory that is mounted with noexec.
-    library = os.memfd_create("process_shim")
-    os.set_inheritable(library, True)
+    # Through the C library: conda-forge's Python has no `os.memfd_create`.
+    library = ctypes.CDLL(None, use_errno=True).memfd_create(b"process_shim", 0)
+    if library < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create failed")
     path = f"/proc/{os.getpid()}/fd/{library}"
     source = Path(__file__).with_name("process_shim.c")
     subprocess.run(["cc", "-shared", "-fPIC", "-w", "-o", path, source, "-ldl"], check=True)

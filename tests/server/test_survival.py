@@ -25,6 +25,7 @@ def tried(*arguments, timeout=400, mutant=None):
         command, capture_output=True, text=True, timeout=timeout, check=False, env=environment
     )
     assert done.returncode in (0, 1), done.stderr[-3000:]
+    assert done.stdout.rstrip().endswith("}"), done.stderr[-3000:]
     said = json.loads(done.stdout.splitlines()[-1])
     assert done.returncode == (0 if said["ok"] else 1)
     return said
