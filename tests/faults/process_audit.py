@@ -46,8 +46,10 @@ class Auditor:
             found = self.read(Notebook(folder / "witnesses.ignored"), client, key, number)
             notes.note("witness", name=key, before=value, found=found)
         taken = [note for note in told if note["what"] == "submitted"]
-        known = {note["key"]: note["run"] for note in taken if safe_until is None or note["at"] < safe_until}
-        again = [*unfinished(told), *self.chosen(told, known)]
+        # What clients were told while the cluster was being lost does not count, so those runs are read again.
+        certain = [note for note in told if safe_until is None or note["at"] < safe_until]
+        known = {note["key"]: note["run"] for note in certain if note["what"] == "submitted"}
+        again = [*unfinished(certain), *self.chosen(told, known)]
         if safe_until is not None:
             doubtful = [note["key"] for note in taken if note["key"] not in known][-FRESH:]
             for key in [
