@@ -164,6 +164,6 @@ def read_notes(folder: Path, worker: str = "*") -> list[dict]:
     """Every worker's notes, or one's; the name of the file says whose."""
     notes = []
     for path in sorted(folder.glob(f"{worker}.notes")):
-        lines = path.read_text().splitlines()
+        lines = path.read_text().split("\n")[:-1]  # The last line may be half written.
         notes += [{"worker": path.stem, **json.loads(line)} for line in lines]
     return notes
