@@ -27,7 +27,7 @@ import math
 from numbers import Real
 from typing import Any, Final
 
-from agentflow.tracebacks import for_ipython
+from agentflow._util.tracebacks import for_ipython
 
 DISTRIBUTION: Final = "agentflow-cluster"
 """The name of this package on PyPI, where `agentflow` is another project."""

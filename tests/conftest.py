@@ -19,11 +19,14 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 HERE = Path(__file__).resolve().parent
 
+pytest_plugins = ["cluster_fixtures"]
+
 collect_ignore_glob = [
     "benchmarks/*",
     "external/etcd_adapter/*",
     "faults/*",
     "mutants/*",
+    "support/*",
     "e2e_live/lab.py",
 ]
 """Programs to be run by path, and their parts: no doctests are looked for in them."""
@@ -57,7 +60,7 @@ SLOW = (
     "server/test_survival.py",
     "cli/test_fuzz.py",
     "cli/test_commands.py",
-    "cluster/agents/test_promises.py",
+    "agents/test_promises.py",
 )
 """Files and folders that take longest. They come first: at the end, one of them would keep a core busy and leave the others idle."""
 

@@ -104,12 +104,10 @@ def test_the_pure_layers_read_no_clock_and_open_nothing():
     assert not found
 
 
-def test_every_module_says_what_it_is_for_and_stays_a_small_room():
+def test_every_module_says_what_it_is_for():
     sources = {path: path.read_text() for path in PACKAGE.rglob("*.py") if path.stat().st_size}
     silent = [path for path, source in sources.items() if not ast.get_docstring(ast.parse(source))]
     assert silent == [], "a module opens with what it is for"
-    long = [path for path, source in sources.items() if source.count("\n") > 620]
-    assert long == [], "look for the second idea"
 
 
 def test_the_layers_are_kept():

@@ -15,8 +15,8 @@ from typer.testing import CliRunner
 import agentflow as af
 from agentflow.cli.commands import app
 from agentflow.cluster.keyvalue import KeyValueClient
-from agentflow.cluster.tables.frames import ClusterFrames
 from agentflow.core.context import Context
+from agentflow.observe.tables.frames import ClusterFrames
 
 ROOT = Path(__file__).resolve().parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")

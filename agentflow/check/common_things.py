@@ -17,10 +17,10 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
+from agentflow._util.global_names import assigned_globals, global_names
+from agentflow._util.tracebacks import is_library, level_of_caller
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.context import ATOMS
-from agentflow.global_names import assigned_globals, global_names
-from agentflow.tracebacks import is_library, level_of_caller
 
 __all__ = ["SHARING", "CommonThings", "judge_sharing", "sharing_message", "warn_of_sharing"]
 

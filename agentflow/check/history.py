@@ -28,7 +28,7 @@ from typing import Any
 
 import msgspec
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.check.history_fields import Caveats, fields_of, one_of
 from agentflow.check.history_rows import blank, instant, rows_of
 from agentflow.check.models import KeyValue

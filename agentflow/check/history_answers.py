@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any, Final
 
-from agentflow import errors, numeric
+from agentflow import errors
+from agentflow._util import numeric
 from agentflow.check.history_fields import words_of
 from agentflow.errors import Refused, Unknown
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.check.history_answers import (
     ERROR_FIELDS,
     FLAG_FIELDS,

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.check.history_answers import ERROR_FIELDS
 from agentflow.check.history_fields import fields_of, words_of
 from agentflow.check.models import KeyValue

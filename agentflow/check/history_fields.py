@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.core.record import word_of
 from agentflow.core.value_copies import brief
 from agentflow.errors import InvalidConfig

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.check.history import FOREVER, History, Operation, brief
 from agentflow.check.history_answers import Failure, error_class, failure_of, is_success, unwrapped
 from agentflow.check.history_fields import words_of

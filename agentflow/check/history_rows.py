@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.check.history_columns import COLUMNS, completed_rows
 from agentflow.check.history_events import EVENT_LAYOUT, are_event_columns, paired
 from agentflow.check.history_fields import CAS_FIELDS, Caveats, words_of

@@ -18,12 +18,12 @@ from typing import Any, Final, overload
 
 import msgspec
 
-from agentflow import numeric
+from agentflow._util import numeric
+from agentflow._util.tracebacks import without_ours
 from agentflow.check.assertions import asserts_a_tuple, is_asserting
 from agentflow.check.property_results import Ambiguous, interpret
 from agentflow.check.state import State
 from agentflow.errors import InvalidConfig
-from agentflow.tracebacks import without_ours
 
 __all__ = [
     "Property",

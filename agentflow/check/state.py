@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.other_names import Advising, by_other_name
 from agentflow.ids import NodeId
-from agentflow.other_names import Advising, by_other_name
 
 __all__ = ["Asked", "InFlight", "State", "is_about_down_node"]
 

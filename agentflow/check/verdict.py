@@ -11,10 +11,10 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.views import Viewable
 from agentflow.check.shrink import ddmin
 from agentflow.errors import InvariantViolated, Refused
-from agentflow.short_tracebacks import ends_at_caller
-from agentflow.views import Viewable
 
 
 class Outcome(StrEnum):

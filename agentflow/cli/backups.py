@@ -7,17 +7,17 @@ import time
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.paths import path_of
+from agentflow.backup.recovery import disks_at, recover, survivors_of
+from agentflow.backup.restoring import restore_home, restore_machines
+from agentflow.backup.tables import Survivors
+from agentflow.backup.taking import back_up_home, back_up_machines
 from agentflow.cli.certs import names_in
 from agentflow.cli.stop import home_at
-from agentflow.cluster.backup.recovery import disks_at, recover, survivors_of
-from agentflow.cluster.backup.restoring import restore_home, restore_machines
-from agentflow.cluster.backup.tables import Survivors
-from agentflow.cluster.backup.taking import back_up_home, back_up_machines
-from agentflow.cluster.explaining.findings import plural, some
-from agentflow.cluster.processes.home import Home
 from agentflow.core.control.plane import Plane
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
+from agentflow.observe.explaining.findings import plural, some
+from agentflow.remote.home import Home
 from agentflow.transport.tcp.addresses import read_addresses
 
 __all__ = ["run_backup", "run_recover", "run_restore"]

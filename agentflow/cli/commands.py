@@ -266,8 +266,8 @@ def worker(
 ) -> int:
     """Run a worker of a cluster on several machines until it is told to end."""
     from agentflow.cli.named_executor import named_executor
-    from agentflow.cluster.deploy.checks import places_of
-    from agentflow.cluster.deploy.worker_spec import WorkerSpec
+    from agentflow.deploy.checks import places_of
+    from agentflow.deploy.worker_spec import WorkerSpec
     from agentflow.server.standalone import run_worker
     from agentflow.transport.tcp.addresses import read_address, read_addresses
 

@@ -25,14 +25,14 @@ from rich.table import Table
 from agentflow.cli.ending import Screen, complain
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.run import Run
-from agentflow.cluster.status import reigns_of
-from agentflow.cluster.tables.elections import candidacies
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.ids import NodeId, Term
 from agentflow.labs import stdlib
 from agentflow.notebook.pictures.report import check_writable, run_report
+from agentflow.observe.status import reigns_of
+from agentflow.observe.tables.elections import candidacies
 
 LEADER_DIES_AT = 0.35
 WORKER_DIES_AT = 0.6

@@ -15,8 +15,8 @@ from rich.console import Console
 from rich.markup import escape
 from rich.text import Text
 
+from agentflow._util.control_characters import visible_lines
 from agentflow.cli import INTERRUPTED, leave
-from agentflow.control_characters import visible_lines
 from agentflow.errors import AgentflowError
 
 __all__ = ["Screen", "complain", "ending"]

@@ -14,12 +14,12 @@ from typing import TextIO
 import msgspec
 from rich.markup import escape
 
+from agentflow._util.paths import path_of
 from agentflow.cli.ending import Screen
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import seeds_in
 from agentflow.labs.exercises.grading import Grade, grades, write_grades
 from agentflow.labs.exercises.submissions import Submission, ignored_names, submissions
-from agentflow.paths import path_of
 
 
 def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | None, as_json: bool) -> int:

@@ -16,8 +16,8 @@ from typing import Final
 import typer
 
 import agentflow
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
 
 FOLDER: Final = "agentflow-notebooks"
 FIRST: Final = "00_quickstart.ipynb"

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from agentflow._util.control_characters import visible
 from agentflow.cli.ending import Screen, complain, ending
 from agentflow.cli.tables import table_of
-from agentflow.control_characters import visible
 
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from agentflow._util.control_characters import visible_lines
 from agentflow.cli.ending import Screen
 from agentflow.cli.operate import with_cluster
 from agentflow.cli.told_to_end import ToldToEnd
 from agentflow.cluster.cluster import Cluster
-from agentflow.control_characters import visible_lines
 
 __all__ = ["run_metrics"]
 

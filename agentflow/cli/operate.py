@@ -12,16 +12,16 @@ from typing import Any, Final
 
 from rich.markup import escape
 
+from agentflow._util.control_characters import visible
 from agentflow.cli.ending import Screen
 from agentflow.cli.stop import alive_at, home_at, idle
 from agentflow.cli.tables import table_of
 from agentflow.cluster.cluster import Cluster
-from agentflow.cluster.processes.connected_cluster import reach
-from agentflow.cluster.processes.home import Home
-from agentflow.cluster.processes.home_cluster import Onlooker
-from agentflow.cluster.status import ClusterStatus, cluster_status
-from agentflow.control_characters import visible
 from agentflow.core.control.runs import StateCode
+from agentflow.observe.status import ClusterStatus, cluster_status
+from agentflow.remote.connected_cluster import reach
+from agentflow.remote.home import Home
+from agentflow.remote.home_cluster import Onlooker
 
 __all__ = ["run_runs", "run_status", "with_cluster"]
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from agentflow.cli.ending import Screen
-from agentflow.cluster.processes.home import Home
-from agentflow.cluster.processes.node_lock import Signal
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.remote.home import Home
+from agentflow.remote.node_lock import Signal
 
 __all__ = ["alive_at", "home_at", "idle", "run_stop"]
 
@@ -36,8 +36,8 @@ def run_stop(place: str, tls: Path | None) -> int:
             else idle(home)
         )
         return 0
-    from agentflow.cluster.explaining.findings import plural
-    from agentflow.cluster.processes.connected_cluster import reach
+    from agentflow.observe.explaining.findings import plural
+    from agentflow.remote.connected_cluster import reach
 
     cluster = reach(place, tls)
     with warnings.catch_warnings(record=True) as warned:

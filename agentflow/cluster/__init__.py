@@ -17,7 +17,7 @@ submits work again and again, `as_executor` is a cluster for programs that take 
 1. `Submitting._begin` calls `compile_flow`. Functions and arguments stay here, in a `CallTable` in the object store; the
    masters get a `SubmitRun`, by the same way as the `KeySet` above. `submit` returns a `Run`.
 2. The masters place the tasks (the guide of `agentflow.core.control`), and workers get orders for them.
-3. The guide of `agentflow.cluster.work` follows an order to the user's function and its value to the object store.
+3. The guide of `agentflow.execution` follows an order to the user's function and its value to the object store.
 4. The leader tells of every change in a `Progress`, which `RunProgress._hear` takes. `run.result` reads the value.
 5. `run.frames.tasks` reads the same facts from the control plane: `task_rows`, with the columns of `schemas`.
 
@@ -25,7 +25,3 @@ The packages: `deploy` starts nodes, `work` runs tasks, `tables` makes DataFrame
 pictures, `waiting` shows how far a run is, `explaining` answers why something does not move, `agents` lets agents talk,
 `tracing` makes spans of OpenTelemetry.
 """
-
-from agentflow.moved import former_names
-
-__path__.append(former_names(__name__))

@@ -22,19 +22,19 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from agentflow._util.forks import Birthplace, free_in_children, in_children
 from agentflow.cluster.call_window import CallWindow, Place
 from agentflow.cluster.lost_results import ResultReader
 from agentflow.cluster.submit import Spread
-from agentflow.cluster.tracing.here import spans_here
-from agentflow.cluster.work.batches import InBatches, as_yielded
-from agentflow.cluster.work.caller_settings import CallerSettings
-from agentflow.cluster.work.slot_lending import level_here
 from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknown, Unpicklable
+from agentflow.execution.batches import InBatches, as_yielded
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.slot_lending import level_here
+from agentflow.execution.tracing.here import spans_here
 from agentflow.executors.processes import close_at_exit
-from agentflow.forks import Birthplace, free_in_children, in_children
 from agentflow.ids import TaskId
 
 if TYPE_CHECKING:

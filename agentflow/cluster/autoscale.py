@@ -12,12 +12,12 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
+from agentflow._util.numeric import seconds, whole
 from agentflow.core.control.placement import enlist
 from agentflow.core.control.plane import Plane
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.numeric import seconds, whole
 
 if TYPE_CHECKING:
     from agentflow.cluster.workers import Workers

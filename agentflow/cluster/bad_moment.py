@@ -10,13 +10,13 @@ import dataclasses
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from agentflow._util.views import find
 from agentflow.check import Operation, TaskFact, Verdict
 from agentflow.check.messaging import MailFact
-from agentflow.cluster.status.event_order import BEGINNING
 from agentflow.core.record import Record
+from agentflow.observe.status.event_order import BEGINNING
 from agentflow.runtime.host import Host
 from agentflow.runtime.trace import Trace
-from agentflow.views import find
 
 __all__ = ["BadMoment", "located", "with_violations"]
 

@@ -11,19 +11,19 @@ import threading
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from agentflow.cluster.deploy.checks import checked_timeout
-from agentflow.cluster.deploy.deployment import Deployment
+from agentflow._util.views import Watchable
 from agentflow.cluster.many_commands import ManyCommands
 from agentflow.cluster.run_news import News
-from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.core.control.commands import ClientCommand, SubmitRun
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.client import Command
 from agentflow.core.record import Record
+from agentflow.deploy.checks import checked_timeout
+from agentflow.deploy.deployment import Deployment
 from agentflow.errors import Closed, InvalidConfig, NoSuchNode, TimedOut
+from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.runtime.wait import OneTimeGate, Signal
-from agentflow.views import Watchable
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run

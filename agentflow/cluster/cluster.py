@@ -17,9 +17,27 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from agentflow._util.forks import Birthplace, in_children
+from agentflow._util.numeric import whole
+from agentflow._util.other_names import unexpected
+from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.views import ended
 from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.checks import (
+from agentflow.cluster.measured import Measured
+from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
+from agentflow.cluster.on_loop import OnLoop
+from agentflow.cluster.one_per_cell import Reusing
+from agentflow.cluster.run_news import News
+from agentflow.cluster.run_retention import KEPT_BYTES, KEPT_RUNS
+from agentflow.cluster.scheduled import Scheduled
+from agentflow.cluster.served import Served
+from agentflow.cluster.work_here import WorkHere
+from agentflow.core.control.commands import SubmitRun
+from agentflow.core.raft import RaftConfig
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.core.topology import checked_topology
+from agentflow.deploy.checks import (
     check_led,
     check_parts,
     checked_bytes,
@@ -29,46 +47,28 @@ from agentflow.cluster.deploy.checks import (
     checked_type,
     worker_specs,
 )
-from agentflow.cluster.deploy.deployment import Deployment
-from agentflow.cluster.deploy.makers import Maker, checked_nodes
-from agentflow.cluster.deploy.masters import nobody
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WORKERS
-from agentflow.cluster.explaining.findings import plural
-from agentflow.cluster.measured import Measured
-from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
-from agentflow.cluster.on_loop import OnLoop
-from agentflow.cluster.one_per_cell import Reusing
-from agentflow.cluster.run_news import News
-from agentflow.cluster.run_retention import KEPT_BYTES, KEPT_RUNS
-from agentflow.cluster.scheduled import Scheduled
-from agentflow.cluster.served import Served
-from agentflow.cluster.work.call_runner import CallRunner
-from agentflow.cluster.work.launcher import RunnerLauncher
-from agentflow.cluster.work.locks import ClusterLocks
-from agentflow.cluster.work_here import WorkHere
-from agentflow.core.control.commands import SubmitRun
-from agentflow.core.raft import RaftConfig
-from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.topology import checked_topology
+from agentflow.deploy.deployment import Deployment
+from agentflow.deploy.makers import Maker, checked_nodes
+from agentflow.deploy.masters import nobody
+from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.errors import InvalidConfig, TimedOut, Unpicklable
+from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.choose import stays_in_process
 from agentflow.executors.pickling import pack
-from agentflow.forks import Birthplace, in_children
 from agentflow.ids import NodeId, RunId
-from agentflow.numeric import whole
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 from agentflow.objects.memory_limit import MemoryLimit
-from agentflow.other_names import unexpected
+from agentflow.observe.explaining.findings import plural
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.trace import Trace
-from agentflow.short_tracebacks import errors_end_at_caller
 from agentflow.transport.codec import CheckingCodec
 from agentflow.transport.network import Network
-from agentflow.views import ended
 
 if TYPE_CHECKING:
-    from agentflow.cluster.agents.bus import Bus
+    from agentflow.agents.bus import Bus
 
 ELECTION_SECS = 30.0
 """How long the first leader may take; on a quiet machine it takes half a second."""
@@ -306,7 +306,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
         if arguments.get("home") is None:
             return cls
-        from agentflow.cluster.processes.home_cluster import HomeCluster
+        from agentflow.remote.home_cluster import HomeCluster
 
         return HomeCluster
 
@@ -379,7 +379,7 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         return run_id, None if news.ended else news
 
     def _lay_bus(self) -> Bus:
-        from agentflow.cluster.agents.live import LiveBus
+        from agentflow.agents.live import LiveBus
 
         def lay() -> Bus:
             if self._bus is None:

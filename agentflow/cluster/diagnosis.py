@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from agentflow.cluster.base import ClusterBase
-from agentflow.cluster.explaining import (
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.ids import RunId, TaskId
+from agentflow.observe.explaining import (
     Explanation,
     Situation,
     diagnose,
@@ -17,8 +19,6 @@ from agentflow.cluster.explaining import (
     first_left,
     locks_of,
 )
-from agentflow.cluster.run_progress import RunProgress
-from agentflow.ids import RunId, TaskId
 
 if TYPE_CHECKING:
     from agentflow.core.agents.messages import AgentMessage
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class Diagnosis(ClusterBase):
-    """The part of a cluster that answers in words; `agentflow.cluster.explaining` finds the answers."""
+    """The part of a cluster that answers in words; `agentflow.observe.explaining` finds the answers."""
 
     def explain(self, run: RunProgress, task: TaskId) -> Explanation:
         """Say why a task is where it is; see `Run.explain`."""

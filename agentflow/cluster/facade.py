@@ -8,25 +8,25 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from agentflow._util.other_names import Advising
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.checks import check_readable
 from agentflow.cluster.judged import Judged
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.masters import Masters
 from agentflow.cluster.names_elsewhere import OF_CLUSTER
 from agentflow.cluster.run import drawn
 from agentflow.cluster.submit import Submitting
-from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.cluster.workers import Workers
 from agentflow.core.control.commands import (
     KeySet,
 )
+from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig
-from agentflow.other_names import Advising
+from agentflow.execution.locks import NO_LOCKS
 
 if TYPE_CHECKING:
-    from agentflow.cluster.agents.agent import AgentCommunication
-    from agentflow.cluster.agents.bus import Bus
+    from agentflow.agents.agent import AgentCommunication
+    from agentflow.agents.bus import Bus
     from agentflow.locks import BlockingLock
 
 
@@ -189,7 +189,7 @@ class Facade(Submitting, Masters, Workers, Judged, Advising):
         mailbox, the length of its `history`, and how many messages it handles in `parallel`, as for
         `AgentCommunication`.
         """
-        from agentflow.cluster.agents.agent import agent_of
+        from agentflow.agents.agent import agent_of
 
         self._check_open()
         return agent_of(self._lay_bus(), name, **settings)

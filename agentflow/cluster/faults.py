@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from agentflow.cluster.base import ClusterBase
-from agentflow.cluster.deploy.makers import as_defined_now
+from agentflow.deploy.makers import as_defined_now
 from agentflow.transport.network import Network
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from agentflow._util.views import Viewable
 from agentflow.errors import NoSuchNode, Refused
 from agentflow.ids import NodeId
-from agentflow.views import Viewable
 
 if TYPE_CHECKING:
     from agentflow.cluster.faults import Faults

@@ -9,13 +9,13 @@ import functools
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from agentflow.agents.mail_facts import mail_facts
 from agentflow.check import History, Verdict, check_linearizable, judge_messaging, raft_panel
 from agentflow.check.common_things import warn_of_sharing
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.masters_tables import Held, judge_tables
 from agentflow.check.own_history import own_history
 from agentflow.check.verdict import Reproduction
-from agentflow.cluster.agents.mail_facts import mail_facts
 from agentflow.cluster.bad_moment import BadMoment, located
 from agentflow.cluster.own_nodes import OwnNodes
 from agentflow.cluster.table_source import TableSource

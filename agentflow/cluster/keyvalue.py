@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from agentflow.cluster.deploy.checks import check_readable
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
+from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig
 
 if TYPE_CHECKING:

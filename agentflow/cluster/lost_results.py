@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
-from agentflow.cluster.deploy.checks import checked_timeout
 from agentflow.core.control.retry import LINEAGE_LIMIT
 from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import NoQuorum, ObjectLost, Unknown
 from agentflow.ids import AttemptId, TaskId
 

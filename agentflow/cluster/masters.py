@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from agentflow.cluster.deploy.checks import checked_timeout
 from agentflow.cluster.faults import Faults
 from agentflow.cluster.handles import MasterHandle, Nodes
+from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import NoSuchNode, Refused, TimedOut
 from agentflow.ids import NodeId
 

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.submission import is_in_coroutine
-from agentflow.cluster.work.slot_lending import is_in_task
 from agentflow.errors import Refused
+from agentflow.execution.slot_lending import is_in_task
 from agentflow.ids import NodeId
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.wait import Signal, wait_until

@@ -12,11 +12,11 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from agentflow.cells import current_cell
+from agentflow._util.cells import current_cell
+from agentflow._util.forks import in_children
+from agentflow._util.late_annotations import signature_of
+from agentflow._util.tracebacks import without_ours
 from agentflow.errors import AgentflowError, Refused
-from agentflow.forks import in_children
-from agentflow.late_annotations import signature_of
-from agentflow.tracebacks import without_ours
 
 Place: TypeAlias = tuple[str, ...]
 

@@ -13,11 +13,11 @@ from typing import Any, Final
 from agentflow.check import Verdict, judge_addresses, judge_links, judge_running
 from agentflow.check.decisions import judge_decisions
 from agentflow.check.verdict import Outcome
-from agentflow.cluster.deploy.makers import Maker, checked_maker
 from agentflow.cluster.faults import Faults
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import plain_copy
 from agentflow.core.record import Record
+from agentflow.deploy.makers import Maker, checked_maker
 from agentflow.errors import Refused, TimedOut
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate, Signal

@@ -17,13 +17,13 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from agentflow._util.forks import free_in_children
+from agentflow._util.numeric import seconds
 from agentflow.core.scheduling import clock as clocks
 from agentflow.core.scheduling.clock import Clock
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig, TimedOut
-from agentflow.forks import free_in_children
-from agentflow.numeric import seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")

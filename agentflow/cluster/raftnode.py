@@ -13,6 +13,8 @@ import weakref
 from collections.abc import Callable
 from typing import Any, ClassVar
 
+from agentflow._util.forks import Birthplace, free_in_children, in_children
+from agentflow._util.views import Viewable
 from agentflow.core.machine import (
     Woken,
 )
@@ -28,7 +30,6 @@ from agentflow.core.raft import (
     Stored,
 )
 from agentflow.errors import Closed, InvalidConfig, NotLeader, PeerDown, Refused, TimedOut
-from agentflow.forks import Birthplace, free_in_children, in_children
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
@@ -36,7 +37,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.storage.base import Disk
 from agentflow.storage.memory import MemoryDisk
 from agentflow.transport.network import Network
-from agentflow.views import Viewable
 
 
 class Proposer:

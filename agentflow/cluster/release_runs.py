@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.checks import checked_bytes
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_progress import RunProgress
@@ -15,6 +14,7 @@ from agentflow.core.control.commands import ForgetRun
 from agentflow.core.nodes.client import Command
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import RunOutput
+from agentflow.deploy.checks import checked_bytes
 from agentflow.errors import InvalidConfig, NoSuchTask, ObjectLost
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.runtime.realtime import RealtimeDriver

@@ -10,15 +10,15 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from agentflow.cluster.run import Run
-from agentflow.cluster.work.caller_settings import CallerSettings
-from agentflow.cluster.work.compile import CallTable
-from agentflow.cluster.work.files import is_as_it_was
-from agentflow.cluster.work.fingerprint import mark_of
-from agentflow.cluster.work.incomparable import warn_of_doubts
-from agentflow.cluster.work.unchanged import CodeMarks, unchanged
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.errors import InvalidConfig, ObjectLost, Unpicklable
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.compile import CallTable
+from agentflow.execution.files import is_as_it_was
+from agentflow.execution.fingerprint import mark_of
+from agentflow.execution.incomparable import warn_of_doubts
+from agentflow.execution.unchanged import CodeMarks, unchanged
 from agentflow.ids import AttemptId, RunId, TaskId
 
 if TYPE_CHECKING:

@@ -9,16 +9,14 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from agentflow.cluster.explaining import Explanation
+from agentflow._util.other_names import Advising
+from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.tracebacks import without_ours
+from agentflow._util.views import Watchable, find
 from agentflow.cluster.lost_results import ResultReader
 from agentflow.cluster.names_elsewhere import OF_RUN
 from agentflow.cluster.run_progress import Cancelled
 from agentflow.cluster.run_waiting import RunWaiting
-from agentflow.cluster.work.call_runner import Missing
-from agentflow.cluster.work.compile import task_id_of
-from agentflow.cluster.work.failures import own_error
-from agentflow.cluster.work.slot_lending import is_in_task
-from agentflow.cluster.work.unchanged import marks_of
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import TaskFailure
@@ -35,14 +33,16 @@ from agentflow.errors import (
     TaskSkipped,
     UpstreamFailed,
 )
+from agentflow.execution.call_runner import Missing
+from agentflow.execution.compile import task_id_of
+from agentflow.execution.failures import own_error
+from agentflow.execution.slot_lending import is_in_task
+from agentflow.execution.unchanged import marks_of
 from agentflow.ids import AttemptId, TaskId
-from agentflow.other_names import Advising
-from agentflow.short_tracebacks import errors_end_at_caller
-from agentflow.tracebacks import without_ours
-from agentflow.views import Watchable, find
+from agentflow.observe.explaining import Explanation
 
 if TYPE_CHECKING:
-    from agentflow.cluster.tables.frames import RunFrames
+    from agentflow.observe.tables.frames import RunFrames
 
 
 COMPLETED = int(StateCode.COMPLETED)

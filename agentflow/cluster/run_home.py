@@ -9,15 +9,15 @@ from agentflow.cluster.base import CLIENT
 from agentflow.cluster.diagnosis import Diagnosis
 from agentflow.cluster.run_progress import Cancelled, RunProgress
 from agentflow.cluster.table_source import TableSource
-from agentflow.cluster.tables.frames import RunFrames
-from agentflow.cluster.work.call_runner import InputsLost
-from agentflow.cluster.work.failures import Raised
 from agentflow.core.control.commands import CancelRun, ForgetRun, RetryRun
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.core.nodes.orders import order_again
 from agentflow.errors import ObjectLost
+from agentflow.execution.call_runner import InputsLost
+from agentflow.execution.failures import Raised
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.observe.tables.frames import RunFrames
 
 
 class RunHome(Diagnosis, TableSource):

@@ -10,8 +10,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
-from agentflow.cluster.explaining.findings import plural
-from agentflow.cluster.work.unchanged import CodeMarks
+from agentflow._util.forks import free_in_children
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import Progress, TaskFailure
 from agentflow.core.scheduling import Workflow
@@ -19,14 +18,15 @@ from agentflow.errors import (
     AgentflowError,
     Closed,
 )
-from agentflow.forks import free_in_children
+from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.observe.explaining.findings import plural
 from agentflow.runtime.wait import Signal
 
 if TYPE_CHECKING:
-    from agentflow.cluster.explaining import Explanation
-    from agentflow.cluster.tables.frames import RunFrames
-    from agentflow.cluster.work.failures import Raised
+    from agentflow.execution.failures import Raised
+    from agentflow.observe.explaining import Explanation
+    from agentflow.observe.tables.frames import RunFrames
 
 
 class Cancelled(int):

@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMappin
 from itertools import islice
 from typing import Any
 
+from agentflow._util.forks import free_in_children
 from agentflow.cluster.run import Run
-from agentflow.cluster.work.stored_flow import outline
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Workflow
-from agentflow.forks import free_in_children
+from agentflow.execution.stored_flow import outline
 from agentflow.ids import AttemptId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.objects.sizes import size_bytes

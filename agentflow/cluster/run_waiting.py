@@ -10,15 +10,15 @@ import concurrent.futures
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Self
 
-from agentflow.cluster.deploy.checks import checked_timeout
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.cluster.waiting import Watcher
-from agentflow.cluster.work.slot_lending import LEND_AFTER_SECS, is_in_task, lending, order_here
+from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import (
     Refused,
     TimedOut,
 )
+from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task, lending, order_here
 from agentflow.ids import TaskId
+from agentflow.observe.waiting import Watcher
 
 
 class RunWaiting(RunProgress):

@@ -13,15 +13,15 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
-from agentflow.cells import current_cell
+from agentflow._util.cells import current_cell
+from agentflow._util.numeric import seconds
 from agentflow.cluster.schedule_names import Work, default_name, is_same_work, plain_name, work_digest
 from agentflow.cluster.submit import Submitting, flow_of
-from agentflow.cluster.work.caller_settings import CallerSettings
 from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling.cron import Cron
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
-from agentflow.numeric import seconds
+from agentflow.execution.caller_settings import CallerSettings
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run

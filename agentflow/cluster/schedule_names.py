@@ -17,9 +17,9 @@ from pathlib import Path, PurePath
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, TypeAlias
 
-from agentflow.cluster.work.code_reading import reading_of
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.code_reading import reading_of
 from agentflow.executors.own_modules import fact_of, is_own
 
 __all__ = ["Work", "default_name", "is_same_work", "plain_name", "work_digest"]

@@ -26,7 +26,7 @@ class Submission:
     """
 
     def __init__(self, submit: Callable[[], Run]) -> None:
-        from agentflow.cluster.agents.thread import HandlerThread
+        from agentflow.agents.thread import HandlerThread
 
         thread = HandlerThread("agentflow-submit", asyncio.get_running_loop())
         self._run = thread.run(contextvars.copy_context().run, submit)

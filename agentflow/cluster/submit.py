@@ -9,27 +9,27 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.checks import check_readable
 from agentflow.cluster.reuse import reusable
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_home import RunHome
 from agentflow.cluster.run_news import News
 from agentflow.cluster.submission import Submission
-from agentflow.cluster.tracing.here import spans_here
-from agentflow.cluster.work.batches import map_in_batches
-from agentflow.cluster.work.caller_settings import CallerSettings
-from agentflow.cluster.work.compile import CallTable, Keep, compile_flow
-from agentflow.cluster.work.copied_generators import warn_of_copied_generators
-from agentflow.cluster.work.locks import NO_LOCKS
-from agentflow.cluster.work.slot_lending import level_here
-from agentflow.cluster.work.unchanged import is_other, marks_of
-from agentflow.cluster.work.wrappers import Wrapper
 from agentflow.core.control.commands import SubmitRun, Tick
 from agentflow.core.control.placement import DEEPEST
 from agentflow.core.nodes.client import Watch
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
+from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig, NoSuchTask, Refused, StorageFailed, Unknown
+from agentflow.execution.batches import map_in_batches
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.compile import CallTable, Keep, compile_flow
+from agentflow.execution.copied_generators import warn_of_copied_generators
+from agentflow.execution.locks import NO_LOCKS
+from agentflow.execution.slot_lending import level_here
+from agentflow.execution.tracing.here import spans_here
+from agentflow.execution.unchanged import is_other, marks_of
+from agentflow.execution.wrappers import Wrapper
 from agentflow.ids import RunId
 
 if TYPE_CHECKING:

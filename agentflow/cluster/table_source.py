@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from agentflow.cluster.base import ClusterBase
-from agentflow.cluster.tables.frames import ClusterFrames
-from agentflow.cluster.tables.queue_stats import queue_stats
-from agentflow.cluster.tables.rows import MEMORY_COLUMNS, memory_rows
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import Stored
 from agentflow.core.scheduling import QueueStats, Workflow
 from agentflow.ids import NodeId, RunId, TaskId
+from agentflow.observe.tables.frames import ClusterFrames
+from agentflow.observe.tables.queue_stats import queue_stats
+from agentflow.observe.tables.rows import MEMORY_COLUMNS, memory_rows
 from agentflow.runtime.ports import load
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class TableSource(ClusterBase):
-    """The part of a cluster that its tables are read from; see `agentflow.cluster.tables`."""
+    """The part of a cluster that its tables are read from; see `agentflow.observe.tables`."""
 
     @property
     def frames(self) -> ClusterFrames:

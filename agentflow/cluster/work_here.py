@@ -15,17 +15,17 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.explaining import Situation
 from agentflow.cluster.release_runs import Remembering
-from agentflow.cluster.work.current_task import CurrentTask, InTask, current_task
-from agentflow.cluster.work.launcher import RunnerLauncher
-from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Worker
 from agentflow.errors import AgentflowError
+from agentflow.execution.current_task import CurrentTask, InTask, current_task
+from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.locks import ClusterLocks
 from agentflow.executors import Runner, runner_for
 from agentflow.ids import NodeId, RunId
 from agentflow.objects import DividedStore
+from agentflow.observe.explaining import Situation
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock, LockInfo

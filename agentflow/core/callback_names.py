@@ -8,8 +8,8 @@ from __future__ import annotations
 import difflib
 from typing import Any, Final
 
+from agentflow._util.other_names import by_other_name
 from agentflow.core.context import Context
-from agentflow.other_names import by_other_name
 
 __all__ = ["meant_by"]
 

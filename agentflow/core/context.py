@@ -10,7 +10,7 @@ import math
 import random
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.core.machine import Answer, Effect, Note, Send
 from agentflow.core.stable import Remembered
 from agentflow.core.value_copies import Images

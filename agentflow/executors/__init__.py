@@ -24,7 +24,6 @@ from agentflow.executors.futures import ExecutorRunner
 from agentflow.executors.inline import InlineRunner
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.threads import ThreadRunner
-from agentflow.moved import former_names
 
 Outcome = CallOutcome
 """The name of `CallOutcome` in release 0.4."""
@@ -42,5 +41,3 @@ __all__ = [
     "perform",
     "runner_for",
 ]
-
-__path__.append(former_names(__name__))

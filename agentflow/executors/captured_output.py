@@ -22,7 +22,7 @@ from collections import deque
 from types import FrameType
 from typing import Any, Final
 
-from agentflow.forks import free_in_children, in_children
+from agentflow._util.forks import free_in_children, in_children
 
 LIMIT = 64 * 1024
 """Characters kept of one task's output."""

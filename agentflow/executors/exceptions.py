@@ -15,9 +15,9 @@ from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.tracebacks import Place, places_of, traceback_of
 from agentflow.errors import RemoteError
 from agentflow.executors.pickling import can_travel, dumps, unpack
-from agentflow.tracebacks import Place, places_of, traceback_of
 
 CHAINED_AT_MOST = 50
 """How many exceptions of a chain are sent; the earliest are dropped."""

@@ -15,9 +15,9 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.forks import in_children
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.pickling import can_travel, dumps
-from agentflow.forks import in_children
 
 _log = logging.getLogger("agentflow.executors")
 

@@ -19,12 +19,12 @@ from contextvars import ContextVar
 from itertools import islice
 from typing import Any, TypeAlias
 
+from agentflow._util.global_generators import global_generator, module_of_generator
+from agentflow._util.global_names import global_names, quoted_names
+from agentflow._util.late_annotations import cloud_pickler
+from agentflow._util.sent_classes import reading_calls, reduce_class
+from agentflow._util.versions import check_bytecode, python_here
 from agentflow.errors import Unpicklable
-from agentflow.global_generators import global_generator, module_of_generator
-from agentflow.global_names import global_names, quoted_names
-from agentflow.late_annotations import cloud_pickler
-from agentflow.sent_classes import reading_calls, reduce_class
-from agentflow.versions import check_bytecode, python_here
 
 _DEPTH = 6
 _WIDTH = 1000

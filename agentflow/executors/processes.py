@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
+from agentflow._util.forks import in_children
 from agentflow.errors import PeerDown, TaskCancelled
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
@@ -24,7 +25,6 @@ from agentflow.executors.pickling import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.threads import ThreadRunner
 from agentflow.executors.worker_process import ProcessDied, WorkerProcess
-from agentflow.forks import in_children
 
 
 class _Job:

@@ -18,10 +18,10 @@ import time
 from queue import SimpleQueue
 from typing import NoReturn
 
+from agentflow._util.forks import Birthplace
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done, perform
-from agentflow.forks import Birthplace
 
 log = logging.getLogger("agentflow.executors")
 

@@ -6,7 +6,7 @@ import re
 import traceback
 from typing import Final
 
-from agentflow.global_names import global_names
+from agentflow._util.global_names import global_names
 
 __all__ = ["explain_unsent_global"]
 

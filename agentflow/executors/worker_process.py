@@ -17,7 +17,8 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection, wait
 from typing import Any, Final
 
-from agentflow import janitor
+from agentflow._util import janitor
+from agentflow._util.forks import Birthplace
 from agentflow.executors.cores import thread_limits
 from agentflow.executors.deaf_starts import listen_again, starting_deaf
 from agentflow.executors.log_records import deliver, settings
@@ -25,7 +26,6 @@ from agentflow.executors.nested_processes import main_of, start_as
 from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, carry_out, pack_outcome
 from agentflow.executors.threads import end_child
-from agentflow.forks import Birthplace
 
 __all__ = ["ProcessDied", "WorkerProcess", "on_idle", "send_to_program"]
 

@@ -11,8 +11,8 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
 
 __all__ = ["Repository", "checked_path", "checked_ref", "read_url"]
 

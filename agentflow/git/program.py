@@ -18,9 +18,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final
 
+from agentflow._util.janitor import kill_detached, start_detached
 from agentflow.errors import MissingExtra, Refused, TimedOut
 from agentflow.git.addresses import PROTOCOLS, Repository
-from agentflow.janitor import kill_detached, start_detached
 
 __all__ = ["Git", "GitFailed"]
 

@@ -27,7 +27,7 @@ from agentflow.git.program import GitFailed
 from agentflow.git.settings import GitSettings
 from agentflow.git.submitting import Order, Place, Submitter, open_cluster
 from agentflow.git.workflows import MOST_BYTES, TIMEOUT_SECS, pack
-from agentflow.web_server import WebServer
+from agentflow.transport.http import WebServer
 
 __all__ = ["HOOKS", "GitService"]
 

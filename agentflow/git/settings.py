@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from agentflow._util.paths import path_of
 from agentflow.core.scheduling.check_settings import hint
 from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import Repository, basic, checked_path, read_url
-from agentflow.paths import path_of
 from agentflow.user_files.text import read_text, syntax_advice, trimmed
 
 __all__ = ["FlowSettings", "GitSettings", "read_settings"]

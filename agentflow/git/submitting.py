@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.janitor import kill_detached, start_detached
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, StorageFailed, Unknown
-from agentflow.janitor import kill_detached, start_detached
 
 __all__ = ["Order", "Outcome", "Place", "Submitter", "open_cluster"]
 
@@ -117,11 +117,11 @@ class Submitter:
 def open_cluster(place: Place) -> Any:
     """Connect to the cluster; one at a home is started if it does not run."""
     if place.masters:
-        from agentflow.cluster.processes.connected_cluster import connect
+        from agentflow.remote.connected_cluster import connect
 
         return connect(place.masters, tls=place.tls)
     from agentflow.cluster.cluster import Cluster
-    from agentflow.cluster.processes.home import Home
+    from agentflow.remote.home import Home
 
     Home(place.home).settings()  # or what is wrong with it: no home is made here
     return Cluster(home=place.home)

@@ -21,53 +21,7 @@ their lease. `DistributedLock` is the database behind them, with leases that you
 each database, and `thread_events` is the one way to wait for another thread.
 """
 
-from __future__ import annotations
+import lazy_loader as _lazy_loader
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
-from agentflow.moved import former_names
-
-if TYPE_CHECKING:
-    from agentflow.locks.autorenew import AutoRenewLock
-    from agentflow.locks.blocking import BlockingLock, hold_all
-    from agentflow.locks.fenced import FencedFile, FencedResource, FencedTable
-    from agentflow.locks.info import LockInfo
-    from agentflow.locks.lock import DistributedLock
-    from agentflow.locks.lock_table import LockTable
-
-__all__ = [
-    "AutoRenewLock",
-    "BlockingLock",
-    "DistributedLock",
-    "FencedFile",
-    "FencedResource",
-    "FencedTable",
-    "LockInfo",
-    "LockTable",
-    "hold_all",
-]
-
-_HOMES = {
-    "AutoRenewLock": "autorenew",
-    "BlockingLock": "blocking",
-    "DistributedLock": "lock",
-    "FencedFile": "fenced",
-    "FencedResource": "fenced",
-    "FencedTable": "fenced",
-    "LockInfo": "info",
-    "LockTable": "lock_table",
-    "hold_all": "blocking",
-}
-
-__path__.append(former_names(__name__))
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
+# Imported on first use, because SQLAlchemy is slow to import.
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

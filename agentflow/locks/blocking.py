@@ -16,8 +16,8 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from agentflow._util.forks import free_in_children
 from agentflow.errors import AgentflowError
-from agentflow.forks import free_in_children
 from agentflow.locks.autorenew import AutoRenewLock, Held, renew_from_now
 from agentflow.locks.checks import checked_key, checked_owner, seconds
 from agentflow.locks.places import checked_holders

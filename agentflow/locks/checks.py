@@ -11,7 +11,7 @@ import os
 from datetime import timedelta
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.errors import InvalidConfig
 
 __all__ = [

@@ -15,12 +15,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from agentflow import numeric
+from agentflow._util import numeric
+from agentflow._util.paths import path_of
+from agentflow._util.portable_files import locked, read_at, retry_in_use, write_at
 from agentflow.errors import InvalidConfig, StaleToken
 from agentflow.locks.checks import checked_name
 from agentflow.locks.fence_table import MYSQL, checked_connection, create_fence
-from agentflow.paths import path_of
-from agentflow.portable_files import locked, read_at, retry_in_use, write_at
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

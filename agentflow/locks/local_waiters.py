@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from agentflow.forks import in_children
+from agentflow._util.forks import in_children
 from agentflow.locks.thread_events import AwaitableEvent
 
 __all__ = ["LocalWaiters", "local_waiters"]

@@ -15,6 +15,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.views import Viewable
 from agentflow.locks.acquire import LockWaiter
 from agentflow.locks.awaited import must_await
 from agentflow.locks.checks import (
@@ -31,7 +32,6 @@ from agentflow.locks.own_leases import OwnLeases
 from agentflow.locks.request import Busy, LockRequest, lease_clock, margin, releasing, renewing
 from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import finished, in_thread
-from agentflow.views import Viewable
 
 if TYPE_CHECKING:
     from agentflow.locks.connection import Connection

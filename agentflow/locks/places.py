@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.errors import InvalidConfig
 from agentflow.locks.checks import KEY_BYTES
 from agentflow.locks.info import LockInfo

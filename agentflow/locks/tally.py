@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from agentflow.durations import Durations
-from agentflow.forks import free_in_children
+from agentflow._util.durations import Durations
+from agentflow._util.forks import free_in_children
 
 __all__ = ["WAITS", "LockTally"]
 

@@ -9,8 +9,8 @@ import shutil
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
 from agentflow.user_files.text import read_text
 
 __all__ = ["write_files"]

@@ -9,7 +9,3 @@
 - Before a proof: `audit` and `cross_check`.
 - Results: `shorten`, `counterexample`, `exploration`, `call`, `progress`.
 """
-
-from agentflow.moved import former_names
-
-__path__.append(former_names(__name__))

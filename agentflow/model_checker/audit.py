@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from types import FrameType, ModuleType
 from typing import Any, Final
 
+from agentflow._util.global_generators import global_generator
 from agentflow.check.common_things import SHARING, CommonThings, sharing_message
-from agentflow.global_generators import global_generator
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome

@@ -6,14 +6,14 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Self
 
+from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.views import Viewable
 from agentflow.check.verdict import Verdict, violated
 from agentflow.errors import InvariantViolated, Refused
 from agentflow.model_checker.call import Call
 from agentflow.model_checker.counterexample import Step, simulated, steps_of
 from agentflow.model_checker.space import Event, Space
-from agentflow.short_tracebacks import ends_at_caller
 from agentflow.simulation.simulation import Simulation
-from agentflow.views import Viewable
 
 __all__ = ["Exploration"]
 

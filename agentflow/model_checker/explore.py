@@ -9,22 +9,22 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from agentflow import numeric
+from agentflow._util import numeric
+from agentflow._util.late_annotations import signature_of
+from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import Property, property_of
-from agentflow.cluster.deploy.checks import checked_seed
-from agentflow.cluster.deploy.makers import checked_nodes
 from agentflow.core.topology import checked_topology
+from agentflow.deploy.checks import checked_seed
+from agentflow.deploy.makers import checked_nodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.late_annotations import signature_of
 from agentflow.model_checker.call import Call
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explorer import Explorer, Options
 from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import MOST
-from agentflow.short_tracebacks import ends_at_caller
 
 __all__ = ["explore"]
 

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from typing import Final, Self
 
-from agentflow.cluster.waiting.terminal_line import WIPE, terminal
-from agentflow.views import Viewable, find
+from agentflow._util.views import Viewable, find
+from agentflow.observe.waiting.terminal_line import WIPE, terminal
 
 __all__ = ["Progress"]
 

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from tornado.web import Application
 
+from agentflow._util.views import at_end
 from agentflow.ids import NodeId
 from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics import text_of
 from agentflow.monitoring.metrics_page import MetricsPage
 from agentflow.monitoring.metrics_samples import Reading, Sample, unpack_reading
+from agentflow.transport.http import WebServer
 from agentflow.transport.tcp import Tally
-from agentflow.views import at_end
-from agentflow.web_server import WebServer
 
 if TYPE_CHECKING:
     from agentflow.cluster.cluster import Cluster

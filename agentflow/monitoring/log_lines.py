@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.work.log_stamps import STAMP
-from agentflow.control_characters import visible, visible_lines
+from agentflow._util.control_characters import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
+from agentflow.execution.log_stamps import STAMP
 
 __all__ = ["JsonFormatter", "TextFormatter"]
 

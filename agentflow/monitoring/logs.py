@@ -12,8 +12,8 @@ import sys
 from collections.abc import Iterable
 from typing import Any, Final, TextIO
 
-from agentflow.cluster.work.log_stamps import STAMP, stamp_records
 from agentflow.errors import InvalidConfig
+from agentflow.execution.log_stamps import STAMP, stamp_records
 from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
 from agentflow.monitoring.master_log import MasterLog
 from agentflow.runtime.host import Host

@@ -11,10 +11,10 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
+from agentflow._util.forks import free_in_children
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
-from agentflow.forks import free_in_children
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.monitoring.metrics_counts import TraceCounts

@@ -9,17 +9,17 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from agentflow.cluster.status.message_labels import family_of
-from agentflow.cluster.tables.elections import candidacies
+from agentflow._util.durations import Durations
 from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.control.commands import Completion, Report, Settlement
 from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged
 from agentflow.core.raft.messages import Write
 from agentflow.core.record import Record
-from agentflow.durations import Durations
 from agentflow.ids import AttemptId, Index, NodeId
 from agentflow.monitoring.metrics_catalogue import METRICS
 from agentflow.monitoring.metrics_samples import Sample, sample_of
+from agentflow.observe.status.message_labels import family_of
+from agentflow.observe.tables.elections import candidacies
 
 __all__ = ["TraceCounts"]
 

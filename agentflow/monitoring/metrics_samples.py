@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from agentflow.durations import Durations
+from agentflow._util.durations import Durations
 from agentflow.ids import Term
 
 __all__ = ["Reading", "Sample", "pack_reading", "sample_of", "unpack_reading"]

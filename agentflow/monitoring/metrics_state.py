@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from agentflow.cluster.tables.rows import standing_of
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import StateCode
@@ -15,6 +14,7 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.scheduling import TaskPriority
 from agentflow.monitoring.metrics_samples import Sample
+from agentflow.observe.tables.rows import standing_of
 
 __all__ = ["agent_samples", "master_samples", "plane_samples", "worker_samples"]
 

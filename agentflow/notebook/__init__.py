@@ -1,6 +1,6 @@
 """What people see: text, pictures and live views of clusters, runs and everything else that they hold.
 
-`agentflow.views` imports this package when something is first displayed. Nothing below it does, so that a script
+`agentflow._util.views` imports this package when something is first displayed. Nothing below it does, so that a script
 never loads it. Read `reprs` first: it lists for each class how it is shown. `pictures` draws SVG, `live` holds the
 views that move and take clicks, `static` their JavaScript, `labextension` what keeps their pictures in saved
 notebooks. `html`, `terminal` and `styling` show the same facts as

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from agentflow._util.views import view
 from agentflow.labs.algorithms.algorithm import Algorithm, Lesson
 from agentflow.labs.algorithms.experiment import Experiment
 from agentflow.notebook.html import card, escape, folded, table
-from agentflow.views import view
 
 __all__ = ["algorithm_html", "lesson_html"]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import count
 
+from agentflow._util.views import view
 from agentflow.model_checker.exploration import Exploration
 from agentflow.notebook.html import block, escape, folded
 from agentflow.notebook.live import session
 from agentflow.notebook.own_nodes import violation_html, violation_of
-from agentflow.views import view
 
 __all__ = ["exploration_html"]
 

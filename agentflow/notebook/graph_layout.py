@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.forks import free_in_children
+from agentflow._util.forks import free_in_children
 
 ONE_AT_A_TIME: Final = free_in_children(threading.Lock())
 """The WebAssembly engine aborts the whole process when two threads draw at once."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from agentflow.check import Verdict
 from agentflow.cluster.facade import Facade
-from agentflow.cluster.status import PATIENCE_SECS, within
-from agentflow.cluster.status.spacetime import HOPS_IN_ORDER
 from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
 from agentflow.notebook.verdicts import in_a_line
+from agentflow.observe.status import PATIENCE_SECS, within
+from agentflow.observe.status.spacetime import HOPS_IN_ORDER
 from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
 from agentflow.simulation.simulation import Simulation
 

@@ -10,14 +10,12 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from agentflow.cluster.agents.agent import AgentCommunication
+from agentflow._util.views import view
+from agentflow.agents.agent import AgentCommunication
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.handles import MasterHandle, WorkerHandle
 from agentflow.cluster.raftnode import RaftNode
 from agentflow.cluster.run import Run
-from agentflow.cluster.status import ClusterStatus, RunStatus, published, published_run
-from agentflow.cluster.status.details import held, mailbox, member, registered, waiting_in_queue
-from agentflow.cluster.tables.frames import ClusterFrames, RunFrames
 from agentflow.core.scheduling import TaskNode, WorkerRegistry, Workflow
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import Refused
@@ -42,9 +40,11 @@ from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
 from agentflow.notebook.styling import styled
 from agentflow.notebook.terminal import cluster_rich, role_of, run_rich
 from agentflow.notebook.waiting import waiting_line
+from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
+from agentflow.observe.status.details import held, mailbox, member, registered, waiting_in_queue
+from agentflow.observe.tables.frames import ClusterFrames, RunFrames
 from agentflow.simulation.determinism import Difference, said
 from agentflow.simulation.simulation import Simulation
-from agentflow.views import view
 
 LINES: Final = 24
 """A screenful: text shows no more rows than this."""

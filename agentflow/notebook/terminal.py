@@ -14,12 +14,12 @@ from rich.text import Text
 
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
-from agentflow.cluster.status import ClusterStatus, MasterStatus, RunStatus, published, published_run
 from agentflow.notebook.html import clean
 from agentflow.notebook.pictures import panel, svg
 from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.masters import said_of
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
+from agentflow.observe.status import ClusterStatus, MasterStatus, RunStatus, published, published_run
 
 ROWS_AT_MOST: Final = 16
 BAR: Final = 60

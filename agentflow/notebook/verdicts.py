@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
+from agentflow._util.views import view
 from agentflow.check import Outcome, Verdict
 from agentflow.check.glossary import MEANINGS
-from agentflow.cluster.explaining.findings import plural
 from agentflow.notebook.html import block, escape, folded, table
-from agentflow.views import view
+from agentflow.observe.explaining.findings import plural
 
 SAID: Final = {Outcome.VIOLATED: "broken", Outcome.UNKNOWN: "unknown", Outcome.OK: "kept"}
 """The worst first."""

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow.cluster.waiting import WaitStatus, said
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
 from agentflow.notebook.live.feed import is_in_sight
 from agentflow.notebook.pictures.progress import bar_html
 from agentflow.notebook.pictures.theme import BAR_ORDER, themed
+from agentflow.observe.waiting import WaitStatus, said
 
 STYLE = (
     "<style>"

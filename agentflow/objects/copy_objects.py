@@ -13,8 +13,8 @@ from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.global_generators import module_of_generator
 from agentflow.errors import Unpicklable
-from agentflow.global_generators import module_of_generator
 
 if TYPE_CHECKING:
     from agentflow.objects.copying import Copying

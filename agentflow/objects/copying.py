@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from agentflow.forks import free_in_children
+from agentflow._util.forks import free_in_children
 from agentflow.objects.arrays import Storage, way_of, way_of_subclass
 from agentflow.objects.copy_containers import CONTAINER_WAYS, rows_of_dict, rows_of_list
 from agentflow.objects.copy_objects import copy_by_parts, copy_object, is_read_once, pinned, read_once

@@ -19,8 +19,8 @@ from secrets import token_hex
 from typing import Any
 from urllib.parse import quote
 
+from agentflow._util.forks import free_in_children
 from agentflow.errors import ObjectLost
-from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, ObjectStore, StoreStats, StoreUnavailable, lost
 from agentflow.objects.lending import Kept
 from agentflow.objects.temporary_values import plain_value

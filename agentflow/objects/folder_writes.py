@@ -17,9 +17,9 @@ from pathlib import Path
 from secrets import token_hex
 from typing import IO, Final
 
+from agentflow._util.portable_files import open_descriptor, retry_in_use, sync_file, sync_folder
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import StoreUnavailable
-from agentflow.portable_files import open_descriptor, retry_in_use, sync_file, sync_folder
 
 __all__ = ["NEW", "NO_ROOM", "check_folder", "chunks_of", "create_small_file", "write_failed", "write_file"]
 

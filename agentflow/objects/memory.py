@@ -13,8 +13,8 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
+from agentflow._util.forks import free_in_children
 from agentflow.errors import StorageFailed
-from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.immutable import IMMUTABLE
 from agentflow.objects.lending import Kept, Result, keep, take

@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
+from agentflow._util.numeric import number
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import number
 
 __all__ = ["MemoryLimit", "allowed_bytes"]
 

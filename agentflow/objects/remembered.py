@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from agentflow.forks import free_in_children
-from agentflow.sent_classes import Classes, classes_in_use
+from agentflow._util.forks import free_in_children
+from agentflow._util.sent_classes import Classes, classes_in_use
 
 __all__ = ["Remembered"]
 

@@ -19,8 +19,9 @@ from pathlib import Path
 from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
 from typing import IO, Any, Final
 
+from agentflow._util.forks import free_in_children
+from agentflow._util.portable_files import make_folder
 from agentflow.errors import ObjectLost
-from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, is_irreplaceable, lost
 from agentflow.objects.folder_writes import NO_ROOM, chunks_of, write_failed, write_file
 from agentflow.objects.lending import Kept, keep
@@ -38,7 +39,6 @@ from agentflow.objects.value_files import (
     plain_dumps,
     read_value,
 )
-from agentflow.portable_files import make_folder
 
 __all__ = ["RemoteFiles"]
 

@@ -18,8 +18,8 @@ import weakref
 from pathlib import Path
 from typing import Final
 
-from agentflow import janitor
-from agentflow.forks import Birthplace, free_in_children
+from agentflow._util import janitor
+from agentflow._util.forks import Birthplace, free_in_children
 
 __all__ = ["Scratch", "temporary_root"]
 

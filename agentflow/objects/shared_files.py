@@ -22,8 +22,9 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 from urllib.parse import quote
 
+from agentflow._util.forks import free_in_children
+from agentflow._util.portable_files import make_folder, retry_in_use
 from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.forks import free_in_children
 from agentflow.objects.base import Key, StoreStats, StoreUnavailable, is_irreplaceable, lost
 from agentflow.objects.folder_writes import (
     NEW,
@@ -49,7 +50,6 @@ from agentflow.objects.value_files import (
     read_value,
     unpickle,
 )
-from agentflow.portable_files import make_folder, retry_in_use
 
 __all__ = ["REMEMBERED_BYTES", "SharedFiles"]
 

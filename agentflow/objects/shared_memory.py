@@ -19,8 +19,8 @@ import tempfile
 import weakref
 from typing import Any, Final
 
+from agentflow._util.portable_files import write_at
 from agentflow.objects.scratch import temporary_root
-from agentflow.portable_files import write_at
 
 MIN_CAPACITY: Final = 1 << 24
 """The size of a value's first file. It is sparse, so unused room costs nothing."""

@@ -22,8 +22,8 @@ from contextlib import suppress
 from tempfile import mkstemp
 from typing import Final
 
-from agentflow.forks import free_in_children
-from agentflow.portable_files import lock, open_descriptor, read_at, try_lock, write_at
+from agentflow._util.forks import free_in_children
+from agentflow._util.portable_files import lock, open_descriptor, read_at, try_lock, write_at
 
 __all__ = ["SMALL_BYTES", "SmallValues"]
 

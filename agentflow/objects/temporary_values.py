@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from agentflow.forks import Birthplace
+from agentflow._util.forks import Birthplace
 from agentflow.objects.copying import LARGE
 from agentflow.objects.lending import Kept, Result, keep
 from agentflow.objects.shared_memory import Pages

@@ -9,7 +9,7 @@ import threading
 import weakref
 from typing import Final
 
-from agentflow.forks import free_in_children
+from agentflow._util.forks import free_in_children
 from agentflow.objects.temporary_values import TemporaryValue
 
 __all__ = ["Throttle"]

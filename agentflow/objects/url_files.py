@@ -22,11 +22,11 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any, Final, TypeVar
 
+from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.paths import url_of
 from agentflow.errors import InvalidConfig, MissingExtra
-from agentflow.forks import free_in_children, in_children
 from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.folder_writes import write_failed, write_file
-from agentflow.paths import url_of
 
 __all__ = ["SHARED_MODE", "UrlFiles", "missing_folder", "open_url"]
 

@@ -19,7 +19,3 @@ connect threads and event loops; `busy_polling` keeps a loop awake between messa
 `slow_call` decides.
 `class_warnings` finds callbacks that are misspelt or wait, in the code that `node_code` reads.
 """
-
-from agentflow.moved import former_names
-
-__path__.append(former_names(__name__))

@@ -22,13 +22,13 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
+from agentflow._util.forks import free_in_children
+from agentflow._util.tracebacks import Place, traceback_of
 from agentflow.core.callback_guard import CallbackStopped, Guard, Interrupt
-from agentflow.forks import free_in_children
 from agentflow.runtime.class_warnings import Mistake, never_called, waiting, waits_of
 from agentflow.runtime.slow_call import LIMIT_BYTES, LIMIT_S, Loop, SlowCall
 from agentflow.runtime.thread_stacks import stack_of, variables_in
 from agentflow.runtime.watchdog import WATCHDOG, Interruption
-from agentflow.tracebacks import Place, traceback_of
 
 __all__ = ["CallbackGuard", "simulation_guard"]
 

@@ -12,10 +12,10 @@ from collections.abc import Collection, Iterator
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.other_names import by_other_name
+from agentflow._util.tracebacks import is_library, is_ours
 from agentflow.core.callbacks import ARGUMENTS, signature
-from agentflow.other_names import by_other_name
 from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
-from agentflow.tracebacks import is_library, is_ours
 
 __all__ = ["NO_INPUT", "Mistake", "never_called", "no_waiting", "waiting", "waits_of"]
 

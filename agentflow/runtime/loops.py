@@ -17,8 +17,8 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
+from agentflow._util.forks import free_in_children, in_children
 from agentflow.errors import Refused
-from agentflow.forks import free_in_children, in_children
 from agentflow.runtime.wakeup import Bell
 
 __all__ = ["LoopThread", "run_sync"]

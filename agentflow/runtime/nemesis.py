@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from agentflow._util.numeric import seconds
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.numeric import seconds
 
 if TYPE_CHECKING:
     from agentflow.core.record import Record

@@ -23,12 +23,12 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any, Protocol, TypeVar
 
+from agentflow._util.forks import Birthplace, free_in_children
+from agentflow._util.numeric import number
 from agentflow.core.machine import Event
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
-from agentflow.forks import Birthplace, free_in_children
 from agentflow.ids import NodeId
-from agentflow.numeric import number
 from agentflow.runtime.host import Host
 from agentflow.runtime.loops import LoopThread, run_sync
 from agentflow.runtime.ports import Disk, load

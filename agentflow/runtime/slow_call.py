@@ -16,12 +16,12 @@ from time import monotonic
 from types import FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.numeric import seconds
+from agentflow._util.tracebacks import Place, is_library, is_ours, places_of
 from agentflow.core.context import Context
 from agentflow.core.value_copies import brief
-from agentflow.numeric import seconds
 from agentflow.runtime.node_code import waits_in
 from agentflow.runtime.thread_stacks import variables_in
-from agentflow.tracebacks import Place, is_library, is_ours, places_of
 
 __all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall", "memory_bytes"]
 

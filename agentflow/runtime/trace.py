@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
+from agentflow._util.numeric import whole
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import whole
 
 __all__ = ["Trace", "canonical", "vector_clocks"]
 

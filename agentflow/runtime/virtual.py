@@ -15,10 +15,10 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
+from agentflow._util.numeric import number
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId
-from agentflow.numeric import number
 from agentflow.runtime.flood import Flood
 from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, Report, load

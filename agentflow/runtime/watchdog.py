@@ -12,8 +12,8 @@ import functools
 import threading
 from typing import Final, Protocol
 
+from agentflow._util.forks import in_children
 from agentflow.core.callback_guard import Interrupt
-from agentflow.forks import in_children
 
 __all__ = ["WATCHDOG", "Interruption", "Watched"]
 

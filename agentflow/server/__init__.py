@@ -15,5 +15,5 @@ comes to be and ends:
 4. `until_ended` waits until somebody ends it: a signal, a client, its own failure, or `Lifetime`, which finds that a home
    has had neither a client nor a run for long.
 
-What a client has of all this is in `agentflow.cluster.processes`.
+What a client has of all this is in `agentflow.remote`.
 """

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import sys
 
-from agentflow.cluster.processes.home import Home
-from agentflow.janitor import carry_mark
+from agentflow._util.janitor import carry_mark
+from agentflow.remote.home import Home
 
 # Windows cannot fork, and on macOS system libraries may crash in a forked process.
 if sys.platform == "linux":

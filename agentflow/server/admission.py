@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from agentflow.cluster.processes.values import OBJECTS
 from agentflow.core.control.identity import DiskMark, DiskSeen
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.standing import Objection, Standing, Standings, lost_disk, next_starts
@@ -19,6 +18,7 @@ from agentflow.core.raft.confchange import members
 from agentflow.core.raft.messages import RaftMessageType
 from agentflow.errors import StorageFailed
 from agentflow.ids import NodeId
+from agentflow.remote.values import OBJECTS
 from agentflow.storage.base import Disk
 from agentflow.transport.tcp import Peer
 

@@ -10,14 +10,14 @@ import threading
 import traceback
 from typing import NoReturn
 
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.processes import node_lock
-from agentflow.cluster.processes.home import Home, HomeSettings, NodeFile
-from agentflow.cluster.processes.values import home_locks, home_values
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId
+from agentflow.remote import node_lock
+from agentflow.remote.home import Home, HomeSettings, NodeFile
+from agentflow.remote.values import home_locks, home_values
 from agentflow.server.master import MasterProcess
 from agentflow.server.task_programs import ending_programs_at_home
 from agentflow.server.until_ended import log_to_stderr, run_until_ended

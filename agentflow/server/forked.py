@@ -12,8 +12,8 @@ import time
 import traceback
 from collections.abc import Sequence
 
-from agentflow.cluster.processes.home import Home
 from agentflow.ids import NodeId
+from agentflow.remote.home import Home
 from agentflow.server.at_home import be_node
 from agentflow.server.restarts import Backoff, cause_of, is_wanted
 

@@ -21,11 +21,11 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import IO, Any, Final, NoReturn
 
-from agentflow import janitor
-from agentflow.cluster.work.launcher import Activity, RunnerLauncher
+from agentflow._util import janitor
+from agentflow._util.forks import in_children
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait, never_ran
-from agentflow.forks import in_children
+from agentflow.execution.launcher import Activity, RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import end_traces
 from agentflow.runtime.ports import Report

@@ -14,10 +14,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.deploy.masters import master_config, nobody
-from agentflow.cluster.explaining.histories import explained
-from agentflow.cluster.processes.operations import Change, Look, MasterSight, Sight
-from agentflow.cluster.processes.resources import free_bytes
 from agentflow.core.control.identity import BeginEra, DiskSeen, draw_era
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
@@ -30,8 +26,12 @@ from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.masters import master_config, nobody
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
+from agentflow.observe.explaining.histories import explained
+from agentflow.remote.operations import Change, Look, MasterSight, Sight
+from agentflow.remote.resources import free_bytes
 from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.admission import Admission
 from agentflow.server.agent_relay import AgentRelay

@@ -15,8 +15,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from agentflow.cluster.processes.members import Members
-from agentflow.cluster.processes.operations import (
+from agentflow.core.nodes.master import Master
+from agentflow.core.nodes.standing import Objection, Standing, Standings
+from agentflow.core.nodes.worker import Worker
+from agentflow.core.record import Record
+from agentflow.errors import AgentflowError, Refused
+from agentflow.ids import NodeId
+from agentflow.locks.tally import LockTally
+from agentflow.monitoring.meter import Meter
+from agentflow.monitoring.metrics_samples import pack_reading
+from agentflow.remote.members import Members
+from agentflow.remote.operations import (
     FIRST_EDITION,
     Change,
     Done,
@@ -32,16 +41,7 @@ from agentflow.cluster.processes.operations import (
     pack,
     unpack_operation,
 )
-from agentflow.cluster.processes.resources import is_out_of_files
-from agentflow.core.nodes.master import Master
-from agentflow.core.nodes.standing import Objection, Standing, Standings
-from agentflow.core.nodes.worker import Worker
-from agentflow.core.record import Record
-from agentflow.errors import AgentflowError, Refused
-from agentflow.ids import NodeId
-from agentflow.locks.tally import LockTally
-from agentflow.monitoring.meter import Meter
-from agentflow.monitoring.metrics_samples import pack_reading
+from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.host import Host
 from agentflow.runtime.hosted_node import Seat
 from agentflow.runtime.loops import LoopThread
@@ -55,7 +55,7 @@ from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, R
 from agentflow.transport.tcp.peer import process_of
 
 if TYPE_CHECKING:
-    from agentflow.web_server import WebServer
+    from agentflow.transport.http import WebServer
 
 __all__ = ["NodeProcess"]
 

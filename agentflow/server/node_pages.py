@@ -17,7 +17,7 @@ from agentflow.monitoring.metrics import text_of
 from agentflow.monitoring.metrics_page import MetricsPage
 from agentflow.server.node import NodeProcess
 from agentflow.server.readiness import why_unready
-from agentflow.web_server import WebServer
+from agentflow.transport.http import WebServer
 
 __all__ = ["serve_pages"]
 

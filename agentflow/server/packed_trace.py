@@ -10,7 +10,7 @@ from collections import deque
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from agentflow.cluster.processes.record_codec import join_records, pack_records
+from agentflow.remote.record_codec import join_records, pack_records
 from agentflow.runtime.trace import Trace
 
 __all__ = ["News", "PackedTrace"]

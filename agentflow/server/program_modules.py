@@ -19,9 +19,9 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
 import agentflow
-from agentflow.cluster.work.run_code import RunCode, Source
+from agentflow._util.versions import python_here
+from agentflow.execution.run_code import RunCode, Source
 from agentflow.executors.own_modules import OwnModules, fact_of, is_installed, is_own
-from agentflow.versions import python_here
 
 __all__ = ["Admission", "ProgramModules"]
 

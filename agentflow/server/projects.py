@@ -12,18 +12,18 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from agentflow.cluster.processes.home import Home
-from agentflow.cluster.work.launcher import Activity
-from agentflow.cluster.work.run_code import RunCode, Source, code_in, unpack_code
-from agentflow.cluster.work.shipped_batch import forget_shipped
+from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
+from agentflow.execution.launcher import Activity
+from agentflow.execution.run_code import RunCode, Source, code_in, unpack_code
+from agentflow.execution.shipped_batch import forget_shipped
 from agentflow.executors.own_modules import is_installed
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
+from agentflow.remote.home import Home
 from agentflow.runtime.ports import Report
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.program_modules import Admission, ProgramModules
-from agentflow.versions import python_here
 
 __all__ = ["Projects"]
 

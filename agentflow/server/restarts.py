@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from agentflow.cluster.processes.home import Home
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.remote.home import Home
 
 __all__ = ["Backoff", "cause_of", "is_wanted"]
 

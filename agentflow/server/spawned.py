@@ -15,10 +15,10 @@ import time
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from agentflow.cluster.processes.home import Home
+from agentflow._util.janitor import start_detached
+from agentflow._util.portable_files import open_descriptor
 from agentflow.ids import NodeId
-from agentflow.janitor import start_detached
-from agentflow.portable_files import open_descriptor
+from agentflow.remote.home import Home
 from agentflow.server.restarts import Backoff, cause_of, is_wanted
 
 __all__ = ["start_nodes"]

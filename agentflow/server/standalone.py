@@ -18,17 +18,17 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.processes.operations import Introduction
-from agentflow.cluster.processes.usual_settings import HEALTH, raft_config
-from agentflow.cluster.processes.value_places import checked_url, mark_place, open_place
-from agentflow.cluster.processes.values import ADDRESS, OBJECTS
-from agentflow.cluster.work.locks import ClusterLocks
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import RaftConfig
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
+from agentflow.execution.locks import ClusterLocks
 from agentflow.ids import NodeId
 from agentflow.objects.remote_files import RemoteFiles
+from agentflow.remote.operations import Introduction
+from agentflow.remote.usual_settings import HEALTH, raft_config
+from agentflow.remote.value_places import checked_url, mark_place, open_place
+from agentflow.remote.values import ADDRESS, OBJECTS
 from agentflow.runtime.wait import wait_until
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess

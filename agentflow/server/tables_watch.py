@@ -6,9 +6,9 @@ import logging
 import math
 from typing import Final
 
-from agentflow.cluster.processes.size_limits import MAKE_ROOM, TABLES_BYTES
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.master import Master
+from agentflow.remote.size_limits import MAKE_ROOM, TABLES_BYTES
 
 __all__ = ["TablesWatch"]
 

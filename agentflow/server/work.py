@@ -14,13 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
-from agentflow.cluster.processes.home import Home
-from agentflow.cluster.processes.values import home_values
-from agentflow.cluster.work.call_runner import CallRunner
-from agentflow.cluster.work.launcher import RunnerLauncher
-from agentflow.cluster.work.locks import ClusterLocks, UnsharedLocks
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
+from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import hand_on
 from agentflow.executors.own_modules import EditedModules
@@ -28,6 +26,8 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
+from agentflow.remote.home import Home
+from agentflow.remote.values import home_values
 from agentflow.runtime.ports import Report
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.projects import Projects
@@ -58,7 +58,7 @@ def worker_launcher(
     Parameters
     ----------
     objects : SharedFiles or RemoteFiles
-        The store that this process and the notebook's both use; see `cluster.work.shared_values`.
+        The store that this process and the notebook's both use; see `execution.shared_values`.
     name : str
         The worker.
     slots : int

@@ -7,18 +7,18 @@ from typing import Any
 
 import msgspec
 
-from agentflow.cluster.deploy.deployment import EPOCHS_PER_LIFE
-from agentflow.cluster.deploy.masters import nobody
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.processes.home import Home
-from agentflow.cluster.processes.operations import Look, Sight, WorkerSight
-from agentflow.cluster.work.launcher import RunnerLauncher
 from agentflow.core.nodes.worker import Wait, Worker
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.deployment import EPOCHS_PER_LIFE
+from agentflow.deploy.masters import nobody
+from agentflow.deploy.worker_spec import WorkerSpec
+from agentflow.execution.launcher import RunnerLauncher
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
+from agentflow.remote.home import Home
+from agentflow.remote.operations import Look, Sight, WorkerSight
 from agentflow.server.node import NodeProcess
 from agentflow.server.work import worker_launcher
 from agentflow.transport.tcp import Peer, Role

@@ -10,12 +10,12 @@ import contextvars
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from agentflow.cluster.agents.agent import AgentCommunication
-from agentflow.cluster.agents.bus import Bus, BusMember
-from agentflow.cluster.agents.call import Call, refuse_here
-from agentflow.cluster.explaining.messages import arrivals
+from agentflow.agents.agent import AgentCommunication
+from agentflow.agents.bus import Bus, BusMember
+from agentflow.agents.call import Call, refuse_here
 from agentflow.errors import Closed
 from agentflow.ids import NodeId
+from agentflow.observe.explaining.messages import arrivals
 from agentflow.simulation.agent_loop import VirtualLoop
 from agentflow.simulation.ports import WorldPort, running
 

@@ -15,23 +15,23 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Self, TypeVar
 
-from agentflow import numeric
+from agentflow._util import numeric
+from agentflow._util.forks import free_in_children
+from agentflow.agents.agent import AgentCommunication
+from agentflow.agents.bus import Bus
 from agentflow.check import Property, Reproduction, State
-from agentflow.cluster.agents.agent import AgentCommunication
-from agentflow.cluster.agents.bus import Bus
 from agentflow.cluster.bad_moment import BadMoment
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.deployment import Deployment
-from agentflow.cluster.explaining import arrivals
 from agentflow.cluster.facade import Facade, KeyValueClient
 from agentflow.cluster.names_elsewhere import OF_SIMULATION
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_news import News
-from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.core.nodes.client import Command, Watch
+from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvalidConfig
-from agentflow.forks import free_in_children
+from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import NodeId, RunId, TaskId
+from agentflow.observe.explaining import arrivals
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import Signal
 from agentflow.simulation.checkpoints import Copies

@@ -7,13 +7,13 @@ import functools
 from collections.abc import Sequence
 from typing import Any
 
-from agentflow.cluster.work.batch_run import BatchRun, patience_secs
-from agentflow.cluster.work.call_runner import CallRunner, Given
-from agentflow.cluster.work.current_task import enter
-from agentflow.cluster.work.locks import NO_LOCKS
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
+from agentflow.execution.batch_run import BatchRun, patience_secs
+from agentflow.execution.call_runner import CallRunner, Given
+from agentflow.execution.current_task import enter
+from agentflow.execution.locks import NO_LOCKS
 from agentflow.executors import perform
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, NodeId

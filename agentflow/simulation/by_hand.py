@@ -8,15 +8,15 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any
 
-from agentflow import numeric
-from agentflow.cluster.deploy.makers import Maker
+from agentflow._util import numeric
+from agentflow._util.rows import Column, Rows, Schema
 from agentflow.cluster.keyvalue import checked_key, plain_value
 from agentflow.cluster.own_nodes import Request as Asking
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
+from agentflow.deploy.makers import Maker
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.rows import Column, Rows, Schema
 from agentflow.simulation.base import Base
 from agentflow.simulation.message_types import check_type
 from agentflow.simulation.recording import by_hand, written_as

@@ -16,14 +16,14 @@ import msgspec
 
 from agentflow.check.verdict import Verdict, violated
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.work.compile import compile_flow
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling import Workflow
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import ObjectLost
+from agentflow.execution.compile import compile_flow
 from agentflow.ids import AttemptId
 from agentflow.simulation.world import World
 

@@ -15,13 +15,13 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from agentflow._util.views import Viewable
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.executors.pickling import dumps
 from agentflow.runtime.trace import Trace, canonical
 from agentflow.simulation.recipe import Recipe
-from agentflow.views import Viewable
 
 PROMISE = "deterministic"
 CONTEXT = 5

@@ -9,8 +9,8 @@ import math
 from collections.abc import Iterable
 from typing import Any
 
+from agentflow._util.numeric import number
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import number
 from agentflow.runtime.nemesis import LEADER, Fault, Nemesis, landed
 from agentflow.simulation.base import Base
 from agentflow.simulation.recording import by_hand, written_as

@@ -8,6 +8,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Sequence
 
+from agentflow.agents.mail_facts import mail_facts
 from agentflow.check import (
     History,
     LivesAfterHealing,
@@ -24,7 +25,6 @@ from agentflow.check import (
 from agentflow.check.decisions import DECISIONS, judge_decisions
 from agentflow.check.masters_tables import Held, judge_tables
 from agentflow.check.verdict import violated
-from agentflow.cluster.agents.mail_facts import mail_facts
 from agentflow.cluster.bad_moment import located
 from agentflow.cluster.judged import STEPS
 from agentflow.core.control.snapshot import save

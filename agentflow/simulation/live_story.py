@@ -14,9 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from agentflow.cluster.cluster import Cluster
-from agentflow.cluster.deploy.makers import Maker
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.processes.process_cluster import ProcessCluster
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.client import Command
@@ -26,8 +23,11 @@ from agentflow.core.raft.inputs import Transfer
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig, TaskNode, Workflow
 from agentflow.core.topology import Topology
+from agentflow.deploy.makers import Maker
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
+from agentflow.remote.process_cluster import ProcessCluster
 from agentflow.transport.described_network import network_from
 
 if TYPE_CHECKING:

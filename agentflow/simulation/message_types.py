@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType
 from typing import Any
 
+from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.agents.messages import MessageType as AgentType
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft.messages import RaftMessageType as RaftType
 from agentflow.errors import InvalidConfig
 from agentflow.simulation.world import World
-from agentflow.tracebacks import level_of_caller
 from agentflow.transport.codec import TYPES
 
 _OURS = frozenset({*map(str, RaftType), *map(str, AgentType), *(kind.__name__ for kind in TYPES)})

@@ -9,15 +9,15 @@ import contextlib
 import copy
 from typing import TYPE_CHECKING, Any
 
-from agentflow.cluster.tables.rows import node_rows
-from agentflow.cluster.tables.schemas import NODES
+from agentflow._util.rows import Rows
+from agentflow._util.views import Viewable
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft import RaftStatus
 from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId
-from agentflow.rows import Rows
+from agentflow.observe.tables.rows import node_rows
+from agentflow.observe.tables.schemas import NODES
 from agentflow.simulation.base import Base
-from agentflow.views import Viewable
 
 if TYPE_CHECKING:
     import pandas as pd

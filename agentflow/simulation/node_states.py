@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.cluster.base import ClusterBase
-from agentflow.cluster.status.chosen_fact import MISSING, ChosenFact
-from agentflow.cluster.status.message_labels import brief, short
-from agentflow.cluster.status.spacetime import Change
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import Context
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
+from agentflow.observe.status.chosen_fact import MISSING, ChosenFact
+from agentflow.observe.status.message_labels import brief, short
+from agentflow.observe.status.spacetime import Change
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.determinism import compare
 from agentflow.simulation.rewind import Past

@@ -14,8 +14,9 @@ from typing import Any, Self
 
 import msgspec
 
-from agentflow.cluster.deploy.makers import Maker, as_defined_now, checked_maker
+from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.record import Record
+from agentflow.deploy.makers import Maker, as_defined_now, checked_maker
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.simulation.determinism import compare
@@ -26,7 +27,6 @@ from agentflow.simulation.replay import advance
 from agentflow.simulation.rewind import Past
 from agentflow.simulation.script import call_of
 from agentflow.simulation.world import World
-from agentflow.tracebacks import level_of_caller
 
 SHOWN = 5
 """As many acts that were left out are named in a warning."""

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
-from agentflow.cluster.agents.agent import AgentCommunication
-from agentflow.cluster.agents.bus import Bus
+from agentflow.agents.agent import AgentCommunication
+from agentflow.agents.bus import Bus
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.host import Host
 from agentflow.runtime.virtual import VirtualDriver

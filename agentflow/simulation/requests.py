@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from agentflow.check.history import Failed, Invoked, Returned, Uncertain
-from agentflow.cluster.deploy.masters import nobody
 from agentflow.core.control.command_words import key_call
 from agentflow.core.control.commands import ClientCommand, SubmitRun
 from agentflow.core.nodes.client import Command, Watch
+from agentflow.deploy.masters import nobody
 from agentflow.errors import Refused
 from agentflow.ids import NodeId, RunId
 from agentflow.simulation.journal import Journal, noted

@@ -12,15 +12,15 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Self
 
+from agentflow._util.numeric import number
 from agentflow.check import Operation, Outcome, Property, Verdict
-from agentflow.cluster.deploy.checks import checked_seed
 from agentflow.cluster.run import Run
-from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.record import Record
+from agentflow.deploy.checks import checked_seed
 from agentflow.errors import InvalidConfig, InvariantViolated, NoSuchTask, Refused
-from agentflow.numeric import number
+from agentflow.execution.call_runner import CallRunner
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.base import Base

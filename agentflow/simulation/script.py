@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from agentflow.numeric import own
+from agentflow._util.numeric import own
 from agentflow.simulation.definitions import lambda_text
 from agentflow.transport.network import Network
 

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable
 from typing import Any, cast
 
-from agentflow.cluster.deploy.deployment import Deployment
+from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvariantViolated
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host

@@ -5,24 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Self
 
+from agentflow._util.numeric import whole
+from agentflow._util.other_names import advising_arguments
+from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow.check import Property, State, Verdict
 from agentflow.check.common_things import warn_of_sharing
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import checked_properties
-from agentflow.cluster.deploy.checks import check_led, checked_masters, checked_seed, worker_specs
-from agentflow.cluster.deploy.makers import checked_nodes
-from agentflow.cluster.deploy.worker_spec import MAX_TASKS, WorkerSpec
-from agentflow.cluster.explaining.findings import plural
 from agentflow.cluster.judged import STEPS
 from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_SIMULATION
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
+from agentflow.deploy.checks import check_led, checked_masters, checked_seed, worker_specs
+from agentflow.deploy.makers import checked_nodes
+from agentflow.deploy.worker_spec import MAX_TASKS, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.numeric import whole
-from agentflow.other_names import advising_arguments
-from agentflow.short_tracebacks import errors_end_at_caller
+from agentflow.observe.explaining.findings import plural
 from agentflow.simulation.by_hand import ByHand
 from agentflow.simulation.faults import Breaking
 from agentflow.simulation.other_classes import OtherClasses, warn_of_left_out

@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.tracebacks import level_of_caller, text_of
 from agentflow.check import Property, State, Verdict
 from agentflow.check.properties import checked_properties
-from agentflow.cluster.tables.elections import candidacies
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated
+from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
 from agentflow.simulation.in_processes import in_processes
-from agentflow.tracebacks import level_of_caller, text_of
 
 if TYPE_CHECKING:
     import pandas as pd

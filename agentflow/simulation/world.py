@@ -14,13 +14,13 @@ from typing import Any, Protocol
 
 import msgspec
 
-from agentflow.cluster.agents.agent import AgentCommunication
-from agentflow.cluster.agents.call import Call
+from agentflow.agents.agent import AgentCommunication
+from agentflow.agents.call import Call
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.work.call_runner import CallRunner
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Refused
+from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import AttemptId, NodeId
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.injector import Injector, faulty

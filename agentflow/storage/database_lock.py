@@ -19,8 +19,8 @@ import weakref
 from pathlib import Path
 from typing import Final
 
-from agentflow.forks import in_children
-from agentflow.portable_files import POLL_SECS, open_descriptor, try_lock, unlock
+from agentflow._util.forks import in_children
+from agentflow._util.portable_files import POLL_SECS, open_descriptor, try_lock, unlock
 
 __all__ = ["ExclusiveConnection", "connect_exclusively"]
 

@@ -19,11 +19,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from agentflow._util.paths import path_of
+from agentflow._util.portable_files import make_folder, sync_folder
 from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Write
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.ids import NodeId, Term
-from agentflow.paths import path_of
-from agentflow.portable_files import make_folder, sync_folder
 from agentflow.storage.base import check_stored, check_write, damaged, failed, pack, unpack
 from agentflow.storage.database_lock import connect_exclusively
 

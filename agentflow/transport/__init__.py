@@ -11,7 +11,3 @@ message until then; the `Network` only decides. So a live cluster and the simula
 
 **To read the code**: `base` has the protocols, `network` the model, and `codec` the format of messages as bytes.
 """
-
-from agentflow.moved import former_names
-
-__path__.append(former_names(__name__))

@@ -14,8 +14,8 @@ import time
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
 from agentflow.transport.certificates import (
     AUTHORITY,
     CERTIFICATE,

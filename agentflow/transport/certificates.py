@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from agentflow._util.paths import path_of
+from agentflow._util.portable_files import make_folder, sync_file, sync_folder
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
-from agentflow.portable_files import make_folder, sync_file, sync_folder
 from agentflow.user_files.text import read_text
 
 if TYPE_CHECKING:

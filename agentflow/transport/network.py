@@ -15,8 +15,8 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import Any, Final, TypeVar
 
+from agentflow._util.other_names import advising_arguments, by_other_name
 from agentflow.errors import InvalidConfig
-from agentflow.other_names import advising_arguments, by_other_name
 from agentflow.transport.base import Plan
 from agentflow.transport.wire_settings import Span, checked_probability, checked_span
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from typing import TypeAlias
 
-from agentflow import numeric
+from agentflow._util import numeric
 from agentflow.errors import InvalidConfig
 
 __all__ = ["Span", "checked_probability", "checked_span"]

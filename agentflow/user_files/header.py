@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
+from agentflow._util.numeric import is_blank
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import is_blank
 from agentflow.user_files.grids import Grid
 from agentflow.user_files.numbers import MISSING
 from agentflow.user_files.text import folded, trimmed

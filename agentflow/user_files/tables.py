@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from agentflow.numeric import is_blank
+from agentflow._util.numeric import is_blank
 from agentflow.user_files.grids import Grid
 from agentflow.user_files.header import Layout, find_header, heading_of, is_decoration, unquoted
 from agentflow.user_files.numbers import decimal_marks, inferred, readings

@@ -15,22 +15,22 @@ from urllib.parse import quote
 
 from tornado.web import Application
 
-from agentflow import views
+from agentflow._util import views
+from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.cluster import Cluster
 from agentflow.errors import AgentflowError, InvalidConfig
-from agentflow.forks import free_in_children, in_children
 from agentflow.notebook.html import escape
 from agentflow.notebook.live.feed import feed_of
 from agentflow.notebook.live.kinds import KINDS
 from agentflow.notebook.live.run import RunScene
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.own_nodes import are_alone
+from agentflow.transport.http import WebServer, read_listen
 from agentflow.web.access import Access, names_here
 from agentflow.web.connection import Connection
 from agentflow.web.files import Files, Start
 from agentflow.web.jupyterhub import hub_origin, proxied_url
 from agentflow.web.shared_view import SharedView
-from agentflow.web_server import WebServer, read_listen
 
 __all__ = ["Page", "serve"]
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 import agentflow as af
-from agentflow.cluster.processes.connected_cluster import reach
+from agentflow.remote.connected_cluster import reach
 
 pytestmark = pytest.mark.timeout(300)
 

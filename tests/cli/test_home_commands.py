@@ -10,8 +10,8 @@ import agentflow as af
 from agentflow.cli.metrics import run_metrics
 from agentflow.cli.operate import run_runs, run_status
 from agentflow.cli.stop import run_stop
-from agentflow.cluster.processes import home_cluster
 from agentflow.errors import InvalidConfig
+from agentflow.remote import home_cluster
 
 
 def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, capsys):

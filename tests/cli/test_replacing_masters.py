@@ -6,7 +6,7 @@ import signal
 import pytest
 
 import agentflow as af
-from agentflow.cluster.processes.mirrors import Mirrors
+from agentflow.remote.mirrors import Mirrors
 
 pytestmark = pytest.mark.timeout(300)
 

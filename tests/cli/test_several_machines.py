@@ -18,8 +18,8 @@ import agentflow as af
 from agentflow.cli.certs import run_certs
 from agentflow.cli.operate import run_runs, run_status
 from agentflow.cli.stop import run_stop
-from agentflow.cluster.processes import connected_cluster
 from agentflow.errors import InvalidConfig, NoResponders, Refused
+from agentflow.remote import connected_cluster
 
 pytestmark = pytest.mark.timeout(300)
 

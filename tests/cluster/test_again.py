@@ -5,10 +5,10 @@ import threading
 import pytest
 
 import agentflow as af
-from agentflow.cluster.work.incomparable import ComputedAgain
-from agentflow.cluster.work.unchanged import unchanged
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Progress
+from agentflow.execution.incomparable import ComputedAgain
+from agentflow.execution.unchanged import unchanged
 
 SOON = 60.0
 

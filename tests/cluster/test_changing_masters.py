@@ -6,7 +6,7 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.cluster.deploy.checks import EvenMasters
+from agentflow.deploy.checks import EvenMasters
 
 pytestmark = pytest.mark.filterwarnings(f"ignore::{EvenMasters.__module__}.{EvenMasters.__name__}")
 

@@ -5,8 +5,8 @@ import pytest
 import agentflow as af
 from agentflow.cluster import many_commands
 from agentflow.cluster.many_commands import ManyCommands
-from agentflow.cluster.status.message_labels import saying
 from agentflow.core.control.commands import KeyGet
+from agentflow.observe.status.message_labels import saying
 
 
 def test_many_keys_are_written_and_read_back(everywhere):

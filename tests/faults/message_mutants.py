@@ -134,7 +134,7 @@ def numbers_begin_again():
 
 def a_task_for_every_message():
     """Handlers are started one beside the other, as some frameworks do."""
-    from agentflow.cluster.agents.consumer import _HANDLED, Consumer
+    from agentflow.agents.consumer import _HANDLED, Consumer
 
     handle = Consumer._handle
 
@@ -150,7 +150,7 @@ def a_task_for_every_message():
 
 def an_error_ends_the_agent():
     """What a handler raises ends the reading of the mailbox."""
-    from agentflow.cluster.agents.consumer import Consumer
+    from agentflow.agents.consumer import Consumer
 
     failed = Consumer._failed
 

@@ -18,7 +18,7 @@ from process_load import Load
 from process_machine import LENGTH, VARIABLE, Machine
 
 import agentflow as af
-from agentflow.cluster.processes.home import Home
+from agentflow.remote.home import Home
 from agentflow.transport.certificates import issue
 
 LATE_S = 0.015

@@ -17,10 +17,10 @@ from unittest.mock import AsyncMock, create_autospec
 import numpy as np
 import pytest
 
+from agentflow._util.paths import sqlite_url
 from agentflow.errors import Closed, Disconnected, InvalidConfig, MissingExtra, Refused, TimedOut, Unknown
 from agentflow.locks import DistributedLock, LockTable, database_call, file_systems
 from agentflow.locks.dialects import sqlite as sqlite_dialect
-from agentflow.paths import sqlite_url
 
 AT_ONCE_S = 30.0
 """What takes less has not been tried until its time was over."""

@@ -12,9 +12,9 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.cluster.work.current_task import CurrentTask, InTask
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
+from agentflow.execution.current_task import CurrentTask, InTask
 from agentflow.monitoring.log_lines import JsonFormatter
 
 ETL = logging.getLogger("etl")
@@ -175,7 +175,7 @@ def test_a_task_in_another_process_stamps_its_records_there():
 
 NODE = """
 import contextlib, io, logging
-from agentflow.cluster.work.current_task import CurrentTask, InTask
+from agentflow.execution.current_task import CurrentTask, InTask
 from agentflow.core.nodes.messages import Order
 from agentflow.server.until_ended import log_to_stderr
 

@@ -8,7 +8,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import StatusCode
 
 import agentflow as af
-from agentflow.cluster.work.compile import CallTable
+from agentflow.execution.compile import CallTable
 from agentflow.executors.pickling import dumps
 from agentflow.monitoring.traces import node_resource
 from agentflow.transport.codec import MessageCodec

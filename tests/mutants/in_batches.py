@@ -24,6 +24,6 @@ mutant(
     SUBTLE,
     "a_cut_batch_stores_what_it_holds",
     "drops the values that a batch holds when it is cut short",
-    ("agentflow.cluster.work.batch_run", "        self._store_held()\n        ends = [", "        ends = ["),
+    ("agentflow.execution.batch_run", "        self._store_held()\n        ends = [", "        ends = ["),
     killers=FUZZER,
 )

@@ -13,7 +13,7 @@ import xml.etree.ElementTree as ET
 import pytest
 
 import agentflow as af
-from agentflow import views
+from agentflow._util import views
 from agentflow.notebook import graph_layout
 
 graph_layout.warm().join()  # before the first test begins: compiling outlives a single one

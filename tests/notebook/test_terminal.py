@@ -6,8 +6,8 @@ import pytest
 from rich.console import Console
 
 import agentflow as af
-from agentflow.cluster.status import published_run
 from agentflow.notebook.terminal import BAR, bar
+from agentflow.observe.status import published_run
 
 
 def printed(thing, width=100):
@@ -69,5 +69,5 @@ def test_a_view_that_fails_leaves_the_text(sim, monkeypatch):
     def broken(kind, subject):
         raise RuntimeError("no")
 
-    monkeypatch.setattr("agentflow.views.find", broken)
+    monkeypatch.setattr("agentflow._util.views.find", broken)
     assert "Simulation" in printed(sim)

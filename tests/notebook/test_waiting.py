@@ -5,9 +5,9 @@ import threading
 import pytest
 
 import agentflow as af
-from agentflow.cluster.waiting import WaitStatus
 from agentflow.notebook.live import session
 from agentflow.notebook.waiting import line_html, waiting_line
+from agentflow.observe.waiting import WaitStatus
 
 
 def test_the_line_shows_states_as_lengths_and_ends_as_a_sentence():

@@ -17,16 +17,16 @@ from moto.server import DomainDispatcherApplication, create_backend_app
 from werkzeug.serving import make_server
 
 import agentflow as af
-from agentflow.cluster.processes.announced_values import AnnouncedValues
-from agentflow.cluster.work.call_runner import CallRunner
-from agentflow.cluster.work.compile import compile_flow
 from agentflow.core.control.commands import Settlement, TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.standing import Standing
 from agentflow.errors import StorageFailed
+from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.compile import compile_flow
 from agentflow.executors.base import CallOutcome
 from agentflow.objects import FileStore, url_files
 from agentflow.objects.remote_files import RemoteFiles
+from agentflow.remote.announced_values import AnnouncedValues
 
 KEY = ("value", 7)
 PATIENCE = 60

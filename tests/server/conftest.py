@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
-from agentflow.cluster.deploy.masters import nobody
-from agentflow.cluster.work.shared_values import shared_values
+from agentflow.deploy.masters import nobody
+from agentflow.execution.shared_values import shared_values
 
 PROGRAM = Path(__file__).with_name("worker_process.py")
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from agentflow.cluster.processes.record_codec import unpack_records
+from agentflow.remote.record_codec import unpack_records
 from agentflow.runtime.trace import Trace
 from agentflow.server import packed_trace
 from agentflow.server.packed_trace import PackedTrace

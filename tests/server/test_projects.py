@@ -11,9 +11,9 @@ from contextlib import ExitStack, chdir
 import pytest
 
 import agentflow as af
-from agentflow.cluster.work import run_code
-from agentflow.cluster.work.compile import CallTable
-from agentflow.cluster.work.shared_values import shared_values
+from agentflow.execution import run_code
+from agentflow.execution.compile import CallTable
+from agentflow.execution.shared_values import shared_values
 
 UTILS = """
 import os, pathlib, time

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
-from agentflow.cluster.work.shared_values import shared_values
+from agentflow.execution.shared_values import shared_values
 
 STORED = Path(__file__).with_name("testdata") / "home_format_1"
 

@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 
-from agentflow.cluster.work.shared_values import shared_values
+from agentflow.execution.shared_values import shared_values
 from agentflow.server.work import worker_launcher
 
 

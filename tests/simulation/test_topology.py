@@ -4,7 +4,7 @@ import networkx
 import pytest
 
 import agentflow as af
-from agentflow.cluster.status import published
+from agentflow.observe.status import published
 
 
 class Flood:

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
+from agentflow.agents.mail_facts import mail_facts
 from agentflow.check import (
     History,
     MailFact,
@@ -20,7 +21,6 @@ from agentflow.check import (
 )
 from agentflow.check.task_facts import task_facts
 from agentflow.check.verdict import Outcome
-from agentflow.cluster.agents.mail_facts import mail_facts
 from agentflow.core.raft.log import RaftLog
 from agentflow.labs.fuzzing import fuzzed
 

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 import agentflow as af
 from agentflow.check import History, Operation
-from agentflow.cluster.tables.export import read
 from agentflow.core.scheduling import TaskNode, Workflow
 from agentflow.errors import AgentflowError, DuplicateTask, InvalidConfig
+from agentflow.observe.tables.export import read
 
 
 def frame(text, **options):

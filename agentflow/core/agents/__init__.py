@@ -1,6 +1,6 @@
 """Agents that talk: messages, subjects, mailboxes, and `AgentMachine`, the machine of one agent.
 
-Everything here is pure: `now` is an argument, and the user's handlers run outside, in `agentflow.cluster.agents`.
+Everything here is pure: `now` is an argument, and the user's handlers run outside, in `agentflow.agents`.
 Read `messages.py` first, then `machine.py`.
 
 A request from agent a to agent b, and its reply:
@@ -24,7 +24,6 @@ from agentflow.core.agents.dead_letters import DeadLetter
 from agentflow.core.agents.directory import Directory
 from agentflow.core.agents.machine import AgentConfig, AgentMachine, AgentStats
 from agentflow.core.agents.messages import AgentMessage, MessageType
-from agentflow.moved import former_names
 
 __all__ = [
     "AgentConfig",
@@ -35,5 +34,3 @@ __all__ = [
     "Directory",
     "MessageType",
 ]
-
-__path__.append(former_names(__name__))

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
+from agentflow._util.numeric import number, whole
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.numeric import number, whole
 
 _FLAGS = (
     "pre_vote",

@@ -10,9 +10,9 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NoReturn
 
+from agentflow._util.numeric import is_blank, number, seconds, whole
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.numeric import is_blank, number, seconds, whole
 
 SPELLINGS: Final = {
     "after": "dependencies",

@@ -11,10 +11,10 @@ from heapq import heapify, heappop, heappush
 
 import msgspec
 
+from agentflow._util.numeric import whole
 from agentflow.core.scheduling.adjacency import Links
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.numeric import whole
 
 
 class CriticalPath(msgspec.Struct, frozen=True):

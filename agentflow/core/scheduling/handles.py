@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, overload
 
 import msgspec
 
+from agentflow._util.other_names import Advising
 from agentflow.core.scheduling.argument_search import (
     ATOMS,
     LONG,
@@ -28,7 +29,6 @@ from agentflow.core.scheduling.names_elsewhere import OF_HANDLE
 from agentflow.core.scheduling.ordering import Ordered
 from agentflow.errors import InvalidConfig
 from agentflow.ids import RunId, TaskId
-from agentflow.other_names import Advising
 
 if TYPE_CHECKING:
     from agentflow.core.scheduling.tasks import TaskNode

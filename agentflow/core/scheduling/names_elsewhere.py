@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from agentflow.other_names import by_other_name
+from agentflow._util.other_names import by_other_name
 
 __all__ = ["OF_HANDLE", "OF_OPTIONS", "OF_WORKFLOW"]
 

@@ -18,6 +18,8 @@ from __future__ import annotations
 from heapq import heappop, heappush, heapreplace
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.numeric import whole
+from agentflow._util.views import Viewable
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.core.scheduling.clock import Clock, default
 from agentflow.core.scheduling.failed_tasks import FailedTasks
@@ -26,8 +28,6 @@ from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, Meter, Qu
 from agentflow.core.scheduling.tasks import PriorityLike, TaskNode, TaskPriority, TaskState
 from agentflow.errors import DuplicateTask, InvalidConfig, NoSuchTask, QueueFull
 from agentflow.ids import TaskId
-from agentflow.numeric import whole
-from agentflow.views import Viewable
 
 if TYPE_CHECKING:
     from random import Random

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from agentflow._util.numeric import is_blank, number
 from agentflow.core.scheduling.check_settings import SPELLINGS, brief, check_fields, nearest, respelt
 from agentflow.core.scheduling.task_tables import TaskNames, check_task_table
 from agentflow.core.scheduling.tasks import Backoff, TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.numeric import is_blank, number
 from agentflow.user_files.grids import grid_of, grid_of_records
 from agentflow.user_files.header import Layout
 from agentflow.user_files.tables import Fit, Table, read_table

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from agentflow._util.views import Viewable
 from agentflow.core.control.placement import TOLERANCE
 from agentflow.core.scheduling.clock import Clock, default
 from agentflow.core.scheduling.registered_worker import RegisteredWorker, updated
@@ -27,7 +28,6 @@ from agentflow.core.scheduling.workers import (
 )
 from agentflow.errors import DuplicateTask, InvalidConfig, NoSuchNode, NoSuchTask, Refused
 from agentflow.ids import NodeId, TaskId
-from agentflow.views import Viewable
 
 
 class WorkerRegistry(Viewable):

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
+from agentflow._util.numeric import whole
 from agentflow.core.control.triggers import RULES
 from agentflow.core.policy import BASE_SCORE
 from agentflow.core.scheduling.check_settings import brief, duration, hint, real, refuse, spelled
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import whole
 
 if TYPE_CHECKING:
     from random import Random

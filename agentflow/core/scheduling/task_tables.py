@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Any, Final
 
+from agentflow._util.numeric import number
 from agentflow.core.scheduling.check_settings import brief, nearest, spelled
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.numeric import number
 from agentflow.user_files.header import Layout
 from agentflow.user_files.tables import Table
 from agentflow.user_files.text import folded

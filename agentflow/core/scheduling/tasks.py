@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
+from agentflow._util.numeric import own
 from agentflow.core.policy import BASE_SCORE
 from agentflow.core.scheduling.check_settings import (
     check_id,
@@ -29,7 +30,6 @@ from agentflow.core.scheduling.setting_types import (
 )
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.numeric import own
 
 __all__ = [
     "BASE_SCORE",

@@ -20,13 +20,13 @@ from difflib import SequenceMatcher
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias
 
+from agentflow._util.numeric import number
 from agentflow.core.scheduling.clock import Sleep, sleeper
 from agentflow.core.scheduling.handles import Call
 from agentflow.core.scheduling.jsonfile import read_json
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.core.scheduling.workflow import Workflow
 from agentflow.errors import InvalidConfig
-from agentflow.numeric import number
 
 RECORDED: Final[tuple[str, ...]] = ("coreCount", "avgCPU", "memoryInBytes", "priority", "machines", "command")
 """What is kept of a task's execution beside its runtime."""

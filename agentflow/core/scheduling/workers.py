@@ -13,11 +13,11 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.numeric import number, seconds, whole
 from agentflow.core.policy import MEMORY_WEIGHT, TASKS_WEIGHT
 from agentflow.core.scheduling.tasks import Attribute, check_name
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.numeric import number, seconds, whole
 
 DEFAULT_GROUP: Final = "default"
 

@@ -10,6 +10,9 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from agentflow._util.other_names import Advising
+from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.views import Viewable
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.handles import Handle, MapHandle, TaskHandle
 from agentflow.core.scheduling.names_elsewhere import OF_WORKFLOW
@@ -29,9 +32,6 @@ from agentflow.core.scheduling.workflow_base import After, TaskSpecs, WorkflowBa
 from agentflow.core.scheduling.workflow_formats import WorkflowFormats
 from agentflow.errors import NoSuchTask
 from agentflow.ids import TaskId
-from agentflow.other_names import Advising
-from agentflow.short_tracebacks import errors_end_at_caller
-from agentflow.views import Viewable
 
 
 @errors_end_at_caller()

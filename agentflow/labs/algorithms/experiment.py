@@ -11,9 +11,9 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.views import Viewable
 from agentflow.check.properties import Property
 from agentflow.errors import InvalidConfig
-from agentflow.views import Viewable
 
 if TYPE_CHECKING:
     from agentflow.model_checker.exploration import Exploration

@@ -18,42 +18,7 @@ The modules:
 - `course`: the exercises that come with agentflow.
 """
 
-import importlib as _importlib
-import typing as _typing
+import lazy_loader as _lazy_loader
 
-_HOME = {
-    "check": "course",
-    "get": "course",
-    "names": "course",
-    "Exercise": "exercise",
-    "Test": "exercise",
-    "Limits": "grader_side",
-    "Report": "report",
-    "grade": "grading",
-}
-
-__all__ = sorted(_HOME)
-
-
-def __getattr__(name: str) -> _typing.Any:
-    # A student's process imports this package too, and has no use for the tests.
-    if name not in _HOME:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(_importlib.import_module(f"{__name__}.{_HOME[name]}"), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return __all__
-
-
-if _typing.TYPE_CHECKING:
-    from agentflow.labs.exercises.course import check as check
-    from agentflow.labs.exercises.course import get as get
-    from agentflow.labs.exercises.course import names as names
-    from agentflow.labs.exercises.exercise import Exercise as Exercise
-    from agentflow.labs.exercises.exercise import Test as Test
-    from agentflow.labs.exercises.grader_side import Limits as Limits
-    from agentflow.labs.exercises.grading import grade as grade
-    from agentflow.labs.exercises.report import Report as Report
+# Imported on first use: a student's process imports this package too, and must not load the tests.
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.labs.exercises.trying import Grader, Outcome
-from agentflow.paths import path_of
 from agentflow.user_files.text import read_text, trimmed
 
 if TYPE_CHECKING:

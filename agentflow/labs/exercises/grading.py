@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
-from agentflow.cluster.tables.cell_text import is_formula
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
 from agentflow.labs.exercises.grader_side import Stopped, StudentProcess
 from agentflow.labs.exercises.student_files import copy_files, files_in, unpack
 from agentflow.labs.exercises.submissions import Submission, cells_of, needed_files, submissions
 from agentflow.labs.exercises.trying import Grader, Outcome
+from agentflow.observe.tables.cell_text import is_formula
 
 if TYPE_CHECKING:
     import pandas as pd

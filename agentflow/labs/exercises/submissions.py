@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.student_files import files_in, is_clutter
-from agentflow.paths import path_of
 from agentflow.user_files.text import decode, syntax_advice
 
 __all__ = ["Submission", "cells_of", "ignored_names", "needed_files", "submissions"]

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote
 
 from sqlalchemy import text
 
+from agentflow._util.paths import path_of
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
     Dialect,
@@ -26,7 +27,6 @@ from agentflow.locks.dialects.base import (
     strange_table,
 )
 from agentflow.locks.file_systems import file_system, is_shared
-from agentflow.paths import path_of
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL

@@ -12,12 +12,12 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow.cluster.status import MasterStatus, RunBrief, WorkerStatus, cut_off
 from agentflow.core.control.runs import SETTLED
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.promises import rows_of
 from agentflow.notebook.live.scene import Action, Reading, Scene, number, short, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
+from agentflow.observe.status import MasterStatus, RunBrief, WorkerStatus, cut_off
 
 REIGNS: Final = 8
 POINTS: Final = 150

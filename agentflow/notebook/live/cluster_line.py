@@ -9,7 +9,6 @@ from typing import Final
 
 import msgspec
 
-from agentflow.cluster.status import ClusterStatus, RunBrief
 from agentflow.core.control.runs import SETTLED
 from agentflow.notebook.html import escape
 from agentflow.notebook.live.frontend import text_of
@@ -17,6 +16,7 @@ from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.progress import bar_html
 from agentflow.notebook.pictures.theme import term_class, themed
+from agentflow.observe.status import ClusterStatus, RunBrief
 
 RUNS: Final = 2
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from agentflow._util.views import Watchable
 from agentflow.errors import InvalidConfig
-from agentflow.views import Watchable
 
 
 def dashboard(*subjects: Any) -> Any:

@@ -17,15 +17,15 @@ import msgspec
 
 from agentflow.check import Verdict
 from agentflow.cluster.bad_moment import with_violations
-from agentflow.cluster.status.message_labels import saying
-from agentflow.cluster.status.node_lines import NodeLines
-from agentflow.cluster.status.spacetime import SpaceTime, spacetime
 from agentflow.core.raft.events import RoleChanged
 from agentflow.core.record import Record
 from agentflow.notebook.live.play_head import flying
 from agentflow.notebook.live.time_window import TimeWindow
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
+from agentflow.observe.status.message_labels import saying
+from agentflow.observe.status.node_lines import NodeLines
+from agentflow.observe.status.spacetime import SpaceTime, spacetime
 
 COMMON: Final = frozenset(
     {"send", "deliver", "timer", "persist", "persisted", "commit", "apply", "ask", "answer"}

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from agentflow import views
+from agentflow._util import views
+from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.facade import Facade
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
-from agentflow.forks import free_in_children, in_children
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import session
 from agentflow.notebook.live.action_thread import ActionThread

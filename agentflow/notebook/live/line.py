@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-from agentflow.cluster.status import ClusterStatus, published
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.cluster_line import cluster_line, line_html, line_text
 from agentflow.notebook.live.scene import Action, Reading
+from agentflow.observe.status import ClusterStatus, published
 
 
 class LineScene(ClusterScene):

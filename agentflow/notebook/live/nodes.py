@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.status.spacetime import SpaceTime
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.topology import neighbours, places
 from agentflow.notebook.live import player_actions
@@ -28,6 +27,7 @@ from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.plots import story_of
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
+from agentflow.observe.status.spacetime import SpaceTime
 from agentflow.simulation.node_states import Held, held_by
 
 EVENT_SECS: Final = 0.7

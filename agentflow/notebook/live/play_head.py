@@ -11,9 +11,9 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from agentflow.cluster.status.message_labels import saying
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures.time_axis import QUIET_FACTOR
+from agentflow.observe.status.message_labels import saying
 
 MESSAGE_SECS: Final = 1.2
 """How long people see a usual message fly."""

@@ -13,10 +13,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from agentflow.cluster.base import CLIENT
-from agentflow.cluster.status import MasterStatus
-from agentflow.cluster.status.message_labels import name_of, saying
-from agentflow.cluster.status.record_words import fields_of, in_few_words
-from agentflow.cluster.status.spacetime import Incident
 from agentflow.core.record import Record
 from agentflow.notebook.live import player_actions
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row
@@ -26,6 +22,10 @@ from agentflow.notebook.live.promises import Promises
 from agentflow.notebook.live.scene import Action, Reading, short
 from agentflow.notebook.live.slider_marks import slider_marks
 from agentflow.notebook.live.tail import BROAD, Tail
+from agentflow.observe.status import MasterStatus
+from agentflow.observe.status.message_labels import name_of, saying
+from agentflow.observe.status.record_words import fields_of, in_few_words
+from agentflow.observe.status.spacetime import Incident
 from agentflow.simulation.story import Step, still_true
 from agentflow.transport.network import NO_NEIGHBOUR
 

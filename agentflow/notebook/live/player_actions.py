@@ -11,11 +11,11 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from agentflow.cluster.status.record_words import fields_of
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.notebook.live.diagram import WIDTHS
 from agentflow.notebook.live.scene import Action, number
+from agentflow.observe.status.record_words import fields_of
 
 if TYPE_CHECKING:
     from agentflow.notebook.live.player import PlayerScene

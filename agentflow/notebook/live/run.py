@@ -12,14 +12,14 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow.cluster.status import longest_chain
-from agentflow.cluster.status.milestones import Milestone, during, end_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.run_graph import drawn, folded, lengths
 from agentflow.notebook.live.scene import Action, Reading, Scene, short
 from agentflow.notebook.pictures import svg
+from agentflow.observe.status import longest_chain
+from agentflow.observe.status.milestones import Milestone, during, end_of
 
 FAILURES: Final = 12
 ROWS: Final = 1500

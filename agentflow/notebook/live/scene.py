@@ -14,11 +14,11 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow._util.views import Viewable
 from agentflow.cluster.facade import Facade
-from agentflow.cluster.status import parts_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.tail import Tail
-from agentflow.views import Viewable
+from agentflow.observe.status import parts_of
 
 LONGEST: Final = 200
 """Characters of a name that came from a user."""

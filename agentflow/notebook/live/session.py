@@ -22,9 +22,9 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.cluster import open_clusters
 from agentflow.errors import AgentflowError
-from agentflow.forks import free_in_children, in_children
 
 if TYPE_CHECKING:
     from agentflow.notebook.live.widget import Dashboard, LiveView

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from agentflow.cluster.status.headline import cuts_told
-from agentflow.cluster.status.milestones import WORDS, sentence
-from agentflow.cluster.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures.marks import TONES
+from agentflow.observe.status.headline import cuts_told
+from agentflow.observe.status.milestones import WORDS, sentence
+from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 
 MOST: Final = 40
 """Marks on one slider: all violations, then the latest faults."""

@@ -9,8 +9,6 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 
-from agentflow.cluster.status import RunBrief
-from agentflow.cluster.status.details import leases, mailboxes, waiting_in_cluster
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import AgentflowError
@@ -18,6 +16,8 @@ from agentflow.notebook.html import block, table
 from agentflow.notebook.live.scene import Reading, Scene, short
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.text_table import text_table
+from agentflow.observe.status import RunBrief
+from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
 
 ROWS: Final = 60
 LINES: Final = 24

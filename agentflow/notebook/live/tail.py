@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.status import QueuePoint, Reign, queue_of, reigns_of
-from agentflow.cluster.status.milestones import WORDS, Milestone, milestones
-from agentflow.cluster.tables.elections import candidacies
 from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.raft.events import RoleChanged, VoteCounted
 from agentflow.core.record import Record
+from agentflow.observe.status import QueuePoint, Reign, queue_of, reigns_of
+from agentflow.observe.status.milestones import WORDS, Milestone, milestones
+from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.trace import Trace
 
 KEPT: Final = 4000

@@ -14,13 +14,13 @@ import anywidget
 import ipywidgets
 import traitlets
 
+from agentflow._util.views import find
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.html import escape
 from agentflow.notebook.live.feed import Feed
 from agentflow.notebook.live.frontend import module, style
 from agentflow.notebook.live.scene import Scene
 from agentflow.notebook.live.session import Bundle, attended, shell, show
-from agentflow.views import find
 
 WIDGET_MIME: Final = "application/vnd.jupyter.widget-view+json"
 KEPT_MIME: Final = "application/vnd.agentflow.view+json"

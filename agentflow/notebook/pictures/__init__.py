@@ -1,4 +1,4 @@
-"""Pictures as pure functions: a status of `agentflow.cluster.status` goes in, the text of an SVG comes out.
+"""Pictures as pure functions: a status of `agentflow.observe.status` goes in, the text of an SVG comes out.
 
 Law: what draws reads no cluster, clock or file, so equal statuses give equal pictures.
 

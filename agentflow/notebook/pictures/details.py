@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
-from agentflow.cluster.status.details import LeaseStatus, MailStatus, WaitingStatus
-from agentflow.cluster.status.message_labels import brief
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.queue_depth import LAYERS
+from agentflow.observe.status.details import LeaseStatus, MailStatus, WaitingStatus
+from agentflow.observe.status.message_labels import brief
 
 WIDE: Final = 640.0
 PAD: Final = 16.0

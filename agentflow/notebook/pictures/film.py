@@ -10,15 +10,15 @@ import math
 from statistics import median
 from typing import Final
 
-from agentflow.cluster.status.course import Course, Held
-from agentflow.cluster.status.headline import headline
-from agentflow.cluster.status.spacetime import Hop, SpaceTime
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.keyframes import Keyframes
 from agentflow.notebook.pictures.logs import Cell, cell
 from agentflow.notebook.pictures.masters import disc
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.notebook.pictures.time_axis import axis
+from agentflow.observe.status.course import Course, Held
+from agentflow.observe.status.headline import headline
+from agentflow.observe.status.spacetime import Hop, SpaceTime
 
 WIDE: Final = 960.0
 NOTHING: Final = "nothing has happened"

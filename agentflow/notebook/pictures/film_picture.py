@@ -10,9 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.paths import path_of
 from agentflow.notebook.html import PHONE_MEDIA, SECOND_AT_MOST, block, image, source
 from agentflow.notebook.pictures.picture import Picture, page, png
-from agentflow.paths import path_of
 
 CONTROLS: Final = """
 <p class='controls'><button type='button' id='play'>pause</button>

@@ -9,14 +9,14 @@ from collections.abc import Mapping, Sequence
 from heapq import heapify, heapreplace
 from typing import Final
 
-from agentflow.cluster.status import RunStatus, Try
-from agentflow.cluster.status.milestones import Milestone, during, vacancies
 from agentflow.ids import in_order
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import number_of
 from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import TONES, mark, vacancy
 from agentflow.notebook.pictures.theme import WORDS, tone
+from agentflow.observe.status import RunStatus, Try
+from agentflow.observe.status.milestones import Milestone, during, vacancies
 
 LANES_AT_MOST: Final = 40
 ROWS_AT_MOST: Final = 30

@@ -6,10 +6,10 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.cluster.status import ClusterStatus, MasterStatus
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
+from agentflow.observe.status import ClusterStatus, MasterStatus
 
 RING_AT_MOST: Final = 15
 ROWS_AT_MOST: Final = 9

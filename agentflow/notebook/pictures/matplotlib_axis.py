@@ -7,14 +7,14 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.status import ClusterStatus, RunStatus
-from agentflow.cluster.status.milestones import during, vacancies
-from agentflow.cluster.status.spacetime import SpaceTime
 from agentflow.ids import in_order
 from agentflow.notebook.pictures.gantt import BINS, busy_bins
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.notebook.pictures.queue_depth import LAYERS
 from agentflow.notebook.pictures.theme import BOTH, TERMS, WORDS, colour, term_class, tone
+from agentflow.observe.status import ClusterStatus, RunStatus
+from agentflow.observe.status.milestones import during, vacancies
+from agentflow.observe.status.spacetime import SpaceTime
 
 HATCH: Final = {"FAILED": "xx", "LOST": "xx", "TIMED_OUT": "xx", "RUNNING": "//", "CANCELLED": ".."}
 LOOKS: Final = {"crash": "x", "stop": "x", "remove": "x", "restart": "o", "resume": "o", "pause": "s"}

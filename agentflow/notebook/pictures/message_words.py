@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from agentflow.cluster.status.chosen_fact import MISSING, ChosenFact
-from agentflow.cluster.status.message_labels import brief, short
 from agentflow.core.record import Record
+from agentflow.observe.status.chosen_fact import MISSING, ChosenFact
+from agentflow.observe.status.message_labels import brief, short
 
 
 class Labels:

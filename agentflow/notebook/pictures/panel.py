@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.cluster.status import ClusterStatus, MasterStatus, RunBrief, WorkerStatus
 from agentflow.notebook.pictures import masters, queue_depth, svg, timeline, workers
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import term_class
+from agentflow.observe.status import ClusterStatus, MasterStatus, RunBrief, WorkerStatus
 
 WIDE: Final = 960.0
 STACKED_BELOW: Final = 700.0

@@ -15,9 +15,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.notebook.html import PHONE, STYLE, block, escape, image
-from agentflow.paths import path_of
 
 KINDS: Final = (".svg", ".html", ".png")
 SECS: Final = 60.0

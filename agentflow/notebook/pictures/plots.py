@@ -14,12 +14,6 @@ from agentflow.check import Verdict
 from agentflow.cluster.bad_moment import BadMoment, with_violations
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
-from agentflow.cluster.status import ClusterStatus, RunStatus, published, published_run
-from agentflow.cluster.status.conversation import Conversation, words_of
-from agentflow.cluster.status.course import course
-from agentflow.cluster.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
-from agentflow.cluster.status.spacetime import HOPS_AT_MOST, HOPS_IN_ORDER, SpaceTime, spacetime
-from agentflow.cluster.tables.rows import log_rows
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig, NoSuchNode, NoSuchTask
 from agentflow.notebook.html import PHONE
@@ -32,6 +26,12 @@ from agentflow.notebook.pictures import spacetime as diagrams
 from agentflow.notebook.pictures.film_picture import Film
 from agentflow.notebook.pictures.message_words import Labels
 from agentflow.notebook.pictures.picture import Picture, sized
+from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
+from agentflow.observe.status.conversation import Conversation, words_of
+from agentflow.observe.status.course import course
+from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
+from agentflow.observe.status.spacetime import HOPS_AT_MOST, HOPS_IN_ORDER, SpaceTime, spacetime
+from agentflow.observe.tables.rows import log_rows
 from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.rewind import Past
 

@@ -11,10 +11,10 @@ from typing import Final
 
 import msgspec
 
-from agentflow.cluster.status import QueuePoint
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.marks import vacancy
 from agentflow.notebook.pictures.svg import n
+from agentflow.observe.status import QueuePoint
 
 LAYERS: Final = (("low", "p1"), ("medium", "p2"), ("high", "p3"), ("urgent", "p4"))
 RECENT_SECS: Final = 120.0

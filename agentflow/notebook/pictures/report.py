@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import agentflow
+from agentflow._util.paths import path_of
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
-from agentflow.cluster.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape, image, table
 from agentflow.notebook.pictures import panel
@@ -19,7 +19,7 @@ from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.picture import page
 from agentflow.notebook.pictures.plots import diagram
 from agentflow.notebook.pictures.theme import WORDS
-from agentflow.paths import path_of
+from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 
 SLOWEST: Final = 15
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from agentflow.cluster.status import RunStatus
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.flow import graph_part
 from agentflow.notebook.pictures.gantt import gantt, utilisation
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
+from agentflow.observe.status import RunStatus
 
 WIDE: Final = 960.0
 PAD: Final = 16.0

@@ -10,8 +10,8 @@ import bisect
 from collections import defaultdict
 from typing import Final, Literal, TypeAlias
 
-from agentflow.cluster.status.spacetime import SpaceTime
 from agentflow.notebook.pictures.time_axis import Band
+from agentflow.observe.status.spacetime import SpaceTime
 
 MARK_PX: Final = 13.0
 """The distance between two marks of one instant, if there is room."""
@@ -28,7 +28,7 @@ def shifts(story: SpaceTime, band: Band) -> dict[Point, float]:
 
     Examples
     --------
-    >>> from agentflow.cluster.status.spacetime import Incident
+    >>> from agentflow.observe.status.spacetime import Incident
     >>> from agentflow.notebook.pictures.time_axis import Piece
     >>> marks = (Incident("a", 0.0, "ask", "told x", 0), Incident("a", 0.0, "ask", "told y", 1))
     >>> shifts(SpaceTime("", 0.0, 1.0, marks=marks), Band((Piece(0.0, 1.0, 0.0, 500.0),)))

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.cluster.status.headline import headline
-from agentflow.cluster.status.spacetime import SpaceTime
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.spacetime_band import BandDrawing
 from agentflow.notebook.pictures.spacetime_legend import legend
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.time_axis import Band, axis, in_order
+from agentflow.observe.status.headline import headline
+from agentflow.observe.status.spacetime import SpaceTime
 
 WIDE: Final = 960.0
 PAD: Final = 16.0

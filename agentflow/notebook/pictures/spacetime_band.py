@@ -10,8 +10,6 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.cluster.status.message_labels import message_name
-from agentflow.cluster.status.spacetime import Cut, Hop, Incident, Phase, SpaceTime, Stretch
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Box, Label, beside, placed
 from agentflow.notebook.pictures.marks import TONES, mark
@@ -20,6 +18,8 @@ from agentflow.notebook.pictures.spacetime_legend import tip
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import TERMS, term_class
 from agentflow.notebook.pictures.time_axis import Band
+from agentflow.observe.status.message_labels import message_name
+from agentflow.observe.status.spacetime import Cut, Hop, Incident, Phase, SpaceTime, Stretch
 
 BAR: Final = 7.5
 """Half of the height of who leads or stands: the words fit inside."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from agentflow.cluster.status.spacetime import SpaceTime
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.marks import mark
 from agentflow.notebook.pictures.svg import n
+from agentflow.observe.status.spacetime import SpaceTime
 
 
 def tip(

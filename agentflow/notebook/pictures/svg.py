@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from agentflow.cluster.status.message_labels import before_number
 from agentflow.notebook.html import clean as clean
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures.theme import style
+from agentflow.observe.status.message_labels import before_number
 
 _NARROW: Final = frozenset("iljtfrI.,:;'|!()[]{}/\\ \"-·")
 _WIDE: Final = frozenset("mwMW@%—…×✓✗↻▸⊘<>+=~#&→�")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from agentflow.cluster.status import Candidacy, ClusterStatus, Reign
-from agentflow.cluster.status.milestones import WORDS
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import mark, vacancy
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
+from agentflow.observe.status import Candidacy, ClusterStatus, Reign
+from agentflow.observe.status.milestones import WORDS
 
 REIGNS_AT_MOST: Final = 10
 CANDIDATES_AT_MOST: Final = 12

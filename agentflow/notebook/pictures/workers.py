@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.cluster.status import WorkerStatus
 from agentflow.notebook.pictures import svg
+from agentflow.observe.status import WorkerStatus
 
 SINGLY_AT_MOST: Final = 6
 GROUPS_AT_MOST: Final = 8

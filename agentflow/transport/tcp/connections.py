@@ -18,8 +18,9 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.forks import in_children
+from agentflow._util.versions import versions_here
 from agentflow.errors import Closed
-from agentflow.forks import in_children
 from agentflow.ids import NodeId
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.addresses import next_address_delay
@@ -33,7 +34,6 @@ from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests
 from agentflow.transport.tcp.wire import PROTOCOL, Hello, Version
-from agentflow.versions import versions_here
 
 __all__ = ["Connections"]
 

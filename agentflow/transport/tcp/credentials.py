@@ -11,8 +11,8 @@ import ssl
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.paths import path_of
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Identity, Role, read_identity
 from agentflow.transport.tcp.listener import NO_FILES
 from agentflow.user_files.text import wide_encoding

@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.ids import NodeId
-from agentflow.paths import path_of
 from agentflow.transport.certificates import CERTIFICATE, Identity, Role
 from agentflow.transport.tcp.addresses import next_address_delay, spell
 from agentflow.transport.tcp.credentials import Credentials

@@ -39,7 +39,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     id: NodeId
     life: str
     versions: dict[str, str] = {}
-    """Those of Python and of libraries; see `agentflow.versions`."""
+    """Those of Python and of libraries; see `agentflow._util.versions`."""
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):

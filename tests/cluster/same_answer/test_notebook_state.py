@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 import agentflow as af
-from agentflow.cluster.work.copied_generators import CopiedGenerator
+from agentflow.execution.copied_generators import CopiedGenerator
 
 SOON = 60.0
 ITEMS = range(5)

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 import agentflow as af
-from agentflow.cluster.explaining.electability import voter_of
 from agentflow.core.raft.report import RaftReport, copy_of, report_of
+from agentflow.observe.explaining.electability import voter_of
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -3,11 +3,11 @@
 import json
 
 import agentflow as af
-from agentflow.cluster.status import published
 from agentflow.notebook.live.cluster_line import cluster_line, line_html, line_text
 from agentflow.notebook.live.line import LineScene
 from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
+from agentflow.observe.status import published
 
 
 def test_a_line_says_who_leads_what_is_up_what_runs_and_what_is_wrong():

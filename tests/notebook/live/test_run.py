@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
-from agentflow.cluster.deploy.worker_spec import WorkerSpec
-from agentflow.cluster.status.runs import run_status
 from agentflow.core.control.runs import StateCode
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene
 from agentflow.notebook.live.run_graph import drawn, folded, lengths, spans
 from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
+from agentflow.observe.status.runs import run_status
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'&</script>\x00\u202e" + "w" * 300
 

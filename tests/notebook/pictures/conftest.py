@@ -6,7 +6,9 @@ import xml.etree.ElementTree as ET
 
 import pytest
 
-from agentflow.cluster.status import (
+from agentflow.notebook.graph_layout import warm
+from agentflow.notebook.pictures.svg import measure
+from agentflow.observe.status import (
     Candidacy,
     ClusterStatus,
     MasterStatus,
@@ -18,8 +20,6 @@ from agentflow.cluster.status import (
     WorkerStatus,
     critical_of,
 )
-from agentflow.notebook.graph_layout import warm
-from agentflow.notebook.pictures.svg import measure
 
 warm().join()  # before the first test begins: compiling outlives a single one
 

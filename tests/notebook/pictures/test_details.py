@@ -9,7 +9,10 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.cluster.status.details import (
+from agentflow.locks import DistributedLock, LockInfo
+from agentflow.notebook.pictures import details
+from agentflow.notebook.pictures.picture import cropped, png
+from agentflow.observe.status.details import (
     LeaseStatus,
     MailStatus,
     WaitingStatus,
@@ -18,9 +21,6 @@ from agentflow.cluster.status.details import (
     mailbox,
     waiting_in_queue,
 )
-from agentflow.locks import DistributedLock, LockInfo
-from agentflow.notebook.pictures import details
-from agentflow.notebook.pictures.picture import cropped, png
 
 
 def boxes(name="agent", count=4, **changes):

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
-from agentflow.cluster.status import MasterStatus
-from agentflow.cluster.status.message_labels import brief
 from agentflow.notebook.pictures import masters, svg
+from agentflow.observe.status import MasterStatus
+from agentflow.observe.status.message_labels import brief
 
 NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentflow.cluster.status import ClusterStatus, MasterStatus, QueuePoint, Reign, WorkerStatus
-from agentflow.cluster.status.milestones import Milestone
 from agentflow.notebook.pictures import panel, queue_depth, run, svg, theme
+from agentflow.observe.status import ClusterStatus, MasterStatus, QueuePoint, Reign, WorkerStatus
+from agentflow.observe.status.milestones import Milestone
 
 CLUSTER_PICTURES = {
     "panel": panel.cluster_svg,

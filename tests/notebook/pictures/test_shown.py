@@ -9,7 +9,11 @@ from html.parser import HTMLParser
 import pytest
 
 import agentflow as af
-from agentflow.cluster.status import (
+from agentflow.core.raft.events import Role, RoleChanged
+from agentflow.core.record import Record
+from agentflow.notebook.pictures import picture as pictures
+from agentflow.notebook.pictures.picture import Picture, png
+from agentflow.observe.status import (
     cluster_status,
     critical_of,
     published,
@@ -18,10 +22,6 @@ from agentflow.cluster.status import (
     reigns_of,
     run_status,
 )
-from agentflow.core.raft.events import Role, RoleChanged
-from agentflow.core.record import Record
-from agentflow.notebook.pictures import picture as pictures
-from agentflow.notebook.pictures.picture import Picture, png
 
 
 class Page(HTMLParser):

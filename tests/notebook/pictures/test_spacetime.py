@@ -5,9 +5,9 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.cluster.status.message_labels import Saying
-from agentflow.cluster.status.spacetime import Cut, Hop, Incident, SpaceTime, Stretch
 from agentflow.notebook.pictures.spacetime import spacetime_svg
+from agentflow.observe.status.message_labels import Saying
+from agentflow.observe.status.spacetime import Cut, Hop, Incident, SpaceTime, Stretch
 
 
 def make_story(nodes=3, hops=20, name="node-", label="vote request", **changes):

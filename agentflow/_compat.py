@@ -1,0 +1,163 @@
+"""Imports modules by the names that they had in earlier releases.
+
+Programs use these names, and so do the pickles that a home stores.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Final
+
+MOVED: Final[dict[str, str | dict[str, str]]] = {
+    "agentflow.cells": "agentflow._util.cells",
+    "agentflow.cluster.agents": "agentflow.agents",
+    "agentflow.cluster.agents.facts": "agentflow.agents.mail_facts",
+    "agentflow.cluster.agents.tables": "agentflow.agents.audit_table",
+    "agentflow.cluster.agents.virtual": "agentflow.simulation.agents",
+    "agentflow.cluster.agents.virtual_loop": "agentflow.simulation.agent_loop",
+    "agentflow.cluster.agents.voice": {
+        "Voice": "agentflow.agents.sending.AgentSender",
+        "Question": "agentflow.agents.sending.Question",
+        "milliseconds": "agentflow.agents.sending.milliseconds",
+    },
+    "agentflow.cluster.current": "agentflow.execution.current_task",
+    "agentflow.cluster.deploy": "agentflow.deploy",
+    "agentflow.cluster.explaining": "agentflow.observe.explaining",
+    "agentflow.cluster.explaining.letters": "agentflow.observe.explaining.messages",
+    "agentflow.cluster.explaining.nodes": "agentflow.observe.explaining.cluster_health",
+    "agentflow.cluster.explaining.ready": "agentflow.observe.explaining.ready_tasks",
+    "agentflow.cluster.explaining.scene": {
+        "Scene": "agentflow.observe.explaining.situation.Situation",
+        "Reign": "agentflow.observe.tables.elections.Reign",
+    },
+    "agentflow.cluster.explaining.words": "agentflow.observe.explaining.findings",
+    "agentflow.cluster.exporting": "agentflow.observe.tables.export",
+    "agentflow.cluster.frames": "agentflow.observe.tables.frames",
+    "agentflow.cluster.launch": {
+        "RunnerLauncher": "agentflow.execution.launcher.RunnerLauncher",
+        "Life": "agentflow.execution.worker_runner.WorkerRunner",
+        "VirtualBench": "agentflow.simulation.bench.VirtualBench",
+    },
+    "agentflow.cluster.locking": "agentflow.execution.locks",
+    "agentflow.cluster.parts": "agentflow.observe.status.details",
+    "agentflow.cluster.processes": "agentflow.remote",
+    "agentflow.cluster.simulating": "agentflow.simulation",
+    "agentflow.cluster.simulating.sweeping": "agentflow.simulation.sweep",
+    "agentflow.cluster.simulation": "agentflow.simulation.simulation",
+    "agentflow.cluster.spacetime": {
+        "Cut": "agentflow.observe.status.spacetime.Cut",
+        "Hop": "agentflow.observe.status.spacetime.Hop",
+        "SpaceTime": "agentflow.observe.status.spacetime.SpaceTime",
+        "Stretch": "agentflow.observe.status.spacetime.Stretch",
+        "spacetime": "agentflow.observe.status.spacetime.spacetime",
+        "Mark": "agentflow.observe.status.spacetime.Incident",
+    },
+    "agentflow.cluster.status": "agentflow.observe.status",
+    "agentflow.cluster.tables": "agentflow.observe.tables",
+    "agentflow.cluster.tracing": "agentflow.execution.tracing",
+    "agentflow.cluster.waiting": "agentflow.observe.waiting",
+    "agentflow.cluster.waits": "agentflow.observe.tables.queue_stats",
+    "agentflow.cluster.work": "agentflow.execution",
+    "agentflow.core.agents.letters": "agentflow.core.agents.dead_letters",
+    "agentflow.core.agents.pending": "agentflow.core.agents.pending_requests",
+    "agentflow.core.agents.replies": "agentflow.core.agents.error_replies",
+    "agentflow.core.agents.requests": "agentflow.core.agents.handle_messages",
+    "agentflow.durations": "agentflow._util.durations",
+    "agentflow.executors.streams": "agentflow.executors.captured_output",
+    "agentflow.forks": "agentflow._util.forks",
+    "agentflow.locks.engine": "agentflow.locks.database",
+    "agentflow.locks.jobs": {
+        "Job": "agentflow.locks.database_call.DatabaseCall",
+        "Work": "agentflow.locks.database_call.Work",
+    },
+    "agentflow.locks.keys": "agentflow.locks.checks",
+    "agentflow.locks.link": {
+        "Runner": "agentflow.locks.connection.Connection",
+        "Link": "agentflow.locks.connection.DriverConnection",
+        "Statement": "agentflow.locks.connection.Statement",
+    },
+    "agentflow.locks.signals": {
+        "lease_clock": "agentflow.locks.acquire.lease_clock",
+        "Doorbell": "agentflow.locks.local_waiters.LocalWaiters",
+        "doorbell": "agentflow.locks.local_waiters.local_waiters",
+        "Bell": "agentflow.locks.thread_events.AwaitableEvent",
+        "Signal": "agentflow.locks.thread_events.AwaitableEvent",
+        "from_thread": "agentflow.locks.thread_events.call_soon",
+        "settled": "agentflow.locks.thread_events.finished",
+        "in_thread": "agentflow.locks.thread_events.in_thread",
+    },
+    "agentflow.locks.waiting": {
+        "Busy": "agentflow.locks.acquire.Busy",
+        "Grant": "agentflow.locks.acquire.Grant",
+        "margin": "agentflow.locks.acquire.margin",
+        "Request": "agentflow.locks.acquire.LockRequest",
+        "Waiter": "agentflow.locks.acquire.LockWaiter",
+    },
+    "agentflow.model_checker.ordered_search": "agentflow.model_checker.exact_search",
+    "agentflow.model_checker.value_keys": "agentflow.model_checker.frozen",
+    "agentflow.numeric": "agentflow._util.numeric",
+    "agentflow.other_names": "agentflow._util.other_names",
+    "agentflow.paths": "agentflow._util.paths",
+    "agentflow.rows": "agentflow._util.rows",
+    "agentflow.runtime.bells": "agentflow.runtime.wakeup",
+    "agentflow.runtime.effects": {
+        "Effects": "agentflow.runtime.host.Host",
+    },
+    "agentflow.runtime.seats": "agentflow.runtime.hosted_node",
+    "agentflow.runtime.turns": {
+        "Turns": "agentflow.runtime.host.Host",
+    },
+    "agentflow.short_tracebacks": "agentflow._util.short_tracebacks",
+    "agentflow.tracebacks": "agentflow._util.tracebacks",
+    "agentflow.transport.memory": "agentflow.transport.network",
+    "agentflow.views": "agentflow._util.views",
+    "agentflow.web_server": "agentflow.transport.http",
+}
+"""Each old name with the current module, or with the current name of each member if the module was split.
+
+The modules of a package that moved as a whole need no entries of their own.
+"""
+
+
+def _target(name: str) -> str | dict[str, str] | None:
+    """Return what replaces the module `name`, or None if it has not moved."""
+    if name in MOVED:
+        return MOVED[name]
+    package, _, module = name.rpartition(".")
+    if not isinstance(current := MOVED.get(package), str):
+        return None
+    path = getattr(importlib.import_module(current), "__path__", [])
+    return f"{current}.{module}" if PathFinder.find_spec(module, path) else None
+
+
+class MovedModules:
+    """An import finder and loader for the names in `MOVED`.
+
+    It must come first in `sys.meta_path`. Python's own finder would search the folder of a moved package, and load a
+    second copy of each of its modules under the old name.
+    """
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return a spec for an old name, and None for any other."""
+        moved = _target(name) if name.startswith("agentflow.") else None
+        return None if moved is None else ModuleSpec(name, self, loader_state=moved)  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create an empty module."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Replace the empty module by the current one, or fill it with the members of a module that was split."""
+        assert module.__spec__ is not None
+        moved = module.__spec__.loader_state
+        if isinstance(moved, str):
+            sys.modules[module.__name__] = importlib.import_module(moved)
+            return
+        for old, new in moved.items():
+            source, _, member = new.rpartition(".")
+            setattr(module, old, getattr(importlib.import_module(source), member))

@@ -1,0 +1,136 @@
+"""Classes of a notebook or script, which travel by value in pickles.
+
+Law: unpickling never changes a class that was defined in this process.
+Law: a task's inputs are instances of the classes that came with its call, whichever run made them.
+
+cloudpickle keeps one class for each definition in a process, and every pickle that contains the class overwrites its
+attributes and methods. Here a process keeps one copy for each definition and version. A run that is stored for other
+processes names the version, a digest of the class as it was submitted; so two runs in one worker do not share a class
+that changed between them.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow._util.forks import free_in_children
+
+__all__ = ["Classes", "classes_in_use", "reading_calls", "reading_inputs", "reduce_class"]
+
+Classes: TypeAlias = Mapping[str, type]
+"""Classes by the id of their definition."""
+
+
+class _Identity(NamedTuple):
+    definition: str
+    version: bytes
+
+
+class _Scope(NamedTuple):
+    classes: dict[str, type]
+    is_calls: bool
+
+
+_lock: Final = free_in_children(threading.RLock())
+_originals: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
+_copies: Final[weakref.WeakValueDictionary[_Identity, type]] = weakref.WeakValueDictionary()
+_identities: Final[weakref.WeakKeyDictionary[type, _Identity]] = weakref.WeakKeyDictionary()
+"""Of the copies."""
+_empty: Final[weakref.WeakSet[type]] = weakref.WeakSet()
+"""Copies that have no attributes yet."""
+_scope: Final[ContextVar[_Scope | None]] = ContextVar("agentflow_classes", default=None)
+
+
+@contextmanager
+def reading_calls() -> Iterator[Classes]:
+    """Unpickle calls: their classes get the attributes in the pickle, and are collected in the mapping that is yielded."""
+    with _entered(_Scope({}, is_calls=True)) as classes:
+        yield classes
+
+
+@contextmanager
+def reading_inputs(classes: Classes) -> Iterator[None]:
+    """Unpickle values for a call that came with these classes."""
+    with _entered(_Scope(dict(classes), is_calls=False)):
+        yield
+
+
+def classes_in_use() -> Classes:
+    """Return the classes of the enclosing `reading_calls` or `reading_inputs`; none outside of them."""
+    scope = _scope.get()
+    return {} if scope is None else scope.classes
+
+
+@contextmanager
+def _entered(scope: _Scope) -> Iterator[Classes]:
+    token = _scope.set(scope)
+    try:
+        yield scope.classes
+    finally:
+        _scope.reset(token)
+
+
+def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type], bytes]) -> tuple[Any, ...]:
+    """Replace cloudpickle's tracking in what it has reduced a class to.
+
+    Parameters
+    ----------
+    cls : type
+        A class that is pickled by value.
+    reduced : tuple
+        cloudpickle's result. The last but one argument of its constructor is the id of the definition.
+    version_of : callable
+        Gives the version of a class that was defined in this process.
+    """
+    make, (*args, definition, extra), state, _, _, set_state = reduced
+    state[0].pop("__slotnames__", None)  # a cache that pickling an instance adds
+    identity = _identities.get(cls)
+    is_original = identity is None
+    if identity is None:
+        _originals[definition] = cls
+        identity = _Identity(definition, version_of(cls))
+    found_by = (make, (*args, None, extra), *identity)
+    return (
+        _find_class,
+        found_by,
+        (set_state, state, identity.definition, is_original),
+        None,
+        None,
+        _fill_class,
+    )
+
+
+def _find_class(make: Callable[..., type], args: tuple[Any, ...], definition: str, version: bytes) -> type:
+    identity = _Identity(definition, version)
+    with _lock:
+        for found in (_originals.get(definition), classes_in_use().get(definition), _copies.get(identity)):
+            if found is not None:
+                return found
+    made = make(*args)  # it runs `__init_subclass__`, which may import or unpickle
+    with _lock:
+        if _copies.setdefault(identity, made) is made:
+            _identities[made] = identity
+            _empty.add(made)
+        return _copies[identity]
+
+
+def _fill_class(cls: type, sent: tuple[Callable[[type, Any], Any], Any, str, bool]) -> None:
+    """Set the attributes of a copy if it is new, or if the pickle has the last word: calls, or the defining process's."""
+    set_state, state, definition, is_original = sent
+    if cls not in _identities:
+        return
+    scope = _scope.get()
+    if scope is None:
+        is_replaced = is_original
+    else:
+        is_replaced = definition not in scope.classes and (is_original or scope.is_calls)
+        if scope.is_calls:
+            scope.classes[definition] = cls
+    if is_replaced or cls in _empty:
+        set_state(cls, state)
+        _empty.discard(cls)

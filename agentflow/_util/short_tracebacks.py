@@ -1,0 +1,104 @@
+"""Public methods whose errors point at the caller's own line.
+
+Law: an error of agentflow's, or the user's interrupt, leaves a public method without the frames inside agentflow, and so
+does Python's when a call does not fit the signature. `python -X dev` keeps them, to find a bug in agentflow itself.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Collection, Generator
+from types import FunctionType
+from typing import Any, Final, ParamSpec, TypeVar
+
+from agentflow._util.late_annotations import signature_of
+from agentflow._util.tracebacks import up_to_user, without_ours
+from agentflow.errors import AgentflowError, InvariantViolated
+
+__all__ = ["ends_at_caller", "errors_end_at_caller"]
+
+Given = ParamSpec("Given")
+Returned = TypeVar("Returned")
+Class = TypeVar("Class", bound=type)
+
+_OURS: Final = (AgentflowError, InvariantViolated, KeyboardInterrupt)
+
+
+def ends_at_caller(function: Callable[Given, Returned]) -> Callable[Given, Returned]:
+    """Make the traceback of agentflow's errors, and of an interrupt, end at the line that called `function`."""
+
+    @functools.wraps(function)
+    def called(*args: Given.args, **kwargs: Given.kwargs) -> Returned:
+        try:
+            return function(*args, **kwargs)
+        except (*_OURS, TypeError) as error:
+            if isinstance(error, _OURS) or not _fits(function, args, kwargs):
+                _shorten(error)
+            raise
+
+    return called
+
+
+def _iterates_to_caller(function: Callable[Given, Generator[Any, Any, Any]]) -> Callable[Given, Any]:
+    """The same for a generator, whose errors come at the line that asks for the next item."""
+
+    @functools.wraps(function)
+    def called(*args: Given.args, **kwargs: Given.kwargs) -> Generator[Any, Any, Any]:
+        try:
+            return (yield from function(*args, **kwargs))
+        except _OURS as error:
+            _shorten(error)
+            raise
+
+    return called
+
+
+def _shorten(error: BaseException) -> None:
+    """Take agentflow's frames out. The bare `raise` that follows adds none of its own."""
+    shorter = up_to_user if isinstance(error, KeyboardInterrupt) else without_ours
+    error.__traceback__ = shorter(error.__traceback__)
+
+
+def _fits(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    """Whether the signature has a place for these arguments."""
+    try:
+        signature_of(function).bind(*args, **kwargs)
+    except TypeError:
+        return False
+    return True
+
+
+def errors_end_at_caller(*, but: Collection[str] = ()) -> Callable[[Class], Class]:
+    """Apply `ends_at_caller` to the public methods of a class, inherited ones included.
+
+    Parameters
+    ----------
+    but : collection of str
+        Methods to leave as they are, because they count the frames above them to warn at the caller's line.
+    """
+
+    def decorate(cls: Class) -> Class:
+        for name, found in inspect.getmembers_static(cls):
+            if not name.startswith("_") and name not in but and (short := _shortened(found)) is not None:
+                setattr(cls, name, short)
+        return cls
+
+    return decorate
+
+
+def _shortened(found: Any) -> Any:
+    if isinstance(found, classmethod | staticmethod):
+        return type(found)(ends_at_caller(found.__func__)) if _is_ours(found.__func__) else None
+    if not _is_ours(found):
+        return None
+    return _iterates_to_caller(found) if inspect.isgeneratorfunction(found) else ends_at_caller(found)
+
+
+def _is_ours(function: Any) -> bool:
+    """Whether it is a function of agentflow's that does its work for its caller, not for who awaits it."""
+    return (
+        isinstance(function, FunctionType)
+        and function.__module__.startswith("agentflow.")
+        and not inspect.iscoroutinefunction(function)
+    )

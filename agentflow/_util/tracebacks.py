@@ -1,0 +1,244 @@
+"""Tracebacks that show the user's own lines and keep no data alive.
+
+Law: a frame made here names a place in the source; it holds no variable of the code that failed.
+"""
+
+from __future__ import annotations
+
+import ast
+import itertools
+import os
+import sys
+import traceback
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from types import CodeType, FrameType, FunctionType, TracebackType
+from typing import Final, NamedTuple
+
+_OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
+"""Files in this folder are agentflow's; their frames do not help a user."""
+
+
+class Place(NamedTuple):
+    """One frame of a traceback, as a position in a file that can be pickled."""
+
+    file: str
+    module: str
+    function: str
+    first_line: int
+    line: int
+    end_line: int
+    column: int
+    end_column: int
+    is_library: bool
+
+
+def places_of(trace: TracebackType | None) -> tuple[Place, ...]:
+    """Return the places of a traceback, the outermost first."""
+    return tuple(map(_place_of, _links(trace)))
+
+
+def _place_of(link: TracebackType) -> Place:
+    code, line = link.tb_frame.f_code, link.tb_lineno
+    position = next(itertools.islice(code.co_positions(), link.tb_lasti // 2, None), (None,) * 4)
+    start, end_line, column, end_column = position
+    if start is None or end_line is None or column is None or end_column is None:
+        end_line, column, end_column = line, -1, -1
+    else:
+        line = start
+    module = str(link.tb_frame.f_globals.get("__name__", ""))
+    return Place(
+        code.co_filename,
+        module,
+        code.co_name,
+        code.co_firstlineno,
+        line,
+        end_line,
+        column,
+        end_column,
+        is_library(code.co_filename),
+    )
+
+
+def _links(trace: TracebackType | None) -> Iterator[TracebackType]:
+    while trace is not None:
+        yield trace
+        trace = trace.tb_next
+
+
+def level_of_caller() -> int:
+    """Return the `stacklevel` with which a warning points at the first caller outside agentflow."""
+    frame: FrameType | None = sys._getframe(1)
+    level = 1
+    while frame is not None and str(frame.f_globals.get("__name__")).startswith("agentflow."):
+        frame, level = frame.f_back, level + 1
+    return level
+
+
+def is_ours(file: str) -> bool:
+    """Whether a file belongs to agentflow."""
+    return file.startswith(_OURS)
+
+
+@lru_cache(maxsize=1)
+def _libraries() -> tuple[str, ...]:
+    """The folders of the standard library and of installed packages."""
+    import sysconfig
+
+    paths = sysconfig.get_paths()
+    return tuple({os.path.join(paths[name], "") for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+
+
+@lru_cache(maxsize=4096)
+def is_library(file: str) -> bool:
+    """Whether a file belongs to Python or to an installed package, and not to the user."""
+    return (
+        file.startswith(("<frozen ", "<__array_function__", *_libraries()))
+        or file.endswith((".pyx", ".pxi"))  # compiled by Cython; the source is not installed
+        or f"{os.sep}site-packages{os.sep}" in file
+        or f"{os.sep}dist-packages{os.sep}" in file
+    )
+
+
+def users(places: Iterable[Place]) -> tuple[Place, ...]:
+    """Keep the places from the user's first to the user's last; if there is none, all but agentflow's.
+
+    Examples
+    --------
+    >>> def place(file, is_library): return Place(file, "m", "f", 1, 1, 1, 0, 1, is_library)
+    >>> found = users([place("asyncio", True), place("mine", False), place("pandas", True)])
+    >>> [each.file for each in found]
+    ['mine']
+    """
+    others = [place for place in places if not place.file.startswith(_OURS)]
+    mine = [i for i, place in enumerate(others) if not place.is_library]
+    return tuple(others[mine[0] : mine[-1] + 1] if mine else others)
+
+
+def traceback_of(places: Iterable[Place]) -> TracebackType | None:
+    """Make a traceback that leads through these places."""
+    trace: TracebackType | None = None
+    for place in reversed(tuple(places)):
+        link = _link_at(place)
+        trace = TracebackType(trace, link.tb_frame, link.tb_lasti, link.tb_lineno)
+    return trace
+
+
+@lru_cache(maxsize=1024)
+def _link_at(place: Place) -> TracebackType:
+    """Make a function fail at exactly this place, so that a traceback shows this line of the source."""
+    function = FunctionType(_code_at(place), {"__name__": place.module, "__file__": place.file})
+    (link,) = _failing(function)
+    assert link is not None, "the code raises"
+    return link
+
+
+def _failing(function: FunctionType) -> Iterator[TracebackType | None]:
+    """Yield where a function raises. A frame keeps its callers alive, with their variables, but not beyond a generator."""
+    try:
+        function()
+    except ZeroDivisionError as error:
+        yield error.__traceback__ and error.__traceback__.tb_next
+
+
+def _code_at(place: Place) -> CodeType:
+    tree = ast.parse("def f():\n 1 / 0")
+    function = tree.body[0]
+    assert isinstance(function, ast.FunctionDef)
+    first, last = min(place.first_line, place.line), max(place.line, place.end_line)
+    has_columns = place.column >= 0
+    for node in ast.walk(function.body[0]):
+        if isinstance(node, ast.expr | ast.stmt):
+            node.lineno, node.end_lineno = place.line, place.end_line
+            node.col_offset = place.column if has_columns else 0
+            node.end_col_offset = place.end_column if has_columns else 0
+    function.lineno, function.end_lineno, function.col_offset, function.end_col_offset = first, last, 0, 0
+    compiled = compile(tree, place.file, "exec", dont_inherit=True, optimize=0)
+    code = next(each for each in compiled.co_consts if isinstance(each, CodeType))
+    return code.replace(co_name=place.function, co_qualname=place.function)
+
+
+def without_ours(trace: TracebackType | None) -> TracebackType | None:
+    """Return a traceback without the frames of agentflow; under `python -X dev`, unchanged."""
+    if sys.flags.dev_mode:
+        return trace
+    found: TracebackType | None = None
+    for link in reversed(list(_links(trace))):
+        if not link.tb_frame.f_code.co_filename.startswith(_OURS):
+            found = TracebackType(found, link.tb_frame, link.tb_lasti, link.tb_lineno)
+    return found
+
+
+def up_to_user(trace: TracebackType | None) -> TracebackType | None:
+    """Return the traceback of an interrupt up to the user's own last line; under `python -X dev`, unchanged.
+
+    Where agentflow or a library waited at that moment tells the user nothing.
+    """
+    if sys.flags.dev_mode:
+        return trace
+    links = [link for link in _links(trace) if not link.tb_frame.f_code.co_filename.startswith(_OURS)]
+    while links and is_library(links[-1].tb_frame.f_code.co_filename):
+        links.pop()
+    found: TracebackType | None = None
+    for link in reversed(links):
+        found = TracebackType(found, link.tb_frame, link.tb_lasti, link.tb_lineno)
+    return found
+
+
+def text_of(error: BaseException) -> str:
+    """Format an exception and its chain, without agentflow's frames and those of libraries before the user's first."""
+    shown = traceback.TracebackException.from_exception(error)
+    waiting, seen = [shown], set()
+    while waiting:
+        each = waiting.pop()
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        others = [frame for frame in each.stack if not frame.filename.startswith(_OURS)]
+        mine = (i for i, frame in enumerate(others) if not is_library(frame.filename))
+        each.stack = traceback.StackSummary.from_list(others[next(mine, 0) :])
+        before = (each.__cause__, each.__context__, *(each.exceptions or ()))
+        waiting += [other for other in before if other is not None]
+    return "".join(shown.format())
+
+
+def for_ipython(error: BaseException) -> list[str]:
+    """Return what IPython shows of one of our errors: the user's lines and the message, in the shell's own style."""
+    kind = type(error)
+    # An OSError, which TimedOut is too, has a `__new__` of its own and refuses that of BaseException.
+    shown, last = kind.__new__(kind), _last_told(error)
+    shown.args = error.args
+    shown.__dict__.update(error.__dict__)
+    for note in _notes_of(last) if last is not error else ():
+        shown.add_note(note)
+    shown.__cause__, shown.__context__ = _before(last)
+    shell = sys.modules["IPython"].get_ipython()
+    lines: list[str] = shell.InteractiveTB.structured_traceback(
+        kind, shown, without_ours(error.__traceback__)
+    )
+    return lines
+
+
+def _last_told(error: BaseException) -> BaseException:
+    """Return the exception that an error is about: for a failed task, the one that its function raised."""
+    while getattr(error, "_tells_cause", False) and error.__cause__ is not None:
+        error = error.__cause__
+    return error
+
+
+def _before(error: BaseException) -> tuple[BaseException | None, BaseException | None]:
+    """Return the nearest cause, or else context, that has a traceback."""
+    while True:
+        cause, context = error.__cause__, None if error.__suppress_context__ else error.__context__
+        earlier = cause or context
+        if earlier is None or earlier.__traceback__ is not None:
+            return cause, None if cause else context
+        error = earlier
+
+
+def _notes_of(error: BaseException) -> Iterator[str]:
+    """Return the notes of an exception, and the parts of a group, which IPython leaves out."""
+    yield from error.__dict__.get("__notes__", ())
+    for part in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
+        yield f"  {type(part).__name__}: {part}"
+        yield from (f"  {note}" for note in _notes_of(part))

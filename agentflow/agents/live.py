@@ -1,0 +1,156 @@
+"""The bus in real time: that of a cluster, and the kernel's own.
+
+Law: agents made without a cluster share the kernel's bus, which has its own host. It starts with the first such agent
+and ends when the last one is closed.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import threading
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from agentflow._util.forks import Birthplace, free_in_children, in_children
+from agentflow.agents.bus import Bus, BusMember
+from agentflow.agents.call import Call, refuse_here
+from agentflow.runtime.host import Host
+
+if TYPE_CHECKING:
+    from agentflow.runtime.realtime import RealtimeDriver
+
+__all__ = ["LiveBus", "kernel_bus"]
+
+_T = TypeVar("_T")
+
+TRACE_LIMIT = 200_000
+"""Events that the kernel's own bus keeps."""
+
+
+class LiveBus(Bus):
+    """A bus in real time.
+
+    Parameters
+    ----------
+    driver : RealtimeDriver
+        Runs the host.
+    epoch, label
+        As for `Bus`.
+    """
+
+    def __init__(self, driver: RealtimeDriver, epoch: float, label: str) -> None:
+        from agentflow.runtime.loops import LoopThread
+
+        super().__init__(driver.host, epoch, label)
+        self._driver = driver
+        self._loops = LoopThread.acquire()
+        self.loop = self._loops.loop
+        self._loops.release()  # the driver holds it for as long as the bus can be used
+
+    @property
+    def here(self) -> bool:
+        """Whether the caller is on agentflow's loop."""
+        return self._loops.here
+
+    @property
+    def is_parents(self) -> bool:
+        """Whether the agents' threads are in another process."""
+        return not self._driver.birthplace.is_here
+
+    def check_process(self) -> None:
+        """Raise in a forked child, where nothing would be sent."""
+        self._driver.birthplace.check()
+
+    def call(self, fn: Callable[..., _T], *args: Any) -> _T:
+        """Run `fn` between two turns."""
+        return self._driver.call(fn, *args)
+
+    def soon(self, fn: Callable[[], Any]) -> None:
+        """Run `fn` on the loop, soon; from any thread."""
+        if self._loops.here:
+            self.loop.call_soon(fn)
+        else:
+            with contextlib.suppress(RuntimeError):  # the loop has ended
+                self.loop.call_soon_threadsafe(fn)
+
+    def wait(self, call: Call[Any], timeout: float | None) -> bool:
+        """Block until a call has ended; return whether it has."""
+        if self._loops.here:
+            raise refuse_here()
+        self.check_process()
+        ended = threading.Event()
+        call.add_done_callback(lambda _: ended.set())
+        return ended.wait(timeout)
+
+
+class _KernelBus(LiveBus):
+    """The bus of agents made without a cluster."""
+
+    def __init__(self) -> None:
+        from agentflow.runtime.realtime import RealtimeDriver
+        from agentflow.runtime.trace import Trace
+        from agentflow.transport.network import Network
+
+        driver = RealtimeDriver(
+            Host(trace=Trace(TRACE_LIMIT), network=Network()),
+            birthplace=Birthplace(
+                "the agent", "make agents of this process's own with AgentCommunication(name)"
+            ),
+        )
+        super().__init__(driver, time.time(), "the kernel's bus")
+        self.users = 0
+
+    def left(self, agent: BusMember) -> None:
+        """Remove a closed agent, and stop the bus with the last one."""
+        super().left(agent)
+        _release(self)
+
+    def end(self) -> None:
+        """Stop everything."""
+        self._driver.close()
+
+
+_guard = free_in_children(threading.Lock())
+_kernel: _KernelBus | None = None
+
+
+def kernel_bus() -> Bus:
+    """Return the kernel's bus and count one more user; start it if it does not run."""
+    global _kernel
+    with _guard:
+        if _kernel is None or _kernel.loop.is_closed():
+            _kernel = _KernelBus()
+        _kernel.users += 1
+        return _kernel
+
+
+def _release(bus: _KernelBus) -> None:
+    global _kernel
+    with _guard:
+        bus.users -= 1
+        if bus.users:
+            return
+        if _kernel is bus:
+            _kernel = None
+    bus.end()
+
+
+def _close_kernel_bus() -> None:
+    """Close its agents when the interpreter exits, so that no thread keeps it alive."""
+    bus = _kernel
+    if bus is not None:
+        for agent in list(bus.agents.values()):
+            with contextlib.suppress(Exception):
+                agent.close()
+
+
+def _leave_to_parent() -> None:
+    """Forget the bus in a forked child: it is the parent's, and the next agent made here starts a new one."""
+    global _kernel
+    _kernel = None
+
+
+atexit.register(_close_kernel_bus)
+in_children(_leave_to_parent)

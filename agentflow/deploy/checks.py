@@ -1,0 +1,208 @@
+"""What a person may ask of a cluster, checked before anything starts."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from agentflow._util.numeric import number, seconds, whole
+from agentflow._util.tracebacks import level_of_caller
+from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
+from agentflow.core.nodes.messages import sendable
+from agentflow.core.raft import RaftConfig
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
+from agentflow.errors import InvalidConfig
+from agentflow.executors.choose import ENGINES
+from agentflow.executors.cores import core_count
+from agentflow.transport.network import Network
+
+
+class EvenMasters(UserWarning):
+    """An even number of masters: it works, and tolerates no more failures than one master less."""
+
+
+def checked_masters(masters: Any, *, may_be_none: bool = False) -> int:
+    """Refuse a number of masters that cannot work; warn of one that is even.
+
+    A cluster of agents and of nodes of the user's own needs none.
+
+    Examples
+    --------
+    >>> checked_masters(3)
+    3
+    """
+    count = whole(masters)
+    if count is None:
+        raise InvalidConfig(
+            f"masters must be a whole number, usually 3 or 5, not {masters!r}", field="masters"
+        )
+    if count == 0 and may_be_none:
+        return 0
+    if count < 1:
+        raise InvalidConfig(
+            f"masters={masters}: a cluster needs at least one master to decide anything; 3 survive the loss of one",
+            field="masters",
+        )
+    if count % 2 == 0:
+        warnings.warn(
+            f"masters={count} is even: a majority is {count // 2 + 1}, so it survives the loss of "
+            f"{(count - 1) // 2}, as {count - 1} masters do with less traffic. Take an odd number",
+            EvenMasters,
+            stacklevel=level_of_caller(),
+        )
+    return count
+
+
+def check_led(masters: int, workers: list[WorkerSpec]) -> None:
+    """Refuse workers without masters."""
+    if workers and not masters:
+        raise InvalidConfig("workers need masters to tell them what to do; give masters=", field="masters")
+
+
+def checked_seed(seed: Any) -> int:
+    """Refuse a seed that is not a whole number."""
+    found = whole(seed)
+    if found is None:
+        raise InvalidConfig(f"seed must be a whole number, not {seed!r}", field="seed")
+    return found
+
+
+def checked_bytes(field: str, value: Any) -> int | None:
+    """Refuse what is no number of bytes; None is no limit."""
+    size = whole(value)
+    if value is not None and (size is None or size < 0):
+        raise InvalidConfig(
+            f"{field} must be a number of bytes, or None for no limit, not {value!r}", field=field
+        )
+    return size
+
+
+def checked_speed(speed: Any) -> float:
+    """Refuse what time cannot pass at."""
+    rate = number(speed)
+    if rate is None or not 0.0 <= rate < math.inf:
+        raise InvalidConfig(
+            f"speed must be ≥ 0 (cluster seconds per real second), not {speed!r}", field="speed"
+        )
+    return float(rate)
+
+
+def checked_timeout(timeout: Any) -> float | None:
+    """Refuse what is no time to wait for; None is as long as it takes."""
+    if timeout is None:
+        return None
+    limit = seconds(timeout)
+    if limit is None or not limit >= 0:
+        raise InvalidConfig(f"timeout must be a number of seconds ≥ 0, not {timeout!r}", field="timeout")
+    return float(limit)
+
+
+def check_readable(command: LoggedCommand | RegisterWorker) -> None:
+    """Refuse, before anything is sent, what no master could keep in its log and read again."""
+    op = command if isinstance(command, RegisterWorker) else ClientOp("client", 1, 1, command)
+    try:
+        check_writable(Batch(0.0, (op,)))
+    except (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise InvalidConfig(
+            f"{type(command).__name__} cannot be written to the log ({sendable(str(error))}); names are text, and "
+            "settings are text, numbers and truth values",
+            field="work",
+        ) from None
+
+
+def checked_type(field: str, value: Any, kind: type, example: str) -> None:
+    """Refuse a setting that is something else."""
+    if value is not None and not isinstance(value, kind):
+        raise InvalidConfig(
+            f"{field} must be a {kind.__name__} such as {example}, not {value!r}", field=field
+        )
+
+
+def check_parts(*, config: Any, health: Any, network: Any, name: Any) -> None:
+    """Refuse settings of a cluster that are something else than their annotations say."""
+    checked_type("config", config, RaftConfig, "RaftConfig.fast()")
+    checked_type("health", health, HealthCheckConfig, "HealthCheckConfig()")
+    checked_type("network", network, Network, "Network()")
+    if name is not None and (not isinstance(name, str) or not name):
+        raise InvalidConfig(f"name must be a non-empty string, not {name!r}", field="name")
+
+
+def worker_specs(
+    workers: Any, *, max_tasks: int = MAX_TASKS, executor: Any = None, engines: bool = False
+) -> list[WorkerSpec]:
+    """Turn `workers=4` or `workers={"default": 4, "gpu": 1}` into one specification a worker.
+
+    Where there may be `engines`, a group may name an executor of its own: it is one worker, of as many tasks at
+    once as the executor says it has places. If the cluster's `executor` is "processes", numbers that were left at
+    their defaults are chosen so that there is one process for each core.
+
+    Examples
+    --------
+    >>> [spec.group for spec in worker_specs({"default": 1, "gpu": 2})]
+    ['default', 'gpu', 'gpu']
+    """
+    has_processes = isinstance(executor, str) and executor == "processes"
+    if has_processes and isinstance(workers, Default):
+        slots = 1 if isinstance(max_tasks, Default) else whole(max_tasks) or 1
+        workers = max(min(workers, core_count() // slots), 1)
+    groups = workers if isinstance(workers, Mapping) else {"default": workers}
+    specs = []
+    for group, count in groups.items():
+        if engines and _is_engine(count):
+            specs.append(checked_spec(WorkerSpec(group, places_of(count), executor=count)))
+            continue
+        amount = whole(count)
+        if amount is None:
+            engine = ", or an executor for a group" if engines else ""
+            raise InvalidConfig(
+                f"workers must be a number, or a number for each group{engine}, not {workers!r}",
+                field="workers",
+            )
+        if amount < 0:
+            raise InvalidConfig(f"workers must be ≥ 0, not {workers!r}", field="workers")
+        specs += [checked_spec(WorkerSpec(group, max_tasks))] * amount
+    if has_processes and isinstance(max_tasks, Default):
+        return _sharing_cores(specs)
+    return specs
+
+
+def _sharing_cores(specs: list[WorkerSpec]) -> list[WorkerSpec]:
+    """Divide the cores among the workers that have no executor of their own; each gets at least one slot."""
+    sharing = [at for at, spec in enumerate(specs) if spec.executor is None]
+    for i, at in enumerate(sharing):
+        slots = (core_count() + len(sharing) - 1 - i) // len(sharing)
+        specs[at] = dataclasses.replace(specs[at], max_tasks=max(slots, 1))
+    return specs
+
+
+def _is_engine(value: Any) -> bool:
+    if isinstance(value, str):
+        return value in ENGINES
+    return not (value is None or isinstance(value, bool) or number(value) is not None)
+
+
+def places_of(executor: Any) -> int:
+    """How many calls an executor runs at once, as far as it says."""
+    if isinstance(executor, str) and executor == "processes":
+        return core_count()
+    places = getattr(executor, "_max_workers", None)
+    client: Any = executor if hasattr(executor, "nthreads") else getattr(executor, "_client", None)
+    if places is None and callable(getattr(client, "nthreads", None)):
+        places = sum(client.nthreads().values())  # Dask's threads, of all its workers
+    return places if isinstance(places, int) and places > 0 else int(MAX_TASKS)
+
+
+def checked_spec(spec: WorkerSpec) -> WorkerSpec:
+    """Refuse a worker that could not register."""
+    try:
+        registration = spec.registration("worker", 0)
+    except (TypeError, ValueError) as error:
+        raise InvalidConfig(f"{spec} cannot register: {error}", field="attributes") from None
+    check_readable(registration)
+    return spec

@@ -1,0 +1,180 @@
+"""The nodes of a cluster, whichever clock moves them: what `Cluster` and `Simulation` have in common.
+
+Law: nothing here waits. It adds nodes to a host and reads what they hold; the drivers move time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any, ClassVar
+
+from agentflow.core.nodes.client import Client
+from agentflow.core.nodes.worker import Worker
+from agentflow.core.raft import RaftConfig
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.makers import Maker
+from agentflow.deploy.masters import MasterNodes
+from agentflow.deploy.membership import MembershipChanges
+from agentflow.deploy.own_nodes import OwnNodes
+from agentflow.deploy.worker_spec import WorkerSpec
+from agentflow.errors import InvalidConfig, NoSuchNode, Refused
+from agentflow.ids import NodeId
+from agentflow.runtime.host import Host
+from agentflow.runtime.trace import Trace
+from agentflow.storage.memory import MemoryDisk
+
+EPOCHS_PER_LIFE = 1 << 20
+"""A worker told to start over within one life counts on from its incarnation times this."""
+
+
+class Deployment(MasterNodes):
+    """Masters, workers, clients and nodes of the user's own classes on one host.
+
+    Parameters
+    ----------
+    host, raft, health, masters, seed, compact_after, disk, patience
+        As of `MasterNodes`; by default a master's disk is in memory and outlives a kill.
+    executor : optional
+        What runs the tasks of workers that name no executor of their own.
+    """
+
+    starts_nodes: ClassVar[bool] = True
+    """Whether nodes are started from here; on several machines people do it."""
+    holds_nodes: ClassVar[bool] = True
+    """Whether masters and workers are in this process, and stand still when it does."""
+
+    def __init__(
+        self,
+        host: Host,
+        *,
+        raft: RaftConfig,
+        health: HealthCheckConfig,
+        masters: int,
+        seed: int,
+        compact_after: int | None = None,
+        disk: Callable[[NodeId], Any] = MemoryDisk,
+        executor: Any = None,
+        patience: float = 0.0,
+    ) -> None:
+        super().__init__(
+            host,
+            raft=raft,
+            health=health,
+            masters=masters,
+            seed=seed,
+            compact_after=compact_after,
+            disk=disk,
+            patience=patience,
+        )
+        self.executor = executor
+        self.health = health
+        self.changes = MembershipChanges(self)
+        self.worker_specs: dict[NodeId, WorkerSpec] = {}
+        self._workers_made = 0
+        self._clients: dict[NodeId, None] = {}
+        self.own = OwnNodes(host, seed)
+
+    @property
+    def trace(self) -> Trace:
+        """What happened at all nodes."""
+        return self.host.trace
+
+    # --- masters that come and go ---------------------------------------------------------------------------
+
+    @property
+    def voters(self) -> tuple[NodeId, ...]:
+        """The masters that vote, by the newest configuration in force at any that is up; in order of their making."""
+        up = [machine for node_id in self.master_ids if (machine := self.master(node_id)) is not None]
+        if not up:
+            return tuple(each for each in self.master_ids if each not in self.changes.joining)
+        voters = max(up, key=lambda machine: machine.raft.conf_history[-1][0]).raft.tracker.voters
+        return tuple(each for each in self.master_ids if each in voters)
+
+    def outsiders(self) -> list[NodeId]:
+        """Name the masters that are up, do not vote, and are not on their way in or out as far as this process knows."""
+        conf, changes = self.membership(), self.changes
+        known = self.master_ids if conf is None else (*conf.voters, *changes.joining, *changes.leaving)
+        return [each for each in self.master_ids if each not in known and self.is_up(each)]
+
+    def add_master(self) -> NodeId:
+        """Start a master and have it join; or give one that is joining and that nobody waits for any more."""
+        node_id = self.changes.abandoned() or self.start_master()
+        self.changes.join(node_id)
+        return node_id
+
+    def remove_master(self, node_id: NodeId) -> None:
+        """Have a master leave the others, and take it off the host when it has."""
+        self.changes.leave(node_id)
+
+    def let_go(self, node_id: NodeId) -> None:
+        """Nobody waits any more for a master to come or go; it does so when it can."""
+        self.changes.let_go(node_id)
+
+    # --- workers and clients --------------------------------------------------------------------------------
+
+    def add_worker(self, spec: WorkerSpec) -> NodeId:
+        """Start a worker; give its id."""
+        self.check_led("a worker would have nobody to work for")
+        self._workers_made += 1
+        while (worker_id := f"worker-{self._workers_made}") in self.host.nodes:
+            self._workers_made += 1  # a client has that name
+        self.worker_specs[worker_id] = spec
+        self.host.add(worker_id, self._make_worker)
+        return worker_id
+
+    def _make_worker(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
+        epoch = incarnation * EPOCHS_PER_LIFE
+        registration = self.worker_specs[node_id].registration(node_id, epoch, self.executor)
+        return Worker(registration, self.master_ids, self.health.heartbeat_interval_secs, now)
+
+    def executor_of(self, spec: WorkerSpec) -> Any:
+        """Return what runs the tasks of a worker."""
+        return self.executor if spec.executor is None else spec.executor
+
+    def process_count(self) -> int:
+        """Count the slots of all workers whose tasks run in processes of our own."""
+        specs = list(self.worker_specs.values())
+        return sum(spec.max_tasks for spec in specs if self.executor_of(spec) == "processes")
+
+    def remove_worker(self, worker_id: NodeId) -> None:
+        """Take a worker off the host."""
+        self.worker_specs.pop(worker_id, None)  # another client of the same processes may have been faster
+        self.host.remove(worker_id)
+
+    @property
+    def client_ids(self) -> Collection[NodeId]:
+        """Who was made a client."""
+        return self._clients.keys()
+
+    def add_client(self, client_id: NodeId) -> None:
+        """Start a client, unless one of that name is there."""
+        if client_id in self._clients:
+            return
+        self.check_led("a client would have nobody to ask")
+        if client_id in self.host.nodes:
+            raise InvalidConfig(
+                f"{client_id!r} is already the name of a node; give the client another one", field="name"
+            )
+        self._clients[client_id] = None
+        self.host.add(client_id, self._make_client)
+
+    def _make_client(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Client:
+        # Several masters are asked before a caller's patience ends: the first may be cut off.
+        retry = max(0.05, min(self.raft.election_timeout_ms, self.raft.replication_timeout_ms / 3) / 1000)
+        return Client(node_id, self.master_ids, retry, first=(incarnation << 32) + 1)
+
+    def remake(self, node_id: NodeId, make: Maker) -> None:
+        """Have the next life of a node of the user's own made by something else."""
+        self.own.makers[node_id] = make
+
+    def check_led(self, therefore: str) -> None:
+        """Refuse what needs masters where there are none."""
+        if not self.master_ids:
+            raise Refused(f"there are no masters, so {therefore}; make the cluster with masters=3")
+
+    def check_node(self, node_id: NodeId) -> NodeId:
+        """Refuse an id that names no node of the host."""
+        if node_id not in self.host.nodes:
+            known = ", ".join(self.host.nodes)
+            raise NoSuchNode(f"there is no node {node_id!r}; there are: {known}", node=node_id)
+        return node_id

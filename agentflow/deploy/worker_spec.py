@@ -1,0 +1,97 @@
+"""What a worker offers: its places, its resources and what `requires=` may ask for."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any, Final
+
+from agentflow._util.numeric import number, whole
+from agentflow.core.control.commands import RegisterWorker
+from agentflow.errors import InvalidConfig
+from agentflow.ids import NodeId
+
+
+class Default(int):
+    """A number that nobody chose, so that it can be fitted to the machine."""
+
+
+MAX_TASKS: Final = Default(4)
+"""How many tasks a worker runs at once, unless it is told otherwise."""
+
+WORKERS: Final = Default(4)
+"""How many workers a cluster has, unless it is told otherwise."""
+
+
+@dataclasses.dataclass(frozen=True)
+class WorkerSpec:
+    """What a worker offers.
+
+    Parameters
+    ----------
+    group : str
+        The group it belongs to.
+    max_tasks : int
+        Attempts it runs at once.
+    cpu_cores : float
+        Cores it counts its load against.
+    gpu_count : int
+        GPUs it offers, as the resource `gpu`.
+    resources : mapping
+        Further resources, by name.
+    attributes : mapping
+        What `requires=` may ask for.
+    executor : optional
+        What runs its tasks, if not what runs those of the cluster.
+    """
+
+    group: str = "default"
+    max_tasks: int = int(MAX_TASKS)
+    cpu_cores: float = 4.0
+    gpu_count: int = 0
+    resources: Mapping[str, float] = dataclasses.field(default_factory=dict)
+    attributes: Mapping[str, str | float | bool] = dataclasses.field(default_factory=dict)
+    executor: Any = None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.group, str) or not self.group:
+            raise InvalidConfig(
+                f"a worker's group must be a non-empty string, not {self.group!r}", field="group"
+            )
+        places, cores, gpus = whole(self.max_tasks), number(self.cpu_cores), whole(self.gpu_count)
+        if places is None or places < 1:
+            raise InvalidConfig(
+                f"max_tasks must be a whole number ≥ 1, not {self.max_tasks!r}", field="max_tasks"
+            )
+        if cores is None or not cores > 0:
+            raise InvalidConfig(
+                f"cpu_cores must be a positive number, not {self.cpu_cores!r}", field="cpu_cores"
+            )
+        if gpus is None or gpus < 0:
+            raise InvalidConfig(
+                f"gpu_count must be a whole number ≥ 0, not {self.gpu_count!r}", field="gpu_count"
+            )
+        for field, value in (("max_tasks", places), ("cpu_cores", cores), ("gpu_count", gpus)):
+            object.__setattr__(self, field, value)
+        for name, amount in self.resources.items():
+            found = number(amount)
+            if found is None or not found >= 0:
+                raise InvalidConfig(f"resource {name!r} must be ≥ 0, not {amount!r}", field="resources")
+
+    def registration(self, worker_id: NodeId, epoch: int, executor: Any = None) -> RegisterWorker:
+        """The command by which a worker of this kind registers; `executor` is the cluster's."""
+        executor = executor if self.executor is None else self.executor
+        resources = dict(self.resources)
+        if self.gpu_count:
+            resources["gpu"] = float(self.gpu_count)
+        return RegisterWorker(
+            worker=worker_id,
+            epoch=epoch,
+            group=self.group,
+            slots=self.max_tasks,
+            cpu_cores=float(self.cpu_cores),
+            resources=tuple(sorted((name, float(amount)) for name, amount in resources.items())),
+            attributes=tuple(sorted(self.attributes.items())),
+            # Only our own threads and processes can return the tasks of a batch that they have not begun.
+            takes_batches=isinstance(executor, str) and executor in ("threads", "processes"),
+        )

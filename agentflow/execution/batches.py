@@ -1,0 +1,137 @@
+"""A function called with many items in one task: `cluster.map(f, items, chunksize=100)`.
+
+Law: the results are those of one task for each item, in the order of the items. Each call has its own copy of its
+arguments, and its result is what it was when the call returned.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from agentflow._util.numeric import whole
+from agentflow.core.references import is_private
+from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, with_group_read
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.value_copies import is_constant
+from agentflow.errors import InvalidConfig
+from agentflow.execution.lookup_tables import lookup_tables
+from agentflow.execution.wrappers import Wrapper, shared_part
+from agentflow.objects.copying import Copying
+from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.repeated_loans import RepeatedLoan
+
+__all__ = ["InBatches", "as_yielded", "joined", "map_in_batches"]
+
+SHOWN_CHARS = 200
+
+
+class InBatches(Wrapper):
+    """Calls a function with each item of a list."""
+
+    def __init__(self, fn: Callable[..., Any]) -> None:
+        if inspect.iscoroutinefunction(fn.fn if isinstance(fn, Wrapper) else fn):
+            raise InvalidConfig(
+                f"{name_of(fn)} is a coroutine function, and chunksize= calls functions", field="chunksize"
+            )
+        super().__init__(fn)
+
+    def __call__(self, items: list[Any], /, **kwargs: Any) -> list[Any]:
+        """Call the function; an exception says with which item."""
+        call, own = _separate(self.fn, items, kwargs)
+        found: list[Any] = []
+        done = 0
+        try:
+            for item in own:
+                found.append(call(item))
+                # The next call may change the result, if the function keeps it in a global or a closure.
+                kind = type(found[done])
+                if kind not in IMMUTABLE and (issubclass(kind, Workflow) or not is_private(found, done)):
+                    found[done] = _copy_result(found[done])
+                done += 1
+        except Exception as error:
+            error.add_note(f"It was called with {repr(items[done])[:SHOWN_CHARS]}, item {done} of its batch.")
+            raise
+        return found
+
+
+def _copy_result(result: Any) -> Any:
+    if isinstance(result, Workflow):
+        raise InvalidConfig(
+            f"a call returned the workflow {result.name!r}, which can take the place of a task but not of one call in a "
+            "chunk; its tasks were not run. Map without chunksize=",
+            field="chunksize",
+        )
+    return Copying().copy_all(result)
+
+
+def _separate(
+    fn: Callable[..., Any], items: list[Any], kwargs: dict[str, Any]
+) -> tuple[Callable[[Any], Any], Iterable[Any]]:
+    """Return a function and what to call it with, such that each call has arguments of its own."""
+    if len(items) == 1:
+        return functools.partial(fn, **kwargs), items
+    shared = []
+    if not all(map(is_constant, set(map(type, items)))):
+        shared = [at for at in range(len(items)) if not is_private(items, at)]
+    loan = RepeatedLoan()
+    if (callee := shared_part(fn)) is not None:
+        loan.share(callee)
+    for table in () if shared else lookup_tables(fn, kwargs):
+        loan.share(table)
+    common = (fn, *kwargs.values())
+    kept = loan.keep_common(common)
+    if kept is common and not shared:
+        return functools.partial(fn, **kwargs) if kwargs else fn, items
+    kept_items = {at: loan.keep_item(items[at]) for at in shared}
+    loan.finish()
+
+    def call(at: int) -> Any:
+        if at in kept_items:
+            item, mine, *values = loan.lend((kept_items[at], *kept))
+        else:
+            item, (mine, *values) = items[at], kept if kept is common else loan.lend(kept)
+        return mine(item, **dict(zip(kwargs, values, strict=True)))
+
+    return call, range(len(items))
+
+
+def as_yielded(items: Iterator[Any], *, is_lazy: bool) -> Iterator[Any]:
+    """Return items for calls that run later: each stays as it was yielded, whatever the iterator does next.
+
+    All are read at once, unless it `is_lazy`; then each is copied.
+    """
+    if is_stored(items):
+        return items
+    return map(_copy, items) if is_lazy else iter(read_all(items))
+
+
+def _copy(item: Any) -> Any:
+    copying = Copying()
+    copying.once = []
+    return copying.copy_all(with_group_read(item))
+
+
+def joined(batches: Iterable[Iterable[Any]]) -> list[Any]:
+    """Put the results of batches into one list."""
+    return list(itertools.chain.from_iterable(batches))
+
+
+def map_in_batches(
+    flow: Workflow, fn: Callable[..., Any], items: Any, size: Any, options: dict[str, Any]
+) -> None:
+    """Add a task for each so many items, and one that puts their results together."""
+    count = whole(size)
+    if count is None or count < 1:
+        raise InvalidConfig(
+            f"chunksize must be a number of items, 1 or more, not {size!r}", field="chunksize"
+        )
+    if isinstance(items, str | bytes) or not isinstance(items, Iterable):
+        raise InvalidConfig(f"chunksize= divides a list or a range, not {items!r}", field="chunksize")
+    items = items_of(items, count)
+    parts = flow.map(InBatches(fn), [items[at : at + count] for at in range(0, len(items), count)], **options)
+    flow.add(joined, parts, id=f"{parts.id}/all")

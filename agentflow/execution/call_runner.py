@@ -1,0 +1,579 @@
+"""From an order back to a call, and from what came of it to a report.
+
+Law: an attempt whose inputs are not there fails for that reason alone, and names them; nothing stands in
+for a value that is gone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from agentflow._util.sent_classes import reading_calls, reading_inputs
+from agentflow.core.control.batching import CALLS
+from agentflow.core.control.commands import Completion, ErrorReport, Settlement, TaskKind
+from agentflow.core.control.runs import StateCode
+from agentflow.core.nodes.messages import Order, growth_of, sendable
+from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
+from agentflow.core.scheduling.clock import sleeper
+from agentflow.core.scheduling.map_items import is_stored, items_of
+from agentflow.errors import (
+    AgentflowError,
+    NotYet,
+    ObjectLost,
+    ResultTooLarge,
+    StorageFailed,
+    TaskSkipped,
+    Unpicklable,
+)
+from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
+from agentflow.execution.failures import report_of, shorten, without_frames
+from agentflow.execution.tracing.here import spans_here
+from agentflow.executors.base import CallOutcome
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
+from agentflow.objects.copying import Copying
+from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
+from agentflow.objects.temporary_values import TemporaryValue
+
+CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
+"""By name, an enumeration's member costs more than the call of an empty function."""
+
+_STORED_AS_IT_IS: Final = IMMUTABLE | {Kept, TemporaryValue}
+
+READ_ONLY = (
+    f"Arrays of {MUCH >> 20} MiB and more that over {MANY_TAKERS} tasks take are lent to them to read only; to change "
+    "one, take a copy first: x = x.copy()"
+)
+"""What is added to the error of a task that writes to a read-only array."""
+
+Refer: TypeAlias = Callable[[Key], Any]
+"""Gives what a value can be read by elsewhere, or None."""
+
+Given: TypeAlias = dict[AttemptId, Kept]
+"""Inputs that a task gets from its batch and not from the store, by the attempts that made them."""
+
+
+class Missing(msgspec.Struct, frozen=True):
+    """Stands in an argument's place for a task that has no value: it failed, was cancelled or skipped.
+
+    Only tasks whose trigger rule lets them run all the same (`when="all_done"`, ...) ever see one. It is
+    false, so that `[part for part in parts if part]` leaves it out. Tables and arrays are neither true nor false:
+    of them take those for which `not isinstance(part, Missing)`.
+    """
+
+    task: TaskId
+    state: str = ""
+
+    def __bool__(self) -> bool:
+        return False
+
+
+class InputsLost(Exception):
+    """Values that an attempt takes are not in the store; `tasks` are the positions of those who made them."""
+
+    def __init__(self, tasks: tuple[int, ...]) -> None:
+        super().__init__(tasks)
+        self.tasks = tasks
+
+
+BELIEVED_SECS: Final = 0.01
+"""How long the calls of a run count as there once they were seen: many tasks begin within that time."""
+
+OUTAGE_PAUSE_SECS: Final = 2.0
+"""How long a task waits before its next attempt if the store was unavailable."""
+
+
+class GivenBack(Exception):
+    """The worker returns an order of a batch that it has not begun."""
+
+
+class BatchLost(Exception):
+    """The outcome of a task went with its batch; the text says how."""
+
+    @classmethod
+    def of(cls, orders: Sequence[Order], cause: str) -> BatchLost:
+        """Make the error for each task of a batch that failed as a whole."""
+        return cls(f"its batch of {len(orders)} tasks failed ({cause}); each runs again alone")
+
+
+class Unstored(NamedTuple):
+    """In place of a result that a later task of the batch has consumed."""
+
+    size: int
+
+
+class CallRunner:
+    """Turns orders into calls, and what comes of them into completions.
+
+    Parameters
+    ----------
+    objects : ObjectStore
+        Where payloads, values and exceptions are kept.
+    max_result_bytes : int, optional
+        A task whose value is larger fails.
+    clock : callable
+        Gives the seconds of the cluster.
+    prepare : callable
+        Called before the calls of a run are read.
+    speed : callable
+        Gives the cluster's seconds per real second.
+    is_store_shared : bool
+        Whether the store is that of a cluster of processes. A task then waits while it is unavailable, and does not fail.
+    """
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        max_result_bytes: int | None = None,
+        clock: Callable[[], float] = time.monotonic,
+        prepare: Callable[[], object] = lambda: None,
+        speed: Callable[[], float] = lambda: 1.0,
+        *,
+        is_store_shared: bool = False,
+    ) -> None:
+        self._is_store_shared = is_store_shared
+        self.objects = objects
+        self.clock = clock
+        self.speed = speed
+        self.max_result_bytes = max_result_bytes
+        self._prepare = prepare
+        self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
+        """A payload, its run, its table, and until when that is believed without a look at the store."""
+
+    def perform(self, order: Order, given: Given | None = None) -> Any:
+        """Do what an order says, on the thread that calls; `given` is emptied.
+
+        What is put together of other tasks' values comes as it is to be kept: see `here`.
+        """
+        kind, table = order.kind, self.table(order)
+        if kind is not CALL and kind not in CALLS:
+            with reading_inputs(table.classes):
+                return self._combine(order)
+        fn, args, kwargs = self._resolve(order, table, given=given)
+        if given:
+            given.clear()  # a task may return its input, which is then stored without a copy only if nothing refers to it
+        if fn is None:
+            return None
+        call, spans = functools.partial(fn, *args, **kwargs), spans_here()
+        try:
+            if spans is not None:
+                call = functools.partial(spans.attempt, table.traceparent, call)
+            return table.settings.call(call)
+        except ValueError as error:
+            if "read-only" in str(error):
+                error.args = (f"{error}. {READ_ONLY}",)
+            raise
+
+    def call_of(self, order: Order, *, pickled: bool = False) -> Callable[[], Any]:
+        """Give the user's call with every argument in its place, fit to be carried out elsewhere.
+
+        Where it will be pickled, values that lie in files need not pass through here: they are read there.
+        """
+        refer = getattr(self.objects, "reference", None) if pickled else None
+        fn, args, kwargs = self._resolve(order, self.table(order), refer, lends=not pickled)
+        assert fn is not None, "only calls of the user's are carried out elsewhere"
+        return functools.partial(fn, *args, **kwargs)
+
+    def here(self, order: Order) -> Callable[[], Any]:
+        """Give what an order does, for somebody who wants its value for himself."""
+        if self.is_users(order):
+            return functools.partial(self.table(order).settings.call, self.call_of(order))
+
+        def perform() -> Any:
+            made = self.perform(order)
+            return made.lend() if type(made) is Kept else made
+
+        return perform
+
+    def is_users(self, order: Order) -> bool:
+        """Whether the order is a call of a function of the user's."""
+        return order.kind in CALLS and self.table(order).calls[order.call] is not None
+
+    def sleeps(self, order: Order) -> float | None:
+        """How many seconds the order's call sleeps, if that is all it does; else None."""
+        if not self.is_kept(order) or not self.is_users(order):
+            return None
+        call = self.table(order).calls[order.call]
+        assert call is not None, "a call of the user's"
+        if call.fn is not time.sleep and call.fn is not sleeper():
+            return None
+        try:
+            _, args, kwargs = self._resolve(order, self.table(order), lends=False)
+        except InputsLost:
+            return None
+        seconds = args[0] if len(args) == 1 and not kwargs else None
+        if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
+            return None  # it raises, and is to do so
+        return float(seconds)
+
+    def is_kept(self, order: Order) -> bool:
+        """Whether the calls of the order's run are still there."""
+        return ("payload", order.payload) in self.objects
+
+    def traceparent(self, order: Order) -> str:
+        """Name the span of the order's run; empty if nobody traces it."""
+        return self.table(order).traceparent
+
+    def table(self, order: Order) -> CallTable:
+        """Return the calls of the workflow that an order's task came with."""
+        payload, run, table, until = self._latest
+        # The payload of a run never changes, but a later run may have the same key. Asking the store can cost a system call.
+        is_other = payload != order.payload or run != order.run
+        if table is None or is_other or time.monotonic() > until:
+            if is_other:
+                self._prepare()
+            with reading_calls():
+                table = self.objects.get(("payload", order.payload))
+            self._latest = (order.payload, order.run, table, time.monotonic() + BELIEVED_SECS)
+        return table
+
+    def forget(self, payload: str) -> None:
+        """Drop the cached calls of a payload that was deleted from the store."""
+        if self._latest[0] == payload:
+            self._latest = ("", "", None, 0.0)
+
+    def _resolve(
+        self,
+        order: Order,
+        table: CallTable,
+        refer: Refer | None = None,
+        *,
+        lends: bool = True,
+        given: Given | None = None,
+    ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
+        """The function of an order, and its arguments with values in the handles' places.
+
+        They are the attempt's own, unless nobody `lends` them: then they are only looked at, or pickled.
+        """
+        call = table.calls[order.call]
+        if call is None:
+            return None, (), {}
+        notes = table.lent.get(order.call)
+        if not call.has_handles:
+            if notes is None or not lends:
+                return call.fn, call.args, call.kwargs
+            lent: tuple[Any, Any, Any] = Copying((notes,)).copy_all((call.fn, call.args, call.kwargs))
+            return lent
+        loan = Loan((notes,))
+        inputs = _Inputs(self.objects, order, table, loan, given, refer, consumes=lends)
+        args = call.args
+        if order.kind is CALL:
+            lookup = inputs.lookup
+            args = tuple(
+                [lookup(each) if type(each) is TaskHandle else substitute(each, lookup) for each in args]
+            )
+        else:
+            first = inputs.borrow(*order.inputs[0], is_shared=False)
+            args = (first[order.item] if order.kind is ITEM else first, *substitute(args[1:], inputs.lookup))
+        parts = (call.fn, args, substitute(call.kwargs, inputs.lookup) if call.kwargs else {})
+        if not lends or (notes is None and not loan.known):  # nothing in it is stored and changeable
+            return parts
+        if notes is None:
+            loan.own(call.fn)
+        lent = loan.copy_all(parts)
+        return lent
+
+    def _combine(self, order: Order) -> Any:
+        """Do what is no call of the user's: list the items of a map, or put values together."""
+        match order.kind:
+            case TaskKind.EXPAND:
+                return self._expand(order)
+            case TaskKind.GATHER:
+                return self._gather(order)
+            case TaskKind.JOIN:
+                return self._join(order)
+            case TaskKind.OPTIONAL_GATHER:
+                try:
+                    return self._gather(order)
+                except InputsLost:
+                    return Unstored(0)
+        assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
+        return None
+
+    def _expand(self, order: Order) -> Kept:
+        table = self.table(order)
+        call = table.calls[order.call]
+        assert call is not None, "an expander has the call of its map"
+        at, name = table.position[call.args[0].id], call.args[0].id
+        attempt = dict(order.inputs).get(at)
+        source = Kept(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
+        # Iterating uses up an iterator and may change another object, and other tasks may take the value too.
+        is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
+        items = together([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
+        items.is_large = False  # each item has one reader
+        return items
+
+    def _gather(self, order: Order) -> Kept:
+        found = dict(order.inputs[1:])
+        return together([self._value(order, task, found[task]) for task in sorted(found)], list)
+
+    def _join(self, order: Order) -> Kept:
+        """The value of the workflow that a task returned: that of its only end, or of each by name."""
+        made_by, table = dict(order.inputs), self.table(order)
+
+        def value_of(name: TaskId) -> Kept:
+            at = table.position[name]
+            return self._value(order, at, made_by[at])
+
+        ends = [
+            together(map(value_of, end), list) if isinstance(end, list) else value_of(end)
+            for end in table.ends.values()
+        ]
+        if len(ends) == 1:
+            return ends[0]
+        return together(ends, lambda values: dict(zip(table.ends, values, strict=True)) or None)
+
+    def _value(self, order: Order, task: int, attempt: AttemptId) -> Kept:
+        try:
+            return self.objects.kept(("value", attempt))
+        except ObjectLost:
+            raise _inputs_lost(self.objects, order, task) from None
+
+    def complete(self, order: Order, outcome: CallOutcome, *, keep: bool = True) -> Completion:
+        """Keep what an attempt made, and say in the log's words how it ended. The value is taken out of `outcome`."""
+        try:
+            return self._completion(order, outcome, keep)
+        except Exception as error:
+            # Whatever it is that cannot even be reported, its worker must not wait for it for ever.
+            failed = CallOutcome(None, error, outcome.started, outcome.finished, outcome.cpu_s)
+            return self._completion(order, failed, keep and isinstance(error, AgentflowError))
+
+    def _completion(self, order: Order, outcome: CallOutcome, keep: bool) -> Completion:
+        error, stdout = outcome.error, outcome.stdout
+        if stdout:
+            stdout = sendable(stdout)
+        if error is None:
+            return self._store(order, outcome, stdout, keep)
+        if isinstance(error, GivenBack):
+            return Completion(order.attempt, Settlement.RETURNED, outcome.started, outcome.finished)
+        if isinstance(error, BatchLost):
+            report = ErrorReport("BatchLost", sendable(shorten(str(error), 500)))
+            return Completion(order.attempt, Settlement.LOST, outcome.started, outcome.finished, error=report)
+        if isinstance(error, ObjectLost):
+            error = self._lost_elsewhere(order, error)
+        if isinstance(error, InputsLost):
+            return self._without_inputs(order, outcome, error.tasks)
+        if isinstance(error, StoreUnavailable) and self._is_store_shared:
+            report = ErrorReport(
+                "StoreUnavailable", sendable(f"{error.path} is unavailable ({error.reason})")
+            )
+            times = outcome.started, outcome.finished
+            return Completion(
+                order.attempt, Settlement.POSTPONED, *times, error=report, pause=OUTAGE_PAUSE_SECS
+            )
+        if isinstance(error, NotYet) or (isinstance(error, TaskSkipped) and error.task is None):
+            return _told_by_task(order, outcome, error, stdout)
+        report = report_of(error, retry=self._worth_retrying(order, error))
+        if keep and not isinstance(error, StoreUnavailable):
+            with contextlib.suppress(StorageFailed):  # the report has its type, text and traceback
+                # Kept as it is: an exception is raised, and not changed.
+                self.objects.put(("error", order.attempt), Kept(without_frames(error)))
+        return Completion(
+            order.attempt,
+            Settlement.FAILED,
+            outcome.started,
+            outcome.finished,
+            outcome.cpu_s,
+            0,
+            report,
+            stdout,
+        )
+
+    def _without_inputs(self, order: Order, outcome: CallOutcome, lost: tuple[int, ...]) -> Completion:
+        """Report lost inputs. A power cut damages many files, so a shared store is searched for all of them at once."""
+        values: dict[int, AttemptId] = {}
+        if self._is_store_shared:
+            noticed, first_of_batch = set(lost), order.batch or order.attempt
+            for task, maker in order.inputs:
+                if task + order.base in noticed or (
+                    maker < first_of_batch and not is_intact(self.objects, ("value", maker))
+                ):
+                    values[task + order.base] = maker
+        return Completion(
+            order.attempt,
+            Settlement.FAILED,
+            outcome.started,
+            outcome.finished,
+            error=ErrorReport(
+                "ObjectLost", "values that it takes were no longer in the store; they are computed again"
+            ),
+            lost=tuple(values) or lost,
+            lost_values=tuple(values.values()),
+        )
+
+    def _store(self, order: Order, outcome: CallOutcome, stdout: str, keep: bool) -> Completion:
+        """Store the value of an attempt that returned, or the workflow that it returned in place of one."""
+        value, outcome.value = outcome.value, None
+        kind, grown, size = type(value), None, 0
+        items = len(value.value) if order.kind is EXPAND else -1
+        if kind is Unstored:
+            size = value.size
+        elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
+            grown, table = compile_growth(value)
+            parent = self.table(order)
+            table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
+            size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
+        elif keep:
+            if kind not in _STORED_AS_IT_IS:
+                value = Result(value, functools.partial(self._count_readers, order))
+            size = self.objects.put(("value", order.attempt), value)
+            if self.max_result_bytes is not None and size > self.max_result_bytes:
+                self.objects.delete(("value", order.attempt))
+                raise _too_large(order, size, self.max_result_bytes)
+        started, finished, is_unstored = outcome.started, outcome.finished, kind is Unstored
+        return Completion(
+            order.attempt,
+            COMPLETED,
+            started,
+            finished,
+            outcome.cpu_s,
+            size,
+            None,
+            stdout,
+            items,
+            (),
+            grown,
+            0.0,
+            is_unstored,
+        )
+
+    def _count_readers(self, order: Order) -> int:
+        """Count the tasks that take an order's result among their arguments; those of an item are not known here."""
+        return self.table(order).takers_of(order.call) if order.kind is CALL else 0
+
+    def _lost_elsewhere(self, order: Order, error: ObjectLost) -> Exception:
+        """Whether who carried out the call did not find an input of it: then that is made again."""
+        lost = tuple(task + order.base for task, maker in order.inputs if error.key == ("value", maker))
+        if not lost or not hasattr(self.objects, "forget"):
+            return error
+        self.objects.forget(error.key)
+        return InputsLost(lost)
+
+    def _worth_retrying(self, order: Order, error: BaseException) -> bool:
+        if isinstance(error, StoreUnavailable):
+            return True  # `retry_on=` is about the function's own errors
+        try:
+            wanted = self.table(order).retry_on.get(order.call)
+        except (ObjectLost, Unpicklable):
+            return False  # the run was released, or its functions cannot be read here: another try ends no better
+        except StoreUnavailable:
+            return True
+        return is_worth_retrying(wanted, error)
+
+
+class _Inputs:
+    """The results of other tasks among the arguments of one attempt; each is looked up once.
+
+    Parameters
+    ----------
+    objects, order, table
+        Where values are, whose inputs these are, and its run's calls.
+    loan : Loan
+        Copies them afterwards.
+    given : dict, optional
+        Values that are not in the store.
+    refer : callable, optional
+        Gives references to put in the values' places.
+    consumes : bool
+        Whether the attempt may have a value itself that it is the last to read.
+    """
+
+    __slots__ = ("_found", "_given", "_last", "_loan", "_made_by", "_objects", "_order", "_refer", "_table")
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        order: Order,
+        table: CallTable,
+        loan: Loan,
+        given: Given | None,
+        refer: Refer | None,
+        *,
+        consumes: bool,
+    ) -> None:
+        self._objects = objects
+        self._order = order
+        self._table = table
+        self._loan = loan
+        self._given = given
+        self._refer = refer
+        self._last = order.last if consumes else ()
+        self._made_by = dict(order.inputs)
+        self._found: dict[AttemptId, Any] = {}
+
+    def lookup(self, handle: TaskHandle | MapHandle) -> Any:
+        """Return what takes the place of a handle."""
+        if type(handle) is MapHandle and handle.static:
+            return [self.lookup(each) for each in handle]
+        at = self._table.position[handle.id]
+        attempt = self._made_by.get(at)
+        if attempt is None:
+            return _missing(self._order, handle.id, at)
+        if self._refer is not None and (reference := self._refer(("value", attempt))) is not None:
+            return reference
+        return self.borrow(at, attempt)
+
+    def borrow(self, task: int, attempt: AttemptId, *, is_shared: bool = True) -> Any:
+        """Return the value that an attempt made; it may be read-only if it `is_shared` with many other tasks."""
+        if attempt in self._found:
+            return self._found[attempt]
+        kept = self._given.get(attempt) if self._given else None
+        if kept is None:
+            key = ("value", attempt)
+            try:
+                kept = self._read(self._objects.take if attempt in self._last else self._objects.kept, key)
+            except ObjectLost:
+                raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
+        is_for_many = is_shared and kept.is_large and self._table.takers_of(task) > MANY_TAKERS
+        value = self._found[attempt] = self._loan.borrow(kept, is_for_many=is_for_many)
+        return value
+
+    def _read(self, read: Callable[[Key], Kept], key: Key) -> Kept:
+        if not self._table.classes:
+            return read(key)
+        with reading_inputs(self._table.classes):
+            return read(key)
+
+
+def _missing(order: Order, name: TaskId, at: int) -> Missing:
+    return Missing(name, StateCode(dict(order.missing).get(at, StateCode.PENDING)).name)
+
+
+def _inputs_lost(
+    objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
+) -> InputsLost:
+    """Name all inputs of an order that are gone, of which `task` is the first that was noticed."""
+    lost = [each for each, maker in order.inputs if maker not in given and ("value", maker) not in objects]
+    return InputsLost(tuple(each + order.base for each in lost or [task]))
+
+
+def _told_by_task(order: Order, outcome: CallOutcome, error: NotYet | TaskSkipped, stdout: str) -> Completion:
+    """Report that a task asks to be called later, or to be skipped."""
+    return Completion(
+        order.attempt,
+        Settlement.POSTPONED if isinstance(error, NotYet) else Settlement.SKIPPED,
+        outcome.started,
+        outcome.finished,
+        outcome.cpu_s,
+        error=ErrorReport(type(error).__name__, sendable(shorten(str(error)))),
+        stdout=stdout,
+        pause=error.wait_secs if isinstance(error, NotYet) else 0.0,
+    )
+
+
+def _too_large(order: Order, size: int, limit: int) -> Exception:
+    return ResultTooLarge(
+        f"{order.id!r} returned {size:,} bytes, and max_result_bytes is {limit:,}; return less, or write it "
+        "to a file and return its name",
+        task=order.id,
+        size=size,
+        limit=limit,
+    )

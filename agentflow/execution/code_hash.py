@@ -1,0 +1,416 @@
+"""A digest of code and of everything that it can reach.
+
+Law: the user's own functions, classes and modules count by their content: helpers, globals, closures, defaults and
+decorators are followed. Installed ones count by name and version. Code that can look up any variable has no digest.
+"""
+
+from __future__ import annotations
+
+import builtins
+import enum
+import functools
+import importlib.util
+import inspect
+import os
+import re
+import sys
+import types
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from agentflow.core.scheduling import TaskHandle
+from agentflow.execution.code_origin import (
+    installed_name,
+    is_installed_unseen,
+    is_local,
+    unloaded_edit,
+    version_of,
+)
+from agentflow.execution.code_reading import Use, reading_of
+from agentflow.execution.incomparable import Incomparable
+from agentflow.execution.value_hash import Budget, ValueHash
+from agentflow.objects.copy_objects import a_kind
+
+__all__ = ["CodeHash", "Scope", "variables_named"]
+
+_ABSENT: Final = object()
+
+_LOOKUPS: Final = {
+    "builtins": {"eval", "exec", "globals", "__import__"},
+    "importlib": {"import_module", "__import__", "reload"},
+    "inspect": {"currentframe", "stack", "getmodule"},
+    "pkgutil": {"resolve_name"},
+    "pydoc": {"locate"},
+    "runpy": {"run_module", "run_path"},
+    "sys": {"_getframe", "modules"},
+}
+"""By module, what gives access to variables that the code does not name."""
+
+_LOOKUP_NAMES: Final = frozenset({"__globals__", "__subclasses__", "f_globals", "f_locals", "get_ipython"})
+
+_EXPRESSION_READERS: Final = frozenset({"duckdb", "formulaic", "numexpr", "patsy", "statsmodels"})
+"""Packages that, like `pandas.eval`, look up the words of a string among their caller's variables."""
+
+_GENERATORS: Final = {"random": "getstate", "numpy.random": "get_state"}
+"""The modules with a global random generator, and their functions that return its state."""
+
+_WORD: Final = re.compile(r"[^\W\d]\w*")
+_QUERY_VARIABLE: Final = re.compile(r"@\s*([^\W\d]\w*)")
+
+_RECORDS: Final = frozenset({int, list, set, dict, deque, Counter, defaultdict})
+_WRITERS: Final = frozenset({"append", "appendleft", "extend", "add", "update", "clear"})
+"""Methods of these types that return None whatever the content is."""
+
+_DATA: Final = frozenset({type(None), bool, int, float, str, bytes, list, dict, set, tuple})
+
+_CLASS_BOOKKEEPING: Final = frozenset(
+    {
+        *("__dict__", "__weakref__", "__module__", "__doc__", "__firstlineno__", "__slotnames__"),
+        *("__annotations__", "__annotations_cache__", "__annotate__", "__annotate_func__"),
+        *("__classcell__", "__classdictcell__", "_abc_impl", "_value2member_map_"),
+        # pydantic derives these from the fields and methods, and puts addresses in them.
+        *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__", "__signature__"),
+        *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__", "__pydantic_decorators__"),
+    }
+)
+_MODULE_BOOKKEEPING: Final = frozenset(
+    {
+        "__name__",
+        "__package__",
+        "__file__",
+        "__path__",
+        "__cached__",
+        "__spec__",
+        "__loader__",
+        "__builtins__",
+    }
+)
+_WRAPPER_BOOKKEEPING: Final = frozenset({"__module__", "__annotate__", "__annotations__"})
+
+_DISPATCHER: Final = functools.singledispatch(repr).__code__  # type: ignore[attr-defined]
+
+
+class Scope(NamedTuple):
+    """The globals of a function that evaluates strings, and how such a string names one."""
+
+    variables: dict[str, Any]
+    pattern: re.Pattern[str]
+    function: str
+
+
+def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tuple[str, str], Any]:
+    """Return the globals that these strings may name, by variable and function."""
+    text = "\n".join(strings)
+    return {
+        (name, scope.function): scope.variables[name]
+        for scope in scopes
+        for name in sorted(scope.variables.keys() & scope.pattern.findall(text))
+    }
+
+
+class CodeHash(ValueHash):
+    """Hashes a value with all the code in it.
+
+    Attributes
+    ----------
+    scopes : list of Scope
+        Of the functions found that evaluate strings, as `table.query(condition)` does.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        super().__init__(budget)
+        self.scopes: list[Scope] = []
+        self._plain: list[Any] = []
+        self._generators: set[str] = set()
+        self._is_unconditional = True
+
+    def digest_of(self, value: Any) -> bytes:
+        """Hash a value, and the globals that any string in it can name in a query."""
+        digest = super().digest_of(value)
+        done: set[tuple[str, str]] = set()
+        while self.scopes:
+            named = variables_named(self.scopes, _strings(self._plain))
+            new = [key for key in named if key not in done]
+            if not new:
+                break
+            done.update(new)
+            for name, function in new:
+                try:
+                    digest = super().digest_of((name, named[name, function]))
+                except Incomparable as error:
+                    error.locate(name, a_kind(named[name, function]), function)
+                    raise
+        return digest
+
+    def _write_plain(self, value: Any) -> None:
+        self._plain.append(value)
+        super()._write_plain(value)
+
+    def _add_other(self, value: Any) -> None:
+        kind = type(value)
+        if issubclass(kind, types.ModuleType):
+            self._add_module(value)
+        elif callable(value) and self._add_library_function(value):
+            return
+        elif kind is types.FunctionType or issubclass(kind, type):
+            if self._is_new(value):
+                self._add_function(value) if kind is types.FunctionType else self._add_class(value)
+        elif kind is types.CodeType:
+            self._write(b"code", reading_of(value).digest)
+        elif (
+            kind is TaskHandle
+        ):  # `@flow.task` leaves a handle under the function's name, and it can be called
+            self.add(("handle", value.id, getattr(value.flow.calls.get(value.id), "fn", None)))
+        elif issubclass(kind, enum.Enum):
+            if self._is_new(value):
+                own = {name: each for name, each in vars(value).items() if name != "_inverted_"}
+                self.add(("member", kind, own))
+        else:
+            if kind is types.MethodType and getattr(value, "__name__", "") == "rvs":
+                self._add_scipy_draw()
+            self._add_object(value)
+
+    def _add_library_function(self, value: Any) -> bool:
+        """Add a function or class that its name identifies; False if it is not one."""
+        if self._add_generator(value):
+            self._write(b"random", value.__name__.encode())
+            return True
+        name = installed_name(value)
+        if name:
+            _refuse_lookup(value.__module__, value.__qualname__)
+            self._write(b"installed", name.encode())
+            if value is os.getenv:
+                self.add(os.environ)
+        return bool(name)
+
+    def _add_generator(self, function: Any) -> bool:
+        """Add the state of the global random generator that a function belongs to; False if it belongs to none.
+
+        The state does not count if the code's first use of the generator is to seed it, unconditionally.
+        """
+        owner = getattr(function, "__self__", None)
+        for name, getter in _GENERATORS.items():
+            module = sys.modules.get(name)
+            if module is None or not (function is module.seed or owner is module.random.__self__):
+                continue
+            if name not in self._generators:
+                self._generators.add(name)
+                if function is not module.seed or not self._is_unconditional:
+                    self.add(getattr(module, getter)())
+            return True
+        return False
+
+    # --- functions ----------------------------------------------------------------------------------------------
+
+    def _add_function(self, fn: types.FunctionType) -> None:
+        code, home = fn.__code__, fn.__globals__.get("__name__")
+        if code is _DISPATCHER:
+            self.add(("singledispatch", fn.registry))  # type: ignore[attr-defined]
+            return
+        reading = reading_of(code)
+        attributes = {name: each for name, each in vars(fn).items() if name not in _WRAPPER_BOOKKEEPING}
+        self._write(b"function", reading.digest)
+        self.add((fn.__name__, fn.__doc__, _annotations(fn)))
+        if fn.__defaults__ or fn.__kwdefaults__ or attributes:
+            self.add((fn.__defaults__, fn.__kwdefaults__, attributes))
+        cells = dict(zip(code.co_freevars, map(_content, fn.__closure__ or ()), strict=True))
+        if home is not None and not is_local(home):
+            self.add((version_of(home), tuple(cells.values())))
+            return
+        if lookups := reading.names & _LOOKUP_NAMES:
+            raise _may_read_anything(min(lookups))
+        self._plain.append(reading.strings)
+        self.add(unloaded_edit(fn.__globals__))
+        if any(name in reading.names or name in reading.strings for name in ("query", "eval")):
+            self.scopes.append(Scope(fn.__globals__, _QUERY_VARIABLE, fn.__name__))
+        was_unconditional, done = self._is_unconditional, set[object]()
+        for use in reading.uses:
+            self._is_unconditional = was_unconditional and use.is_unconditional
+            value = None
+            try:
+                value = _resolve(use, fn, cells)
+                self._add_use(use, value, fn, done)
+            except Incomparable as error:
+                error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
+                raise
+        self._is_unconditional = was_unconditional
+        if "rvs" in reading.names and "random_state" not in reading.strings:
+            self._add_scipy_draw()
+
+    def _add_scipy_draw(self) -> None:
+        """Add the generator from which `rvs` of a SciPy distribution draws by default."""
+        if "scipy.stats" in sys.modules:
+            self._add_generator(sys.modules["numpy.random"].random)
+
+    def _add_use(self, use: Use, value: Any, fn: types.FunctionType, done: set[object]) -> None:
+        """Add what a function can read through one use of a variable; `done` has the variables added so far."""
+        path = use.path
+        while path and type(value) is types.ModuleType and is_local(value.__name__):
+            space = vars(value)
+            if path[0] not in space:
+                if use.scope == "import" and "__path__" in space:
+                    raise _not_imported(f"{value.__name__}.{path[0]}")
+                break
+            self.add(unloaded_edit(space))
+            value, path = space[path[0]], path[1:]
+        if _evaluates_words(value, path or ()):
+            self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
+        if path != () and _is_library(value):
+            self._write(b"installed", version_of(value.__name__).encode())
+            self._add_library_state(value, path or (), is_imported=use.scope == "import")
+        elif type(value) is _NotImported:
+            self._write(b"installed", version_of(value.name).encode())
+        elif path is None:
+            self.add(unloaded_edit(vars(value)))
+        elif value is _ABSENT:
+            self._write(b"absent")
+        elif type(value) in _RECORDS and (use.is_store or (path and len(path) == 1 and path[0] in _WRITERS)):
+            # A log or a counter: its content does not reach the result through this use.
+            self._write(b"written", type(value).__name__.encode())
+        elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
+            done.add(variable)
+            self.add(value)
+
+    # --- classes and modules ------------------------------------------------------------------------------------
+
+    def _add_class(self, cls: type) -> None:
+        inside = {name: each for name, each in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
+        # A dataclass without a docstring gets its signature as one, with the addresses of its defaults.
+        doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__
+        was_unconditional, self._is_unconditional = self._is_unconditional, False
+        self._write(b"class")
+        self.add((cls.__qualname__, doc, _annotations(cls), cls.__bases__, type(cls), inside))
+        self._is_unconditional = was_unconditional
+
+    def _add_module(self, module: types.ModuleType) -> None:
+        """Add a module of which any attribute may be read."""
+        name, space = module.__name__, vars(module)
+        if not is_local(name):
+            if name in _LOOKUPS:
+                raise _may_read_anything(name)
+            self._write(b"installed", version_of(name).encode())
+            if name in _GENERATORS:
+                self._add_generator(module.random)
+            elif module is os:
+                self.add(os.environ)
+        elif self._is_new(module):
+            inside = {
+                key: version_of(each.__name__) if _is_library(each) else each
+                for key, each in space.items()
+                if key not in _MODULE_BOOKKEEPING
+            }
+            self.add(("module", type(module), unloaded_edit(space), inside))
+
+    def _add_library_state(self, module: Any, path: tuple[str, ...], *, is_imported: bool) -> None:
+        """Add what an attribute of an installed module has besides the package's version.
+
+        For most attributes this adds nothing, so it does not matter whether a lazy submodule is loaded yet.
+        """
+        value = module
+        for name in path:
+            if type(value) is not types.ModuleType:
+                break
+            _refuse_lookup(value.__name__, name)
+            owner, value = value, vars(value).get(name, _ABSENT)
+        if not path or value is _ABSENT:
+            return
+        if type(value) is types.ModuleType:
+            if value.__name__ in _GENERATORS:
+                self._add_generator(value.random)
+        elif value is os.environ or value is os.getenv:
+            self.add(os.environ)
+        elif type(value) in _DATA:
+            if owner is module and not is_imported:
+                self.add(value)
+        elif type(value) is types.FunctionType and is_local(value.__globals__.get("__name__")):
+            self.add(value)  # the user has patched the library
+        elif callable(value):
+            self._add_generator(value)
+
+
+class _NotImported(NamedTuple):
+    """An installed module that a task may be the first to import."""
+
+    name: str
+
+
+def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
+    """Return the current value of a variable that a function uses, or the module that it imports."""
+    if use.scope == "closure":
+        return cells[use.name]
+    # mypy knows the attribute only until it reads the standard library from its cache.
+    built_in: dict[str, Any] = fn.__builtins__  # type: ignore[attr-defined, unused-ignore]
+    if use.scope == "global":
+        value = fn.__globals__.get(use.name, _ABSENT)
+        return built_in.get(use.name, _ABSENT) if value is _ABSENT else value
+    name = importlib.util.resolve_name(use.name, fn.__globals__.get("__package__"))
+    module = sys.modules.get(name)
+    if module is None:
+        if not is_installed_unseen(name):
+            raise _not_imported(name)
+        _refuse_lookup(name, use.path[0] if use.path else "")
+        return _NotImported(name)
+    # The modules of a Git commit have their own `__import__`, which finds others than `sys.modules` has by that name.
+    is_redirected = built_in.get("__import__") is not builtins.__import__ and name == use.name
+    if is_redirected and is_local(name):
+        raise _not_imported(name)
+    return module
+
+
+def _is_library(value: Any) -> bool:
+    return issubclass(type(value), types.ModuleType) and not is_local(value.__name__)
+
+
+def _evaluates_words(value: Any, path: tuple[str, ...]) -> bool:
+    if type(value) is _NotImported:
+        module = value.name
+    elif issubclass(type(value), types.ModuleType):
+        module = value.__name__
+    elif type(value) in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
+        module, path = value.__module__ or "", (value.__name__,)
+    else:
+        return False
+    package = module.partition(".")[0].lstrip("_")
+    return package in _EXPRESSION_READERS or (package, *path) in (("pandas", "eval"), ("polars", "sql"))
+
+
+def _refuse_lookup(module: str, name: str) -> None:
+    if name in _LOOKUPS.get(module, ()):
+        raise _may_read_anything(name)
+
+
+def _may_read_anything(name: str) -> Incomparable:
+    return Incomparable(f"code that uses {name} can read any variable", "name the variables in the code")
+
+
+def _not_imported(name: str) -> Incomparable:
+    return Incomparable(f"{name} was not imported yet", "import it at the top of the notebook or file")
+
+
+def _content(cell: types.CellType) -> Any:
+    try:
+        return cell.cell_contents
+    except ValueError:  # not assigned yet
+        return _ABSENT
+
+
+def _annotations(owner: Any) -> str:
+    """Return annotations as text. The classes that they name are not followed: the code does not call them."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        found = annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+        found = {name: getattr(each, "__forward_arg__", each) for name, each in found.items()}
+    else:
+        found = inspect.get_annotations(owner) if isinstance(owner, type) else owner.__annotations__
+    return re.sub(r" at 0x\w+|\bgit_\w{16}\.", "", repr(found)) if found else ""
+
+
+def _strings(values: Iterable[Any]) -> Iterable[str]:
+    """Yield the strings in plain data."""
+    for value in values:
+        if type(value) is str:
+            yield value
+        elif type(value) in (list, tuple, dict):
+            yield from _strings([*value, *value.values()] if type(value) is dict else value)

@@ -1,0 +1,128 @@
+"""Where code comes from: an installed package, or the user's own files and cells.
+
+Law: an installed package has the same version whether it was imported or not.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import os
+import sys
+import sysconfig
+import types
+from importlib import metadata
+from typing import Any, Final
+
+from agentflow.execution.files import Stamp, stamp_of
+
+__all__ = ["installed_name", "is_installed_unseen", "is_local", "unloaded_edit", "version_of"]
+
+_HEAP_TYPE: Final = 1 << 9
+_IMMUTABLE_TYPE: Final = 1 << 8
+
+
+def is_local(module: str | None) -> bool:
+    """Whether a module is the user's own: a script, a notebook, a file beside it; not an installed package."""
+    if module is None or module == "__main__":
+        return True
+    return not _is_installed(module, getattr(sys.modules.get(module), "__file__", None))
+
+
+def installed_name(thing: Any) -> str:
+    """Return the name and version that identify a function or class of an installed package, else an empty string.
+
+    Examples
+    --------
+    >>> installed_name(os.path.basename).endswith(":basename"), installed_name(lambda: 1)
+    (True, '')
+    """
+    module, name = getattr(thing, "__module__", None), getattr(thing, "__qualname__", None)
+    if not isinstance(module, str) or not isinstance(name, str):
+        return ""
+    if isinstance(thing, type) and thing.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) != _HEAP_TYPE:
+        # Written in C. Such a class need not be an attribute of its module, as `NoneType` is not.
+        return f"{version_of(module)}:{name}"
+    # A wrapper that replaces a library's function has its name, but the user's globals.
+    if is_local(module) or (
+        type(thing) is types.FunctionType and is_local(thing.__globals__.get("__name__"))
+    ):
+        return ""
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    if type(found) is types.MethodType and isinstance(found.__self__, type):  # a class method
+        found = found.__func__
+    return f"{version_of(module)}:{name}" if found is thing else ""
+
+
+def is_installed_unseen(module: str) -> bool:
+    """Whether a module that was not imported belongs to an installed package.
+
+    Examples
+    --------
+    >>> is_installed_unseen("json.tool"), is_installed_unseen("no_such_package")
+    (True, False)
+    """
+    top = module.partition(".")[0]
+    return top in sys.stdlib_module_names or _is_installed(top, _file_of(top))
+
+
+def version_of(module: str) -> str:
+    """Return the name of an installed module with the version of its package."""
+    return f"{module} {_version(module.partition('.')[0])}"
+
+
+@functools.lru_cache(4096)
+def _version(top: str) -> str:
+    if top in sys.stdlib_module_names:
+        return ""
+    try:
+        return metadata.version(top)
+    except (metadata.PackageNotFoundError, ValueError):
+        # The distribution has another name, as that of `sklearn`. Searching all of them takes seconds.
+        return str(stamp_of(_file_of(top) or ""))
+
+
+def _file_of(top: str) -> str | None:
+    if top in sys.modules:
+        return getattr(sys.modules[top], "__file__", None)
+    spec = importlib.util.find_spec(top) if top else None
+    return None if spec is None else spec.origin
+
+
+_loaded: dict[str, tuple[object, Stamp]] = {}
+"""By file: the spec of a module, which a reload replaces, and the file's stamp when that spec was first seen."""
+
+
+def unloaded_edit(namespace: dict[str, Any]) -> Stamp:
+    """Return the stamp of a module's file if the file was edited and not reloaded, else None.
+
+    Worker processes import the file, so they can run other code than this process has.
+    """
+    file, spec = namespace.get("__file__"), namespace.get("__spec__")
+    if not isinstance(file, str) or spec is None or namespace.get("__name__") == "__main__":
+        return None
+    now, known = stamp_of(file), _loaded.get(file)
+    if known is None or known[0] is not spec:
+        known = _loaded[file] = spec, now
+    return None if known[1] == now else now
+
+
+def _installed() -> tuple[str, ...]:
+    paths = sysconfig.get_paths()
+    found = {os.path.realpath(paths[key]) for key in ("stdlib", "platstdlib", "purelib", "platlib")}
+    return tuple(path + os.sep for path in found)
+
+
+_INSTALLED = _installed()
+
+
+@functools.lru_cache(4096)
+def _is_installed(name: str, file: str | None) -> bool:
+    top = name.partition(".")[0]
+    if top in ("agentflow", "builtins") or (file is None and top in sys.stdlib_module_names):
+        return True
+    if file is None:
+        return False
+    return "site-packages" in file or "dist-packages" in file or os.path.realpath(file).startswith(_INSTALLED)

@@ -1,0 +1,437 @@
+"""From a workflow to what the masters are told of it, and to the table of calls that stays here.
+
+Law: functions and arguments never enter the log. They stay in the object store under the run's payload;
+the submission carries positions, options and that reference.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from agentflow._util.sent_classes import Classes, classes_in_use
+from agentflow.core.control.commands import Grown, RetryDelay, SubmitRun, TaskOptions
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
+from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.memory_order import memory_order
+from agentflow.core.scheduling.task_options import ids_of, name_of
+from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
+from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
+from agentflow.execution.arguments import keep_again, keep_calls
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.columns import Columns
+from agentflow.execution.locks import checked_locks
+from agentflow.execution.sent_handles import SentHandles
+from agentflow.execution.stored_flow import pack_flow
+from agentflow.execution.unchanged import CodeMarks
+from agentflow.ids import AttemptId, TaskId
+from agentflow.objects.copying import Notes
+from agentflow.objects.lending import MANY_TAKERS
+
+ITEMS_SUFFIX = "/items"
+
+KEPT_BYTES = 1 << 30
+"""Of the values that no task needs any more, a run keeps this many bytes, unless `keep=` says otherwise."""
+
+Keep = bool | None | str | TaskHandle | MapHandle | Iterable[Any]
+
+
+def task_id_of(task: Any) -> TaskId:
+    """Give the id that a handle or a string names."""
+    if isinstance(task, TaskHandle | MapHandle):
+        return task.id
+    if isinstance(task, str):
+        return task
+    raise InvalidConfig(f"name a task by its id or its handle, not by {task!r}", field="task")
+
+
+class CallTable:
+    """The calls of one run, by position, with their arguments as they were when it was submitted.
+
+    Nobody may change what is in it: a task is lent its arguments.
+
+    Attributes
+    ----------
+    calls : list
+        A `Call`, or None for a task without a function.
+    lent : dict
+        How the arguments are copied that a task could change, by position.
+    position : dict
+        Task id to position.
+    ends : dict
+        The tasks that no other waits for, by name; a map's name has the list of its tasks.
+    about : tuple, bytes or None
+        The submitted workflow and the marks of its code; where the table was read from a file, what `pack_flow` made of
+        them.
+    traceparent : str
+        The span of the run, if somebody traces it: the attempts' are its children.
+    settings : CallerSettings
+        The settings of libraries where it was submitted.
+    classes : dict
+        The notebook's classes that came with it, where it was read from a pickle.
+    code : bytes
+        The packed `RunCode` of the program that submitted it to a home; empty elsewhere.
+    shipped : object
+        What `Shipper` has prepared of it for worker processes; None makes it start over.
+    """
+
+    __slots__ = (
+        "_takers",
+        "about",
+        "calls",
+        "classes",
+        "code",
+        "ends",
+        "lent",
+        "position",
+        "retry_on",
+        "settings",
+        "shipped",
+        "traceparent",
+    )
+
+    def __init__(
+        self,
+        calls: list[Call | None],
+        position: Mapping[TaskId, int],
+        retry_on: dict[int, Any],
+        ends: dict[TaskId, TaskId | list[TaskId]],
+        lent: Mapping[int, Notes],
+    ) -> None:
+        self.calls = calls
+        self.position = position
+        self.retry_on = retry_on
+        self.ends = ends
+        self.lent = lent
+        self.about: tuple[Workflow, CodeMarks] | bytes | None = None
+        self.traceparent = ""
+        self.settings = CallerSettings()
+        self.classes: Classes = {}
+        self.code = b""
+        self.shipped: Any = None
+        self._takers: Counter[int] | None = None
+
+    def takers_of(self, at: int) -> int:
+        """How many tasks take the value of one among their arguments; a map that expands later counts as many."""
+        if self._takers is None:
+            late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            takers: Counter[int] = Counter()
+            for each in range(len(self.calls)):
+                count = MANY_TAKERS + 1 if each in late else 1
+                takers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
+            self._takers = takers
+        return self._takers[at]
+
+    def taken_by(self, at: int, *, is_item: bool = False) -> dict[TaskId, int]:
+        """The tasks whose values a call takes, with their positions; for an item of a map, besides the item."""
+        call = self.calls[at]
+        if call is None or not call.has_handles:
+            return {}
+        names: list[TaskId] = []
+        for value in (*call.args[is_item:], *call.kwargs.values()):
+            names += [value.id] if type(value) is TaskHandle else ids_of(find_handles(value))
+        return {name: self.position[name] for name in names}
+
+    def call_of(self, task: TaskId) -> Call | None:
+        """Give a task's call as it was submitted, to look at and not to change; None if it has no function."""
+        return self.calls[self.position.get(task + ITEMS_SUFFIX, self.position[task])]
+
+    def __deepcopy__(self, memo: object) -> CallTable:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # How parts are copied is noted by their place in this process's memory.
+        calls: Any = SentHandles().replace_in(self.calls)
+        if calls and None not in calls:
+            calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
+        about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
+        parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
+        if self.code:
+            return _read_table_with_code, (self.code, *parts, self.traceparent, self.settings)
+        if self.settings.values:
+            return _read_table, (*parts, self.traceparent, self.settings)
+        # Release 0.4 reads tables of runs that nobody traces.
+        return _read_table, (*parts, self.traceparent) if self.traceparent else parts
+
+
+def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
+    """`run_code.code_in` finds the code by this function's name."""
+    table = _read_table(*parts)
+    table.code = code
+    return table
+
+
+def _read_table(
+    calls: list[Call | None],
+    position: Mapping[TaskId, int],
+    retry_on: dict[int, Any],
+    ends: dict[TaskId, TaskId | list[TaskId]],
+    changeable: tuple[int, ...],
+    about: bytes | None,
+    traceparent: str = "",
+    settings: CallerSettings | None = None,
+) -> CallTable:
+    table = CallTable(calls, position, retry_on, ends, keep_again(calls, changeable))
+    table.about, table.traceparent = about, traceparent
+    table.settings, table.classes = settings or table.settings, classes_in_use()
+    return table
+
+
+class Parts(msgspec.Struct, frozen=True):
+    """A workflow, taken apart."""
+
+    ids: tuple[TaskId, ...]
+    dependencies: tuple[tuple[int, ...], ...]
+    options: tuple[TaskOptions, ...]
+    option_of: tuple[int, ...]
+    expands: tuple[tuple[int, int], ...]
+    ends: tuple[int, ...]
+    functions: tuple[int, ...]
+    streams: tuple[tuple[int, int], ...]
+
+    def order(self) -> tuple[int, ...]:
+        """Give each task its place in an order that keeps few values alive.
+
+        It is empty if durations were given: the masters then start the critical path first.
+        """
+        if any(each.duration != DEFAULT_DURATION_SECS for each in self.options):
+            return ()
+        places = [0] * len(self.ids)
+        for place, task in enumerate(memory_order(self.dependencies), 1):
+            places[task] = place
+        return tuple(places)
+
+
+_PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
+
+
+def options_of(node: TaskNode) -> TaskOptions:
+    """What the control plane must know of a task's settings."""
+    backoff = node.backoff
+    if (
+        node.priority == _PLAIN.priority
+        and node.estimated_duration_secs == DEFAULT_DURATION_SECS
+        and node.when == _PLAIN.when
+        and node.timeout_secs is None
+        and node.group is None
+        and backoff is None
+        and not (node.retries or node.resources or node.requires or node.locks)
+    ):
+        return _PLAIN
+    return TaskOptions(
+        priority=int(node.priority),
+        group=node.group,
+        retries=node.retries,
+        timeout=node.timeout_secs,
+        backoff=RetryDelay()
+        if backoff is None
+        else RetryDelay(backoff.base_secs, backoff.factor, backoff.max_secs, backoff.jitter),
+        when=str(node.when),
+        duration=node.estimated_duration_secs,
+        resources=tuple(sorted(node.resources.items())),
+        requires=tuple(sorted(node.requires.items())),
+        locks=checked_locks(node.locks, node.id) if node.locks else (),
+        # The masters end a try that takes too long, and they cannot ask a function.
+        retry_late=node.timeout_secs is None
+        or is_worth_retrying(node.retry_on, TimedOut(f"no result within {node.timeout_secs:g} s")),
+    )
+
+
+def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
+    """Apply `retry_on=` to an exception; if it raises itself, the exception has a note of that."""
+    if wanted is None:
+        return isinstance(error, Exception)
+    if isinstance(wanted, type | tuple):
+        return isinstance(error, wanted)
+    try:
+        return bool(wanted(error))
+    except Exception as own:
+        error.add_note(f"retry_on itself raised {type(own).__name__}: {own}; the task is not tried again")
+        return False
+
+
+def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
+    """Take a workflow apart into what the masters are told and what stays in the object store."""
+    flow.validate()
+    names, waits, others = flow.parts()
+    with_settings = dict(others)
+    ids: list[TaskId] = []
+    dependencies: list[tuple[TaskId, ...]] = []
+    expands: list[tuple[TaskId, TaskId]] = []
+    calls: list[Call | None] = []
+    nodes: dict[int, TaskNode] = {}
+    for at, task in enumerate(names):
+        after, call = waits[at], flow.calls.get(task)
+        node = with_settings.get(at)
+        if task in flow.expansions:
+            # A map over a value that is not there yet is two tasks: one that lists the items when it is,
+            # and one, of the map's own name, that gathers the results of the tasks added for them.
+            items = task + ITEMS_SUFFIX
+            expands.append((items, task))
+            if node is not None:
+                nodes[len(ids)] = node
+            ids.append(items)
+            dependencies.append(after)
+            calls.append(call)
+            after, call = (items,), None
+        if node is not None:
+            nodes[len(ids)] = node
+        ids.append(task)
+        dependencies.append(after)
+        calls.append(call)
+    position = {task: i for i, task in enumerate(ids)}
+    options, option_of = _share(nodes, len(ids))
+    ends: dict[TaskId, TaskId | list[TaskId]] = {
+        task_id_of(end): [each.id for each in end] if isinstance(end, MapHandle) else end
+        for end in flow.ends()
+    }
+    parts = Parts(
+        ids=tuple(ids),
+        dependencies=tuple(tuple([position[d] for d in each]) for each in dependencies),
+        options=options,
+        option_of=option_of,
+        expands=tuple((position[expander], position[gather]) for expander, gather in expands),
+        ends=tuple(
+            position[each] for end in ends.values() for each in (end if isinstance(end, list) else [end])
+        ),
+        functions=function_numbers(calls),
+        streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
+    )
+    retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
+    again = {i for i, node in nodes.items() if node.retries}
+    kept, lent = keep_calls(calls, ids, again, flow.expansions)
+    return parts, CallTable(kept, position, retry_on, ends, lent)
+
+
+def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
+    """Number the functions of calls from 0; empty if all have the same. Closures and partials of one function count as one."""
+    functions = [None if call is None else call.fn for call in calls]
+    numbers: dict[object, int] = {}
+    by_id: dict[int, int] = {}
+    for key, fn in dict(zip(map(id, functions), functions, strict=True)).items():
+        while type(fn) is functools.partial:
+            fn = fn.func
+        code = getattr(getattr(fn, "__func__", fn), "__code__", None)
+        by_id[key] = numbers.setdefault((type(fn), id(code) if code else name_of(fn)), len(numbers))
+    return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
+
+
+def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
+    """Yield the pairs of a map that expands later and a map over it whose items need only their own item of the first."""
+    for task, source in flow.expansions.items():
+        if isinstance(source, MapHandle) and task not in flow._barriers:
+            call = flow.calls[task]
+            is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
+            if not is_taken_whole and flow.tasks[task].when == _PLAIN.when:
+                yield source.id, task
+
+
+def compile_flow(
+    flow: Workflow,
+    *,
+    key: str,
+    payload: str,
+    keep: Keep = None,
+    taken: Mapping[TaskId, AttemptId] | None = None,
+    settings: CallerSettings | None = None,
+) -> tuple[SubmitRun, CallTable]:
+    """Turn a workflow into a submission and the calls that it refers to.
+
+    Parameters
+    ----------
+    flow : Workflow
+        What to run; it is validated here, before anything is sent.
+    key : str
+        Idempotency key.
+    payload : str
+        Under what the calls will be kept.
+    keep : bool, task, list of tasks, optional
+        Whose values stay when no task needs them any more.
+    taken : mapping, optional
+        Tasks whose values attempts of another run made.
+    settings : CallerSettings, optional
+        What the tasks compute with; by default the settings of this thread.
+    """
+    parts, table = take_apart(flow)
+    table.settings = CallerSettings.capture() if settings is None else settings
+    kept, budget = _kept(table.position, parts, keep)
+    passes_values = any(parts.dependencies) and any(
+        call is not None and call.has_handles for call in table.calls
+    )
+    submission = SubmitRun(
+        key=key,
+        name=flow.name,
+        ids=parts.ids,
+        dependencies=parts.dependencies,
+        options=parts.options,
+        option_of=parts.option_of,
+        payload=payload,
+        expands=parts.expands,
+        keep=kept,
+        budget=budget,
+        taken=tuple((table.position[task], attempt) for task, attempt in (taken or {}).items()),
+        sources=tuple((table.position[task], out.run, out.task) for task, out in flow.sources.items()),
+        origin=flow.origin,
+        order=parts.order() if passes_values else (),
+        functions=parts.functions,
+        streams=parts.streams,
+    )
+    return submission, table
+
+
+def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
+    """Turn a workflow that a task returned into what its run gets of it."""
+    if flow.sources:
+        raise InvalidConfig(
+            f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
+        )
+    parts, table = take_apart(flow)
+    grown = Grown(
+        parts.ids,
+        parts.dependencies,
+        parts.options,
+        parts.option_of,
+        parts.expands,
+        parts.ends,
+        parts.order(),
+        parts.functions,
+        parts.streams,
+    )
+    return grown, table
+
+
+def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tuple[int, ...], int]:
+    """Say which values stay in any case, and how many bytes of the others'."""
+    if keep is None:
+        return parts.ends, KEPT_BYTES
+    if isinstance(keep, bool):
+        return parts.ends, (-1 if keep else 0)
+    if isinstance(keep, str | TaskHandle | MapHandle):
+        keep = [keep]
+    if not isinstance(keep, Iterable):
+        raise InvalidConfig(f"keep must be True, False or a list of tasks, not {keep!r}", field="keep")
+    kept = dict.fromkeys(parts.ends)
+    for task in keep:
+        each = (
+            [item.id for item in task] if isinstance(task, MapHandle) and task.static else [task_id_of(task)]
+        )
+        for name in each:
+            if name not in position:
+                raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
+            kept[position[name]] = None
+    return tuple(kept), 0
+
+
+def _share(nodes: Mapping[int, TaskNode], count: int) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
+    """List each set of options once, and say which each task has; a task without a node has the usual ones."""
+    if not nodes:
+        return (_PLAIN,), ()
+    seen: dict[TaskOptions, int] = {}
+    option_of = tuple(
+        [seen.setdefault(options_of(nodes[at]) if at in nodes else _PLAIN, len(seen)) for at in range(count)]
+    )
+    return tuple(seen), option_of if len(seen) > 1 else ()

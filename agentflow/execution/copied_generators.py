@@ -1,0 +1,114 @@
+"""The warning that several tasks get copies of one random generator, and so draw the same numbers.
+
+It looks where notebooks keep generators: among the arguments, and a few steps from the function. It is no proof that there
+is none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import random
+import sys
+import types
+import warnings
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from agentflow._util.global_generators import module_of_generator
+from agentflow._util.global_names import global_names
+from agentflow._util.tracebacks import is_library, level_of_caller
+from agentflow.core.control.commands import SubmitRun
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.batches import InBatches
+from agentflow.execution.compile import CallTable
+from agentflow.execution.wrappers import Wrapper
+from agentflow.objects.immutable import IMMUTABLE
+
+__all__ = ["CopiedGenerator", "warn_of_copied_generators"]
+
+_DEPTH: Final = 5
+_WIDTH: Final = 100
+
+
+class CopiedGenerator(UserWarning):
+    """Several tasks get copies of one random generator."""
+
+
+def warn_of_copied_generators(run: SubmitRun, table: CallTable, *, sends_functions: bool) -> None:
+    """Warn once if two tasks of a run reach one generator through something that is copied for them.
+
+    Arguments always are; what a function refers to is if the cluster `sends_functions` to other processes.
+    """
+    late = {at for at, _ in run.expands}
+    seen: set[int] = set()
+    for at in _two_of_each(run.functions or (0,) * min(2, len(table.calls))):
+        call = table.calls[at]
+        if call is None:
+            continue
+        reached = _generators_among(call.fn, call.args, call.kwargs, sends_functions)
+        is_chunk = isinstance(call.fn, InBatches) and len(call.args[0]) > 1
+        is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
+        if reached and (is_repeated or not seen.isdisjoint(reached)):
+            warnings.warn(
+                f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
+                "give each its own, as in cluster.map(f, rng.spawn(n)), or pass seeds",
+                CopiedGenerator,
+                stacklevel=level_of_caller(),
+            )
+            return
+        seen |= reached
+
+
+def _two_of_each(functions: Sequence[int]) -> Iterator[int]:
+    """Yield the positions of the first two calls of each function."""
+    counts: Counter[int] = Counter()
+    for at, number in enumerate(functions):
+        if counts[number] < 2:
+            counts[number] += 1
+            yield at
+
+
+def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:
+    """Return the ids of the generators that a call has."""
+    values = [*args, *kwargs.values()]
+    while isinstance(fn, Wrapper):
+        fn = fn.fn
+    while type(fn) is functools.partial:
+        fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
+    level, visited = [fn] if with_function else [], {id(fn)}
+    for _ in range(_DEPTH):
+        level = list(
+            {id(part): part for each in level for part in _parts(each) if id(part) not in visited}.values()
+        )
+        visited.update(map(id, level))
+        values += level
+    return {id(each) for each in values if _is_generator(each)}
+
+
+def _is_generator(value: Any) -> bool:
+    numpy = sys.modules.get("numpy.random")
+    kinds = (random.Random,) if numpy is None else (random.Random, numpy.Generator, numpy.RandomState)
+    return issubclass(type(value), kinds) and not module_of_generator(value)
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    kind = type(value)
+    if kind is types.FunctionType:
+        for cell in value.__closure__ or ():
+            with contextlib.suppress(ValueError):  # it is still empty
+                yield cell.cell_contents
+        if not is_library(value.__code__.co_filename):
+            yield from (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
+            yield from map(value.__globals__.get, global_names(value.__code__))
+    elif kind is functools.partial:
+        yield from (value.func, *value.args, *value.keywords.values())
+    elif kind is types.MethodType:
+        yield from (value.__self__, value.__func__)
+    elif kind is types.BuiltinMethodType:
+        yield value.__self__
+    elif kind not in IMMUTABLE and not issubclass(kind, type):
+        with contextlib.suppress(AttributeError):  # it has no attributes
+            yield from list(islice(object.__getattribute__(value, "__dict__").values(), _WIDTH))

@@ -1,0 +1,301 @@
+"""The fingerprint of a call: a digest of its function and arguments as they were at submission.
+
+Law: two calls have the same fingerprint only if everything that they can reach was understood and is equal. It does not
+depend on the process, nor on when the arguments were hashed.
+
+Most runs are never compared with another, so a submission hashes only a little. Code and what it reads can change at any
+time and is always hashed at once, up to `CODE_BYTES`. Arguments beyond `ARGUMENT_BYTES` are postponed: the run keeps a
+private copy of them, which is hashed when it is needed. Whatever turns out not to be private then makes the call
+incomparable.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import hashlib
+import itertools
+import math
+import sys
+import types
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle
+from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.execution.code_hash import CodeHash, Scope, variables_named
+from agentflow.execution.code_origin import installed_name, is_local
+from agentflow.execution.files import File
+from agentflow.execution.incomparable import Incomparable, TooLarge
+from agentflow.execution.value_hash import ArgumentHash, Budget, is_code
+from agentflow.execution.value_parts import library_of
+
+__all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
+
+CODE_BYTES: Final = 256 << 10
+"""How much of what one function reads is hashed by a submission without `reuse=`."""
+
+ARGUMENT_BYTES: Final = 16 << 10
+"""How much of all its arguments together is hashed at once by such a submission."""
+
+_SEARCHED_ITEMS: Final = 32
+_SEARCHED_OBJECTS: Final = 512
+"""A postponed argument is searched for code in so many items of a container, and in so many objects in all."""
+
+_WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
+_PYTHON: Final = f"{sys.implementation.name} {sys.version_info[:3]}".encode()
+
+
+class Fingerprint(NamedTuple):
+    """What identifies a call, apart from the results of other tasks that it takes."""
+
+    data: bytes
+    """The digest of the data in its arguments; empty if there is none."""
+    code: bytes
+    """The digest of the code in its function and arguments, and of what that reads."""
+    doubt: str
+    """Why it cannot be compared; empty if it can."""
+
+
+_CodeMark: TypeAlias = tuple[str, bytes, str]
+"""The type name of a piece of code, its digest, and why it has none."""
+
+Mark: TypeAlias = tuple[bytes, bytes, str] | list[_CodeMark]
+"""What a submission records of a call, in builtin types: its fingerprint, or, if that is postponed, the marks of its code.
+
+The first of these is for the globals that its arguments name in queries, the others for what `_find_code` returns.
+"""
+
+
+def mark_of(code: Any) -> bytes:
+    """Return the digest of a function or class and of all that it reaches; empty if it has none."""
+    return Fingerprinter().code_mark(code)[1]
+
+
+class Fingerprinter:
+    """Takes the fingerprints of calls at one moment. What several calls share is hashed once.
+
+    Parameters
+    ----------
+    is_thorough : bool
+        Hash everything at once, however large it is.
+
+    Examples
+    --------
+    >>> def fingerprint(*args):
+    ...     fingerprinter, call = Fingerprinter(), Call(sum, args)
+    ...     return fingerprinter.complete(fingerprinter.mark(call), call)
+    >>> fingerprint([1, 2]) == fingerprint([1, 2]), fingerprint([1, 2]) == fingerprint([1, 2.0])
+    (True, False)
+    """
+
+    def __init__(self, *, is_thorough: bool = False) -> None:
+        self._code_bytes = math.inf if is_thorough else CODE_BYTES
+        self._budget = Budget(math.inf if is_thorough else ARGUMENT_BYTES)
+        # All by `id`; each entry keeps its object alive.
+        self._code: dict[int, tuple[Any, _CodeMark, list[Scope]]] = {}
+        self._arguments: dict[int, tuple[Any, bytes | tuple[str, ...], ArgumentHash]] = {}
+        self._found: dict[int, tuple[Any, list[Any]]] = {}
+        self._strings: dict[int, tuple[Any, list[str]]] = {}
+        self._private: set[ArgumentHash] = set()
+        self._postponed: dict[tuple[int, ...], Mark] = {}
+
+    def mark(self, call: Call) -> Mark:
+        """Record a call as it is now. Calls that differ only in postponed data get the same object."""
+        values = (*call.args, *call.kwargs.values())
+        if self._budget.left > 0 and not (is_code(call.fn) and _WITHOUT_CODE.issuperset(map(type, values))):
+            try:
+                data, hashes = self._hash_data(call)
+            except TooLarge:
+                self._budget.left -= ARGUMENT_BYTES // 16  # or a map of large items would try each
+            except Incomparable as error:
+                return b"", b"", error.reason("an argument")
+            else:
+                code = _code_in(hashes)
+                marks = [self._queried(code, call), *map(self.code_mark, code)]
+                return (data, *_join(marks))
+        code = self._find_code(call)
+        key = tuple(map(id, code))
+        known = self._postponed.get(key)
+        if known is None:
+            known = [self._queried(code, call), *map(self.code_mark, code)]
+            if self.is_shared(known):
+                self._postponed[key] = known
+        return known
+
+    def is_shared(self, mark: Mark) -> bool:
+        """Whether a mark holds for the same code with any other plain arguments."""
+        return isinstance(mark, list) and not mark[0][1]
+
+    def complete(self, mark: Mark, call: Call) -> Fingerprint:
+        """Return a call's fingerprint, from its mark and the copy of the call that was made at submission."""
+        if not isinstance(mark, list):
+            return Fingerprint(*mark)
+        try:
+            data, hashes = self._hash_data(call)
+            for each in set(hashes) - self._private:
+                each.check_private()
+                self._private.add(each)
+            found, code = self._find_code(call), _code_in(hashes)
+            marks = dict(zip(map(id, found), mark[1:], strict=False))
+            is_aligned = [type(each).__name__ for each in found] == [each[0] for each in mark[1:]]
+            if not is_aligned or not all(id(each) in marks for each in code):
+                raise Incomparable(
+                    "it is large, and code or a file deep inside was not hashed when the earlier run was submitted",
+                    "pass that as an argument of its own, or reuse this run next time",
+                )
+        except Incomparable as error:
+            return Fingerprint(b"", b"", error.reason("an argument"))
+        return Fingerprint(data, *_join([mark[0], *(marks[id(each)] for each in code)]))
+
+    def data_digest(self, call: Call) -> bytes:
+        """Return the digest of the data in a call's arguments; empty if there is none."""
+        try:
+            return self._hash_data(Call(abs, call.args, call.kwargs))[0]
+        except Incomparable:
+            return b""
+
+    def code_mark(self, code: Any) -> _CodeMark:
+        """Hash a piece of code with all that it reaches."""
+        known = self._code.get(id(code))
+        if known is None:
+            hashed, kind = CodeHash(Budget(self._code_bytes)), type(code).__name__
+            try:
+                mark = kind, hashed.digest_of(code), ""
+            except Incomparable as error:
+                mark = kind, b"", error.reason("its function")
+            known = self._code[id(code)] = code, mark, hashed.scopes
+        return known[1]
+
+    def _hash_data(self, call: Call) -> tuple[bytes, list[ArgumentHash]]:
+        """Hash each argument on its own, as other calls may take it too; all together if they share a mutable part."""
+        values = _parts(call)
+        digests, hashes = zip(*map(self._hash_argument, values), strict=True)
+        mutable = [each.seen.keys() for each in hashes if each.seen]
+        if len(mutable) > 1 and _overlap(mutable):
+            digests, hashes = zip(self._hash_argument(values), strict=True)
+        shape = ascii((len(call.args), *call.kwargs)).encode()
+        return hashlib.sha256(b"".join((shape, *digests))).digest(), list(hashes)
+
+    def _hash_argument(self, value: Any) -> tuple[bytes, ArgumentHash]:
+        known = self._arguments.get(id(value))
+        if known is None:
+            hashed = ArgumentHash(self._budget)
+            try:
+                known = value, hashed.digest_of(value), hashed
+            except TooLarge:
+                raise
+            except Incomparable as error:
+                known = value, error.args, hashed  # the error's traceback would keep the arguments alive
+            self._arguments[id(value)] = known
+        if isinstance(known[1], tuple):
+            raise Incomparable(*known[1])
+        return known[1], known[2]
+
+    def _find_code(self, call: Call) -> list[Any]:
+        """List the code that a quick search finds in a call. A copy of the call gives the same places."""
+        found: list[Any] = []
+        for value in _parts(call):
+            kind = type(value)
+            if kind in _WITHOUT_CODE or (
+                kind in _SEARCHED and _WITHOUT_CODE.issuperset(map(type, _first(value)))
+            ):
+                continue
+            known = self._found.get(id(value))
+            if known is None:
+                known = self._found[id(value)] = value, list(_search(value))
+            found += known[1]
+        return found
+
+    def _scopes(self, code: list[Any]) -> list[Scope]:
+        for each in code:
+            self.code_mark(each)
+        return [scope for each in code for scope in self._code[id(each)][2]]
+
+    def _queried(self, code: list[Any], call: Call) -> _CodeMark:
+        """Hash the globals that strings in the arguments name, if the code evaluates strings."""
+        scopes = self._scopes(code)
+        if not scopes:
+            return "", b"", ""
+        strings: list[str] = []
+        for value in _parts(call):
+            if id(value) not in self._strings:
+                self._strings[id(value)] = value, _strings_in(value)
+            strings += self._strings[id(value)][1]
+        marks = list(map(self.code_mark, variables_named(scopes, strings).values()))
+        return ("", *_join(marks))
+
+
+def _parts(call: Call) -> tuple[Any, ...]:
+    return (call.fn, *call.args, *call.kwargs.values())
+
+
+def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:
+    return [code for each in hashes for _, code in each.code.values()]
+
+
+def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
+    digest = hashlib.sha256(b"".join([_PYTHON, *(mark[1] for mark in marks)])).digest()
+    return digest, next((mark[2] for mark in marks if mark[2]), "")
+
+
+def _overlap(groups: list[Any]) -> bool:
+    """Whether two of some sets have a member in common; the largest is not iterated."""
+    *others, largest = sorted(groups, key=len)
+    members = set(itertools.chain.from_iterable(others))
+    return len(members) < sum(map(len, others)) or not largest.isdisjoint(members)
+
+
+_SEARCHED: Final = frozenset({list, tuple, dict})
+
+
+def _first(container: Any) -> Iterable[Any]:
+    """Return the items of a container that are searched for code: the first few, or all of a list of files."""
+    items = container.values() if type(container) is dict else container
+    if len(items) <= _SEARCHED_ITEMS or type(next(iter(items))) is File:
+        return items
+    return itertools.islice(items, _SEARCHED_ITEMS)
+
+
+def _search(value: Any) -> Iterator[Any]:
+    """Yield the code near the top of an argument, breadth first."""
+    waiting = [value]
+    for each in waiting:
+        kind = type(each)
+        inside: Iterable[Any] = ()
+        if kind in _WITHOUT_CODE:
+            continue
+        if kind in _SEARCHED:
+            inside = _first(each)
+        elif kind is functools.partial:
+            inside = each.func, each.args, each.keywords
+        elif is_code(each):
+            if not (callable(each) and installed_name(each)):
+                yield each
+        elif kind is types.MethodType:
+            inside = (each.__func__,)
+        elif library_of(kind) not in ("numpy", "pandas"):
+            if is_local(kind.__module__):
+                yield kind
+            inside = _first(getattr(each, "__dict__", ())) if kind.__dictoffset__ else ()
+        if len(waiting) < _SEARCHED_OBJECTS:
+            waiting += [part for part in inside if type(part) not in _WITHOUT_CODE]
+
+
+def _strings_in(value: Any) -> list[str]:
+    """List the strings in an argument, except those in code, arrays and tables."""
+    strings: list[str] = []
+    seen: set[int] = set()
+    level = [value]
+    while level:
+        strings += [each for each in level if isinstance(each, str)]
+        holders = {
+            id(each): each
+            for each in level
+            if type(each) not in _WITHOUT_CODE and id(each) not in seen and not is_code(each)
+            if library_of(type(each)) not in ("numpy", "pandas")
+        }
+        seen.update(holders)
+        level = gc.get_referents(*holders.values())
+        level += [key for each in holders.values() if type(each) is dict for key in each]
+    return strings

@@ -1,0 +1,125 @@
+"""The code that belongs to a run at a home: where its program imports from, and the source of its own modules.
+
+Law: it is stored in front of the run's calls, so it is synced, backed up and deleted with them, and a worker reads it
+before it imports anything for the run.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+import pickletools
+import sys
+import threading
+import zlib
+from typing import IO, Final, NamedTuple
+
+import msgspec
+
+from agentflow._util.versions import python_here
+from agentflow.executors.own_modules import OwnModules, fact_of, is_installed
+from agentflow.objects.value_files import seek_pickle
+
+__all__ = ["CodeRecorder", "RunCode", "Source", "code_in", "unpack_code"]
+
+SOURCE_BYTES: Final = 1 << 18
+"""The most source that a run carries; every submission writes it. The modules that were edited last come first."""
+
+_READER: Final = "_read_table_with_code"
+"""The function that the pickle of a `CallTable` with code begins with. The code is its first argument."""
+
+
+class Source(NamedTuple):
+    """A module's file, and what it contained."""
+
+    file: str
+    text: bytes
+
+
+class RunCode(msgspec.Struct, frozen=True, array_like=True):
+    """What a program imports from.
+
+    Attributes
+    ----------
+    python : str
+        Its release of Python.
+    path : tuple of str
+        Its `sys.path`, as absolute paths.
+    installed : tuple of str
+        The entries of `path` that belong to its Python and its installed packages.
+    sources : dict
+        The modules of its own that it had imported, by name, as their files were when the run was submitted.
+    """
+
+    python: str
+    path: tuple[str, ...]
+    installed: tuple[str, ...]
+    sources: dict[str, Source]
+
+
+class CodeRecorder:
+    """Packs this program's `RunCode`, and reads files again only when one has changed; any thread may use it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._own = OwnModules()
+        self._state: object = None
+        self._packed = b""
+
+    def pack(self) -> bytes:
+        """Return the code as it is now."""
+        with self._lock:
+            files = []
+            for name, file in self._own.files().items():
+                with contextlib.suppress(OSError):  # it was deleted, or lies in an archive
+                    if fact_of(module := sys.modules.get(name), "__name__") == name:  # not an alias
+                        status = os.stat(file := fact_of(module, "__file__") or file)
+                        files.append((status.st_mtime_ns, status.st_ctime_ns, status.st_size, name, file))
+            folder = ""
+            with contextlib.suppress(OSError):  # it was deleted
+                folder = os.getcwd()
+            if (state := (files, folder, list(sys.path))) != self._state:
+                entries = [os.path.join(folder, each) for each in sys.path if isinstance(each, str)]
+                path = tuple(dict.fromkeys(os.path.normpath(each) for each in entries if os.path.isabs(each)))
+                code = RunCode(python_here(), path, tuple(filter(is_installed, path)), _read(files))
+                self._state, self._packed = state, zlib.compress(msgspec.msgpack.encode(code))
+            return self._packed
+
+
+def _read(files: list[tuple[int, int, int, str, str]]) -> dict[str, Source]:
+    sources, left = {}, SOURCE_BYTES
+    for _, _, size, name, file in sorted(files, reverse=True):
+        if size <= left:
+            with contextlib.suppress(OSError), open(file, "rb") as opened:  # else the worker tries to read it
+                sources[name] = Source(os.path.abspath(file), opened.read())
+                left -= size
+    return sources
+
+
+@functools.lru_cache(maxsize=16)
+def unpack_code(packed: bytes) -> RunCode:
+    """Return what `CodeRecorder.pack` packed."""
+    return msgspec.msgpack.decode(zlib.decompress(packed), type=RunCode)
+
+
+def code_in(payload: IO[bytes]) -> bytes | None:
+    """Return the packed code in the file of a run's calls, without unpickling anything.
+
+    The result is empty for a run that an earlier release stored, and None if the file is damaged.
+    """
+    try:
+        seek_pickle(payload)
+        names = []
+        for _, argument, _ in itertools.islice(pickletools.genops(payload), 16):
+            if isinstance(argument, bytes):
+                unpack_code(argument)
+                return argument
+            if isinstance(argument, str):
+                names.append(argument)
+                if len(names) == 2 and argument != _READER:
+                    return b""
+    except (ValueError, zlib.error, msgspec.DecodeError):
+        return None
+    return None

@@ -1,0 +1,57 @@
+"""The store of a cluster whose nodes are processes: everything in it is pickled.
+
+Law: what cannot be pickled is refused by whoever puts it in, with its name. For a workflow that is before it is submitted.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable
+from typing import Any, Final
+
+from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.executors.pickling import MAKE_IT, BufferCallback, can_travel, pack, with_class_versions
+from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.shared_files import SharedFiles
+
+__all__ = ["remote_values", "shared_values"]
+
+_ADVICE: Final = f"{MAKE_IT}, or use a Cluster without home=, whose tasks run in your own process"
+
+
+def shared_values(
+    folder: str | os.PathLike[str], *, is_replaced: Callable[[], bool] = lambda: False, is_known: bool = False
+) -> SharedFiles:
+    """Open the folder in which the processes of a cluster keep functions, arguments, results and errors."""
+    return SharedFiles(folder, dumps=_dumps, is_replaced=is_replaced, is_known=is_known)
+
+
+def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:
+    """Open the place in which the machines of a cluster keep the same, under a URL that fsspec knows."""
+    return RemoteFiles(url, dumps=_dumps, waits=waits)
+
+
+def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
+    """Pickle a value, or raise `Unpicklable` with the part of it that cannot be."""
+    pickled = functools.partial(pack, value, "the result", advice=_ADVICE, buffer_callback=buffer_callback)
+    if not isinstance(value, CallTable):
+        return pickled()
+    try:
+        with with_class_versions():
+            return pickled()
+    except Exception:
+        _check_tasks(value)
+        raise
+
+
+def _check_tasks(table: CallTable) -> None:
+    """Raise `Unpicklable` for the first task that cannot be pickled."""
+    for name, at in table.position.items():
+        task, call, wanted = name.removesuffix(ITEMS_SUFFIX), table.calls[at], table.retry_on.get(at)
+        if call is not None:
+            alone = CallTable([call], {task: 0}, {}, {}, {})
+            if not can_travel(alone):
+                pack(functools.partial(call.fn, *call.args, **call.kwargs), f"task {task!r}", advice=_ADVICE)
+        if wanted is not None:
+            pack(wanted, f"retry_on= of task {task!r}", advice=_ADVICE)

@@ -1,0 +1,88 @@
+"""A command of the shell as a task: `flow.add(af.shell, "sort a.txt > b.txt")`.
+
+Law: what the command says is kept with the attempt, and is in the error if it fails.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from agentflow.errors import CommandFailed, InvalidConfig
+from agentflow.execution.current_task import current_task
+
+__all__ = ["shell"]
+
+LINES_TOLD: Final = 5
+"""So many of the last lines that a command wrote are in its error."""
+
+
+def shell(
+    command: str | Sequence[str],
+    *,
+    cwd: str | os.PathLike[str] | None = None,
+    env: Mapping[str, str] | None = None,
+    text: str | None = None,
+) -> str:
+    r"""Run a command, in a task or anywhere else, and return what it wrote to its standard output.
+
+    Parameters
+    ----------
+    command : str or sequence of str
+        A line for the shell; or a program and its arguments, which no shell reads.
+    cwd : path, optional
+        The folder that it runs in.
+    env : mapping, optional
+        Variables besides those of this process.
+    text : str, optional
+        What it reads from its standard input; by default nothing.
+
+    Returns
+    -------
+    str
+        Without the last end of line, as `$(...)` gives it.
+
+    Raises
+    ------
+    CommandFailed
+        If its status is not 0; the last lines that it wrote are in the message.
+
+    Examples
+    --------
+    >>> shell("printf 'b\na\n' | sort")
+    'a\nb'
+    >>> shell("echo 'no space left' >&2; exit 3")
+    Traceback (most recent call last):
+    ...
+    agentflow.errors.CommandFailed: "echo 'no space left' >&2; exit 3" ended with status 3: no space left
+    """
+    if not command or not isinstance(command, str | Sequence):
+        raise InvalidConfig(f"a command is a line, or a list of words, not {command!r}", field="command")
+    is_line = isinstance(command, str)
+    line = command if isinstance(command, str) else shlex.join(map(os.fspath, command))
+    done = subprocess.run(
+        command if is_line else [os.fspath(each) for each in command],
+        shell=is_line,
+        cwd=cwd,
+        env=None if env is None else {**os.environ, **env},
+        input=text or "",
+        capture_output=True,
+        encoding="utf-8",
+        errors="backslashreplace",
+        check=False,
+    )
+    if current_task() is not None:  # printed here, because what a program writes by itself is kept nowhere
+        print(done.stdout, end="")
+    print(done.stderr, end="", file=sys.stderr)
+    if done.returncode:
+        said = (done.stderr.strip() or done.stdout.strip()).splitlines()[-LINES_TOLD:]
+        how = f"with status {done.returncode}" if done.returncode > 0 else f"by signal {-done.returncode}"
+        why = ": " + "\n".join(said) if said else " and wrote nothing"
+        raise CommandFailed(
+            f"{line!r} ended {how}{why}", command=line, status=done.returncode, output=done.stdout
+        )
+    return done.stdout.removesuffix("\n")

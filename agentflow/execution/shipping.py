@@ -1,0 +1,225 @@
+"""Calls and values in the form in which they reach a worker process of this machine, and come back.
+
+Law: a small value travels through the pipe. A large one is written to a temporary file once, and each process maps it: it
+never passes through the program's own process. If the disk is full it takes the pipe as well.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.messages import Order
+from agentflow.errors import ObjectLost, Unpicklable
+from agentflow.execution.compile import CallTable, function_numbers
+from agentflow.execution.sent_handles import SentHandles
+from agentflow.executors.pickling import pack
+from agentflow.ids import AttemptId
+from agentflow.objects import MemoryStore, ObjectStore
+from agentflow.objects.lending import SMALL_PART
+from agentflow.objects.scratch import Scratch
+from agentflow.objects.temporary_values import TemporaryValue, plain_value, write_value
+from agentflow.objects.value_files import pickle_value
+
+__all__ = ["InFile", "Pickled", "Shipment", "Shipped", "Shipper", "ship"]
+
+SHARED_BYTES: Final = 1 << 18
+"""If the calls of one function have so many bytes in common, they are shipped once for the run and not with each batch."""
+
+_NUMBERS: Final = frozenset({type(None), bool, float, int})
+
+
+class Pickled(NamedTuple):
+    """A value as a pickle."""
+
+    data: bytes
+
+
+class InFile(NamedTuple):
+    """A value in a temporary file."""
+
+    path: str
+    size: int
+
+
+Shipped: TypeAlias = Pickled | InFile | bool | int | float | str | None
+
+
+def ship(value: Any, subject: str, new_path: Callable[[], str]) -> Shipped:
+    """Prepare a value for another process, or raise `Unpicklable` with the `subject` and the part that cannot be pickled."""
+    kind = type(value)
+    if kind in _NUMBERS or (kind is str and len(value) < SMALL_PART):
+        plain: Shipped = value
+        return plain
+    pickled, buffers = _pickle(value, subject)
+    if not buffers and len(pickled) < SMALL_PART:
+        return Pickled(pickled)
+    try:
+        path = new_path()
+        return InFile(path, write_value(path, pickled, buffers))
+    except OSError:  # the receiver holds it in memory, and says so if there is no room there either
+        return Pickled(pack(value, subject) if buffers else pickled)
+
+
+def _pickle(value: Any, subject: str) -> tuple[bytes, list[memoryview]]:
+    return pickle_value(value, functools.partial(pack, subject=subject))
+
+
+class Shipment(NamedTuple):
+    """What a process needs to run some orders.
+
+    Attributes
+    ----------
+    calls : list
+        The parts of the run's calls, as `Shipper._part` makes them.
+    values : dict
+        The inputs that are not made by the orders themselves; those that are lost are left out.
+    files : list of TemporaryValue
+        The files that these refer to; they must be held until the process has ended the orders.
+    """
+
+    calls: list[Shipped]
+    values: dict[AttemptId, Shipped]
+    files: list[TemporaryValue]
+
+
+class _Function:
+    """The calls of one function in a run, and their shipped form if it is made once for all."""
+
+    def __init__(self) -> None:
+        self.positions: list[int] = []
+        self.lock = threading.Lock()
+        self.is_examined = False
+        self.whole: Shipped | TemporaryValue = None
+
+
+class Shipper:
+    """Makes the shipments of a worker.
+
+    Parameters
+    ----------
+    objects : ObjectStore
+        Where the values are.
+    """
+
+    def __init__(self, objects: ObjectStore) -> None:
+        self._objects = objects
+        self._lock = threading.Lock()
+        self.scratch = objects.scratch if isinstance(objects, MemoryStore) else Scratch()
+
+    def close(self) -> None:
+        """Delete the temporary files, unless they are the store's."""
+        if not isinstance(self._objects, MemoryStore):
+            self.scratch.close()
+
+    def shipment(self, orders: Sequence[Order], table: CallTable) -> Shipment:
+        """Pack the calls and inputs of orders; raise `Unpicklable` if one of them cannot be pickled."""
+        files: list[TemporaryValue] = []
+
+        def sent(part: Shipped | TemporaryValue) -> Shipped:
+            if not isinstance(part, TemporaryValue):
+                return part
+            files.append(part)
+            return InFile(part.path, part.size)
+
+        calls = [sent(part) for part in self._calls(orders, table)]
+        values: dict[AttemptId, Shipped] = {}
+        made_here = {order.attempt for order in orders}
+        for attempt in {
+            each for order in orders if order.inputs for each in _read_by(order, table)
+        } - made_here:
+            try:
+                values[attempt] = sent(self._value(attempt))
+            except ObjectLost:
+                continue  # the task that takes it reports the loss
+        return Shipment(calls, values, files)
+
+    def _calls(self, orders: Sequence[Order], table: CallTable) -> list[Shipped | TemporaryValue]:
+        """Ship the calls of these orders; where a function's calls share much, all of them, once."""
+        with self._lock:
+            functions: list[_Function] | None = table.shipped
+            if functions is None:
+                functions = table.shipped = _functions_of(table)
+        parts: list[Shipped | TemporaryValue] = []
+        positions = dict.fromkeys([order.call for order in orders])
+        for function in dict.fromkeys(map(functions.__getitem__, positions)):
+            with function.lock:
+                if not function.is_examined:
+                    is_late = any(order.kind is not TaskKind.CALL for order in orders)
+                    function.whole = self._whole(function, table, is_late=is_late)
+                    function.is_examined = True
+            if function.whole is not None:
+                parts.append(function.whole)
+        if own := [at for at in positions if functions[at].whole is None]:
+            parts.append(self._own(self._part(table, own, is_reused=len(orders) > 1), "the call"))
+        return parts
+
+    def _whole(self, function: _Function, table: CallTable, *, is_late: bool) -> Shipped | TemporaryValue:
+        """Ship all calls of a function if they share a large argument, closure or global; else return None."""
+        first, last = function.positions[0], function.positions[-1]
+        if first == last and not is_late:
+            return None
+
+        def size(*positions: int) -> int:
+            pickled, buffers = _pickle(self._part(table, positions, is_reused=False), "the call")
+            return len(pickled) + sum(each.nbytes for each in buffers)
+
+        try:
+            alone = size(first)
+            if alone < SHARED_BYTES or (
+                first != last and alone + size(last) - size(first, last) < SHARED_BYTES
+            ):
+                return None
+            return self._own(self._part(table, function.positions, is_reused=True), "the call")
+        except Unpicklable:
+            return None  # shipped batch by batch, only the task that cannot be pickled fails
+
+    def _part(self, table: CallTable, positions: Sequence[int], *, is_reused: bool) -> tuple[Any, ...]:
+        """Return calls as tuples, which pickle faster than objects; see `shipped_batch.read_part`.
+
+        `is_reused` says that several attempts use the unpickled arguments, so that each needs its own copy.
+        """
+        calls = SentHandles().replace_in([table.calls[at] for at in positions])
+        rows = [
+            None if call is None else (call.fn, call.args, call.kwargs, call.has_handles) for call in calls
+        ]
+        names = {name: task for at in positions for name, task in table.taken_by(at).items()}
+        changeable = [i for i, at in enumerate(positions) if at in table.lent] if is_reused else []
+        return list(positions), rows, names, changeable
+
+    def _value(self, attempt: AttemptId) -> Shipped | TemporaryValue:
+        key, objects = ("value", attempt), self._objects
+        if not isinstance(objects, MemoryStore):
+            reference = getattr(objects, "reference", lambda key: None)(key)
+            return self._own(objects.kept(key).value if reference is None else reference, "an input")
+        stored = objects.stored(key)
+        if isinstance(stored, TemporaryValue) and stored.pinned is None:
+            return stored
+        if objects.size(key) >= SMALL_PART:
+            return objects.derived(key, lambda value: self._own(value, "an input"))
+        return self._own(plain_value(stored), "an input")
+
+    def _own(self, value: Any, subject: str) -> Shipped | TemporaryValue:
+        """Ship a value; a file is deleted when the returned object goes."""
+        shipped = ship(value, subject, self.scratch.new_path)
+        return TemporaryValue(*shipped) if isinstance(shipped, InFile) else shipped
+
+
+def _functions_of(table: CallTable) -> list[_Function]:
+    """Return for each position of a table the calls of its function."""
+    numbers = function_numbers(table.calls) or (0,) * len(table.calls)
+    functions = [_Function() for _ in range(max(numbers) + 1)]
+    for at, number in enumerate(numbers):
+        functions[number].positions.append(at)
+    return [functions[number] for number in numbers]
+
+
+def _read_by(order: Order, table: CallTable) -> list[AttemptId]:
+    """Name the attempts whose values an order takes; it may only wait for others."""
+    is_item = order.kind is not TaskKind.CALL
+    taken = set(table.taken_by(order.call, is_item=is_item).values())
+    read = [attempt for task, attempt in order.inputs if task in taken]
+    return [order.inputs[0][1], *read] if is_item else read

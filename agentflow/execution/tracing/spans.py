@@ -1,0 +1,163 @@
+"""The spans of runs, attempts and messages.
+
+Law: who traces is for the program to say: without a tracer provider no span is made, and nobody is told of one. A span that
+was begun is ended, whatever fails.
+
+The names of attributes of messages are those of OpenTelemetry's conventions for messaging.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from opentelemetry import context, trace
+from opentelemetry.context import Context
+from opentelemetry.trace import Span, SpanKind, Status, StatusCode
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+from agentflow.core.agents.messages import AgentMessage
+from agentflow.errors import NotYet, TaskSkipped
+from agentflow.execution.current_task import CurrentTask, current_task
+
+if TYPE_CHECKING:
+    from agentflow.cluster.run import Run
+
+__all__ = ["attempt", "begin_attempt", "end", "handling", "stamped", "submit", "traceparent", "within"]
+
+_carrier: Final = TraceContextTextMapPropagator()
+
+
+def _tracer() -> trace.Tracer:
+    return trace.get_tracer("agentflow")
+
+
+def traceparent(span: Span | None = None) -> str:
+    """Name a span, or the current one: its `traceparent` header, then a space and its `tracestate` if it has one."""
+    return " ".join(_headers(span)).rstrip()
+
+
+def _headers(span: Span | None = None) -> tuple[str, str]:
+    headers: dict[str, str] = {}
+    _carrier.inject(headers, None if span is None else trace.set_span_in_context(span))
+    return headers.get("traceparent", ""), headers.get("tracestate", "")
+
+
+def _context(name: str) -> Context:
+    parent, _, state = name.partition(" ")
+    return _carrier.extract({"traceparent": parent, "tracestate": state}, Context())
+
+
+def end(span: Span, error: BaseException | None = None) -> None:
+    """End a span, with what went wrong; a task that is too early, or has nothing to do, has not failed."""
+    if isinstance(error, NotYet | TaskSkipped):
+        span.add_event(type(error).__name__, {"message": str(error)})
+    elif error is not None:
+        span.record_exception(error)
+        span.set_status(Status(StatusCode.ERROR, f"{type(error).__name__}: {error}"))
+    span.end()
+
+
+# --- runs -------------------------------------------------------------------------------------------------
+
+
+def submit(name: str, begin: Callable[[str], Run]) -> Run:
+    """Submit a run by `begin(traceparent)`, in a span that ends with the run, or when its cluster is closed here."""
+    span = _tracer().start_span(f"run {name}")
+    try:
+        run = begin(traceparent(span))
+    except BaseException as error:
+        end(span, error)
+        raise
+    span.set_attribute("agentflow.run", run.id)
+
+    def ended(_: Any) -> None:
+        counts = {state.lower(): count for state, count in run.counts.items() if count}
+        span.set_attributes({f"agentflow.tasks.{state}": count for state, count in counts.items()})
+        if not run.ok:
+            told = ", ".join(f"{count} {state}" for state, count in counts.items())
+            span.set_status(Status(StatusCode.ERROR, told))
+        span.end()
+
+    run._join().add_done_callback(ended)
+    return run
+
+
+# --- attempts ---------------------------------------------------------------------------------------------
+
+
+def begin_attempt(parent: str, task: CurrentTask) -> Span:
+    """Begin the span of an attempt, as a child of its run's."""
+    return _tracer().start_span(
+        f"task {task.task}",
+        context=_context(parent),
+        attributes={
+            "agentflow.run": task.run,
+            "agentflow.task": task.task,
+            "agentflow.attempt": task.attempt,
+            "agentflow.try": task.number,
+            "agentflow.worker": task.worker,
+        },
+    )
+
+
+def attempt(parent: str, call: Callable[[], Any]) -> Any:
+    """Carry out the call of the task that runs here, in a span of its own."""
+    task = current_task()
+    if not parent or task is None:
+        return call()
+    span = begin_attempt(parent, task)
+    with trace.use_span(span, record_exception=False, set_status_on_exception=False):
+        try:
+            value = call()
+        except BaseException as error:
+            end(span, error)
+            raise
+    span.end()
+    return value
+
+
+def within(parent: str, call: Callable[[], Any]) -> Any:
+    """Call something whose spans are children of one elsewhere."""
+    token = context.attach(_context(parent))
+    try:
+        return call()
+    finally:
+        context.detach(token)
+
+
+# --- messages ---------------------------------------------------------------------------------------------
+
+
+def stamped(message: AgentMessage) -> AgentMessage:
+    """Let a message carry the span in which it is sent."""
+    if message.traceparent:
+        return message
+    parent, state = _headers()
+    return msgspec.structs.replace(message, traceparent=parent, tracestate=state) if parent else message
+
+
+def handling(agent: str, message: AgentMessage) -> Span | None:
+    """Begin the span in which an agent handles a message, if that was sent in one; this context belongs to it then.
+
+    The context is not put back: it is set anew for each message, and a handler that is thrown away ends elsewhere.
+    """
+    if not message.traceparent:
+        context.attach(Context())
+        return None
+    parent = _context(f"{message.traceparent} {message.tracestate}")
+    span = _tracer().start_span(
+        f"process {message.type}",
+        context=parent,
+        kind=SpanKind.CONSUMER,
+        attributes={
+            "messaging.system.name": "agentflow",
+            "messaging.operation.type": "process",
+            "messaging.destination.name": agent,
+            "messaging.message.id": message.id,
+            "messaging.message.conversation_id": message.conversation,
+        },
+    )
+    context.attach(trace.set_span_in_context(span, parent))
+    return span

@@ -1,0 +1,294 @@
+"""A digest of a value that is the same in every process.
+
+Law: equal digests mean equal types, contents and order, and the same sharing of mutable parts. `1`, `1.0` and `True`
+differ, as do `0.0` and `-0.0`. Only the order of a set does not count, because it varies between processes.
+
+A pickle would not do: it differs when equal strings are one object or two, and it names code instead of containing it.
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+import hashlib
+import itertools
+import marshal
+import operator
+import types
+from collections.abc import Collection
+from typing import Any, Final
+
+from agentflow.core.scheduling import MapHandle, TaskHandle
+from agentflow.execution.code_origin import installed_name, is_local
+from agentflow.execution.files import File
+from agentflow.execution.incomparable import Incomparable, TooLarge
+from agentflow.execution.value_parts import (
+    METHODS,
+    ArrayData,
+    has_identity,
+    least_bytes,
+    library_of,
+    parts_of,
+)
+from agentflow.objects.copy_objects import a_kind
+from agentflow.objects.copying import Copying
+
+__all__ = ["ArgumentHash", "Budget", "ValueHash", "is_code"]
+
+_SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+_TEXTS: Final = frozenset({str, bytes})
+_CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
+
+_OBJECT_BYTES: Final = 64
+"""What a budget is charged for each object that Python code visits."""
+
+_ITEM_BYTES: Final = 4
+"""The least that an item of a container takes."""
+
+_MARSHAL_VERSION: Final = 2
+"""The last format that does not depend on reference counts or on interning."""
+
+
+class Budget:
+    """How many more bytes may be hashed."""
+
+    __slots__ = ("left",)
+
+    def __init__(self, size_bytes: float) -> None:
+        self.left = size_bytes
+
+    def require(self, size_bytes: int) -> None:
+        """Raise `TooLarge` unless so many bytes are left."""
+        if size_bytes > self.left:
+            raise TooLarge
+
+
+class ValueHash:
+    """Hashes data. Subclasses say what stands for the code in it.
+
+    Attributes
+    ----------
+    seen : dict
+        By `id`, the mutable objects visited so far, each with its number. They are kept alive, so that no id is used twice.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        self.seen: dict[int, tuple[int, Any]] = {}
+        self._budget = budget
+        self._hash = hashlib.sha256()
+
+    def digest_of(self, value: Any) -> bytes:
+        """Hash a value.
+
+        Raises
+        ------
+        Incomparable
+            If a part of it is not understood, or the budget does not suffice.
+        """
+        try:
+            self.add(value)
+        except Incomparable:
+            raise
+        except RecursionError:
+            raise Incomparable("it is nested too deeply") from None
+        except (
+            Exception
+        ) as error:  # from the code of an object, or because another thread changed it meanwhile
+            raise Incomparable(f"reading it raised {type(error).__name__}: {error}") from error
+        return self._hash.digest()
+
+    def add(self, value: Any) -> None:
+        """Add a value to the hash."""
+        kind = type(value)
+        if kind in _SCALARS:
+            self._budget.require(len(value) if kind in _TEXTS else 0)
+            self._write_plain(value)
+            return
+        self._budget.left -= _OBJECT_BYTES
+        if kind in _CONTAINERS:
+            self._budget.require(len(value) * _ITEM_BYTES)
+            if kind in (tuple, frozenset) or self._is_new(value):
+                self._add_container(value)
+        elif kind is ArrayData:
+            self._add_array(value.array)
+        else:
+            self._add_other(value)
+
+    def _add_other(self, value: Any) -> None:
+        raise NotImplementedError
+
+    def _write(self, tag: bytes, data: Any = b"") -> None:
+        self._budget.require(len(data))
+        self._budget.left -= len(data)
+        self._hash.update(b"%b %d " % (tag, len(data)))
+        self._hash.update(data)
+
+    def _write_plain(self, value: Any) -> None:
+        self._write(b"plain", marshal.dumps(value, _MARSHAL_VERSION))
+
+    def _is_new(self, value: Any) -> bool:
+        """Give a mutable object its number; if it has one, write that instead of the object."""
+        known = self.seen.get(id(value))
+        if known is None:
+            self.seen[id(value)] = len(self.seen), value
+        else:
+            self._write(b"again", b"%d" % known[0])
+        return known is None
+
+    def _add_container(self, value: Any) -> None:
+        kind = type(value)
+        items = [*value, *value.values()] if kind is dict else value
+        self._write(kind.__name__.encode(), b"%d" % len(value))
+        if kind in (set, frozenset):
+            is_flat = self._are_scalars(items)
+            items = sorted(items, key=_scalar_order if is_flat else self._trial_digest)
+        if self._are_scalars(items) or self._take_rows(items):
+            self._write_plain(items)
+        else:
+            for item in items:
+                self.add(item)
+
+    def _are_scalars(self, items: Collection[Any]) -> bool:
+        kinds = set(map(type, items))
+        if not kinds <= _SCALARS:
+            return False
+        if not kinds.isdisjoint(_TEXTS):  # before they are copied
+            self._budget.require(sum(map(operator.length_hint, items)))
+        return True
+
+    def _take_rows(self, rows: Collection[Any]) -> bool:
+        """Number the rows of a table if all are flat and none is shared: `marshal` can then write it whole."""
+        kinds = set(map(type, rows))
+        if kinds not in ({tuple}, {list}, {dict}):
+            return False
+        self._budget.require(sum(map(len, rows)) * _ITEM_BYTES)
+        cells = itertools.chain(rows, map(dict.values, rows)) if dict in kinds else rows
+        if not self._are_scalars(list(itertools.chain.from_iterable(cells))):
+            return False
+        if tuple in kinds:
+            return True
+        numbered = dict(zip(map(id, rows), enumerate(rows, len(self.seen)), strict=True))
+        if len(numbered) < len(rows) or not self.seen.keys().isdisjoint(numbered):
+            return False
+        self.seen.update(numbered)
+        return True
+
+    def _trial_digest(self, item: Any) -> bytes:
+        """Hash an item of a set on its own, to sort by."""
+        outer, self._hash, count = self._hash, hashlib.sha256(), len(self.seen)
+        self.add(item)
+        digest, self._hash = self._hash.digest(), outer
+        while len(self.seen) > count:
+            self.seen.popitem()
+        return digest
+
+    def _add_array(self, array: Any) -> None:
+        self._budget.require(array.nbytes)
+        # The order in memory shows in `ravel("K")` and in the rounding of sums.
+        axes = sorted(range(array.ndim), key=lambda at: (array.shape[at] > 1) * -abs(array.strides[at]))
+        dtype = array.dtype
+        self._write(b"array")
+        is_simple = dtype.kind in "biufcmMSUO" and dtype.fields is None and not dtype.metadata
+        self.add((dtype.str if is_simple else dtype, array.shape, tuple(axes)))
+        elements = array.transpose(axes).ravel()
+        if dtype.names:  # the padding between the fields is not initialised
+            self.add(tuple(ArrayData(elements[name]) for name in dtype.names))
+        elif dtype.hasobject:
+            self.add(tuple(elements.tolist()))
+        elif elements.nbytes:
+            self._write(b"elements", elements.view("u1").data)
+
+    def _add_object(self, value: Any) -> None:
+        if not has_identity(value) or self._is_new(value):
+            self._budget.require(least_bytes(value))
+            self._write(b"object")
+            if library_of(type(value)) != "pytz":  # it makes a class for each zone, which the parts name
+                self.add(type(value))
+            self.add(parts_of(value))
+
+
+def _scalar_order(item: Any) -> bytes:
+    return marshal.dumps(item, _MARSHAL_VERSION)
+
+
+def is_code(value: Any) -> bool:
+    """Whether an argument is hashed as code: with all that it reaches, and always at submission.
+
+    A partial and a method of an array or a table are not, as they are copied with the arguments. Nor is a library's class
+    method.
+    """
+    kind = type(value)
+    if kind is functools.partial or kind is TaskHandle:
+        return False
+    if issubclass(kind, METHODS):
+        owner = value.__self__
+        if isinstance(owner, type):
+            return not installed_name(owner)
+        return library_of(type(owner)) not in ("numpy", "pandas")
+    return callable(value) or kind is File or issubclass(kind, types.ModuleType)
+
+
+class ArgumentHash(ValueHash):
+    """Hashes the data of an argument, and lists the code in it without looking inside.
+
+    Attributes
+    ----------
+    code : dict
+        By `id`, the parts for which `is_code` holds, in the order of their numbers.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        super().__init__(budget)
+        self.code: dict[int, tuple[int, Any]] = {}
+        self._objects: list[Any] = []
+
+    def check_private(self) -> None:
+        """Raise `Incomparable` unless the value is a copy that nobody could change since it was submitted."""
+        copying = Copying()
+        copying.once = []
+        for each in self._objects:
+            # A library's `__deepcopy__` is trusted. The user's own may share anything.
+            copier = next((base for base in type(each).__mro__ if "__deepcopy__" in vars(base)), None)
+            is_array = type(each) is ArrayData
+            probe = each.array[None][:0] if is_array else each  # an empty view is enough to see where it lies
+            if is_local(copier.__module__) if copier else copying.copy_all(probe) is probe:
+                kind = "an array in a file" if is_array else a_kind(each)
+                raise Incomparable(
+                    f"{kind} is shared with the task, and was not hashed when the earlier run was submitted",
+                    "reuse this run next time",
+                )
+
+    def _add_other(self, value: Any) -> None:
+        if isinstance(value, TaskHandle | MapHandle):
+            self._write(b"result of", ascii((type(value).__name__, value.id)).encode())
+        elif callable(value) and (name := installed_name(value)):
+            self._write(b"installed", name.encode())
+        elif is_code(value):
+            number, _ = self.code.setdefault(id(value), (len(self.code), value))
+            self._write(b"code", ascii((number, _name_of(value))).encode())
+        elif type(value) is object:
+            raise Incomparable("a bare object() has nothing but its identity", "use None or an enum member")
+        elif isinstance(value, enum.Enum):  # its attributes are hashed with its class
+            self._write(b"member")
+            self.add((type(value), value._name_, value._value_))
+        else:
+            if id(value) not in self.seen and has_identity(value):
+                self._objects.append(value)
+            self._add_object(value)
+
+    def _add_array(self, array: Any) -> None:
+        self._objects.append(ArrayData(array))
+        super()._add_array(array)
+
+    def _trial_digest(self, item: Any) -> bytes:
+        outer, self.code = self.code, {}
+        digest = super()._trial_digest(item)
+        self.code = outer
+        return digest
+
+
+def _name_of(code: Any) -> str:
+    """Name code well enough to sort a set of it."""
+    if type(code) is File:
+        return str(code)
+    return code.__name__ if isinstance(code, type | types.FunctionType) else ""

@@ -1,0 +1,280 @@
+"""The parts of an object that its fingerprint is made of.
+
+Law: objects of one class with equal parts behave alike. An object of the user's own class is its attributes, whatever it
+would pickle. An object of a library is what it pickles, except where that includes caches or memory layout, as in pandas, or
+only refers to state that lies elsewhere.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import enum
+import functools
+import pickle
+import sys
+import threading
+import types
+import typing
+import weakref
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.execution.code_origin import is_local, version_of
+from agentflow.execution.files import File, stamp_of
+from agentflow.execution.incomparable import Incomparable
+from agentflow.objects.copy_objects import a_kind
+from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.sizes import size_bytes
+
+__all__ = ["METHODS", "ArrayData", "has_identity", "is_a", "least_bytes", "library_of", "parts_of"]
+
+Parts: TypeAlias = tuple[Any, ...]
+
+METHODS: Final = (types.MethodType, types.BuiltinMethodType)
+
+_COLUMN_BYTES: Final = 1 << 11
+"""The least that a column of a DataFrame counts for: taking it out is slow, however short it is."""
+
+_PICKLING_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__")
+_STATELESS_BASES: Final = frozenset({"abc", "collections.abc", "typing"})
+_PANDAS_INTERNALS: Final = frozenset(
+    {"_mgr", "_attrs", "_flags", "_item_cache", "_is_copy", "_cacher", "_name"}
+)
+
+
+class ArrayData(NamedTuple):
+    """The dtype, shape and elements of a NumPy array, which the fingerprint reads in place."""
+
+    array: Any
+
+
+def library_of(kind: type) -> str:
+    """Return the top-level package of a class."""
+    return str(kind.__module__).partition(".")[0]
+
+
+def is_a(value: Any, module: str, *names: str) -> bool:
+    """Whether a value is an instance of one of a library's classes, without importing the library."""
+    return issubclass(type(value), tuple(getattr(sys.modules.get(module), name, ()) for name in names))
+
+
+def has_identity(value: Any) -> bool:
+    """Whether it matters that two references lead to this one object rather than to equal ones."""
+    kind = type(value)
+    if kind in IMMUTABLE:
+        return kind is object
+    library = library_of(kind)
+    if library == "pandas":
+        return is_a(value, "pandas", "DataFrame", "Series") or is_a(
+            value, "pandas.api.extensions", "ExtensionArray"
+        )
+    if library == "numpy":
+        return not is_a(value, "numpy", "generic", "dtype")
+    return library not in ("logging", "pyarrow", "pytz", "zoneinfo") and not issubclass(kind, METHODS)
+
+
+def least_bytes(value: Any) -> int:
+    """Estimate what a library's object costs to hash, without taking it apart."""
+    if is_local(type(value).__module__) and not is_a(value, "pandas", "DataFrame", "Series"):
+        return 0
+    shape = getattr(value, "shape", None)
+    if type(shape) is not tuple or not shape or type(shape[0]) is not int:
+        return size_bytes(value) if hasattr(type(value), "nbytes") else 0
+    if is_a(value, "pandas", "DataFrame"):
+        return int(shape[1]) * max(_COLUMN_BYTES, shape[0])
+    return shape[0]
+
+
+def parts_of(value: Any) -> Parts:
+    """Take apart an object that is not a plain container, a function, a class or a module.
+
+    Raises
+    ------
+    Incomparable
+        If not all of its state is visible.
+    """
+    kind = type(value)
+    special = _BY_TYPE.get(kind) or _BY_NAME.get(f"{library_of(kind)}.{kind.__name__}")
+    if special is not None:
+        return special(value)
+    if issubclass(kind, types.BuiltinFunctionType):
+        return _builtin(value)
+    if is_a(value, "numpy", "ndarray"):
+        return _array(value)
+    if is_a(value, "pandas", "DataFrame", "Series"):
+        return _table(value)
+    if library_of(kind) == "pandas" and (parts := _pandas_part(value)):
+        return parts
+    if library_of(kind) == "multiprocessing":
+        raise Incomparable(f"other processes can change {a_kind(value)}")
+    if not is_local(kind.__module__):
+        return _pickled(value)
+    own = [base for base in kind.__mro__[:-1] if is_local(base.__module__)]
+    if all(base in own or base.__module__ in _STATELESS_BASES for base in kind.__mro__[:-1]):
+        return _attributes(value)
+    if any(hook in vars(base) for base in own for hook in _PICKLING_HOOKS):
+        raise Incomparable(f"{a_kind(value)} pickles itself in its own way, which may leave something out")
+    return _pickled(value), _attributes(value)
+
+
+def _attributes(value: Any) -> Parts:
+    """Return the `__dict__` and the slots of an object, without running its code."""
+    kind = type(value)
+    found = list(object.__getattribute__(value, "__dict__").items()) if kind.__dictoffset__ else []
+    for base in kind.__mro__:
+        if "__slots__" in vars(base) and is_local(base.__module__):
+            slots = (each for each in vars(base).values() if type(each) is types.MemberDescriptorType)
+            found += [(slot.__name__, *_slot(slot, value)) for slot in slots]
+    return tuple(found)
+
+
+def _slot(slot: types.MemberDescriptorType, value: Any) -> Parts:
+    try:
+        return (slot.__get__(value),)
+    except AttributeError:  # never assigned
+        return ()
+
+
+def _pickled(value: Any) -> Parts:
+    reduce = copyreg.dispatch_table.get(type(value))
+    try:
+        reduced = value.__reduce_ex__(4) if reduce is None else reduce(value)
+    except Exception as error:
+        raise Incomparable(f"the state of {a_kind(value)} cannot be read") from error
+    if isinstance(reduced, str):
+        return (_global_name(value, reduced),)
+    make, args, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
+    # Whether the state is the object's own `__dict__` or a copy of it, empty or missing, does not matter.
+    if type(state) is dict:
+        # A dtype of pandas remembers the properties that were read.
+        caches = ("_cache",) if library_of(type(value)) == "pandas" else ()
+        state = {name: each for name, each in state.items() if name not in caches} or None
+    if library_of(type(value)) == "scipy" and type(state) is dict and _is_global(state.get("_random_state")):
+        del state["_random_state"]  # a distribution uses it only in `rvs`, which `CodeHash` looks for
+    return make, args, state, tuple(items or ()), tuple(pairs or ()), setter
+
+
+def _is_global(generator: Any) -> bool:
+    return "numpy.random" in sys.modules and generator is sys.modules["numpy.random"].random.__self__
+
+
+def _global_name(value: Any, name: str) -> str:
+    """Identify an object that pickles as its name, such as a ufunc or `pd.NA`."""
+    module = pickle.whichmodule(value, name)  # type: ignore[attr-defined]
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    if found is not value or is_local(module):
+        raise Incomparable(f"only the name of {a_kind(value)} is known")
+    return f"{version_of(module)}:{name}"
+
+
+# --- NumPy and pandas -------------------------------------------------------------------------------------------
+
+
+def _array(value: Any) -> Parts:
+    np = sys.modules["numpy"]
+    data = ArrayData(np.ndarray.view(value, np.ndarray))
+    if type(value) in (np.ndarray, np.memmap):
+        return (data,)
+    if is_a(value, "numpy.ma", "MaskedArray") and not is_local(type(value).__module__):
+        return data, ArrayData(np.ma.getmaskarray(value)), value.fill_value, value.hardmask, value.baseclass
+    return data, _attributes(value)
+
+
+def _table(table: Any) -> Parts:
+    """Take apart a DataFrame or a Series, independently of how its columns are grouped in memory."""
+    if table.ndim == 1:
+        labels, columns = table.name, [table]
+    else:
+        labels, columns = table.columns, [column for _, column in table.items()]
+    kind = type(table)
+    # pandas 2 caches accessors such as `.str` in the instance.
+    added = tuple(
+        (name, each)
+        for name, each in vars(table).items()
+        if name not in _PANDAS_INTERNALS and (is_local(kind.__module__) or not hasattr(kind, name))
+    )
+    data = tuple(_column(column.array) for column in columns)
+    return labels, table.index, data, dict(table.attrs), table.flags.allows_duplicate_labels, added
+
+
+def _pandas_part(value: Any) -> Parts:
+    """Take apart an index, an array or a categorical dtype; return nothing for other objects of pandas."""
+    if is_a(value, "pandas", "MultiIndex"):
+        return tuple(value.names), tuple(value.levels), tuple(map(ArrayData, value.codes)), value.sortorder
+    if is_a(value, "pandas", "RangeIndex"):
+        return value.name, value.start, value.stop, value.step
+    if is_a(value, "pandas", "Index"):
+        return value.name, _column(value.array), getattr(value, "freq", None)
+    if is_a(value, "pandas", "CategoricalDtype"):
+        return value.categories, value.ordered
+    return _column(value) if is_a(value, "pandas.api.extensions", "ExtensionArray") else ()
+
+
+def _column(array: Any) -> Parts:
+    dtype = array.dtype
+    if library_of(type(array)) != "pandas":
+        return (array,)
+    if is_a(array, "pandas", "Categorical"):
+        return dtype, ArrayData(array.codes)
+    if is_a(dtype, "pandas", "StringDtype"):
+        return dtype, ArrayData(array.to_numpy(object, na_value=None))
+    if is_a(array, "pandas.arrays", "NumpyExtensionArray"):
+        return (ArrayData(sys.modules["numpy"].asarray(array)),)
+    if is_a(array, "pandas.arrays", "DatetimeArray", "TimedeltaArray", "PeriodArray"):
+        return dtype, ArrayData(array.asi8)
+    if is_a(array, "pandas.arrays", "IntegerArray", "FloatingArray", "BooleanArray"):
+        return dtype, ArrayData(array.isna()), ArrayData(array.to_numpy(dtype.numpy_dtype, na_value=0))
+    if is_a(array, "pandas.arrays", "IntervalArray"):
+        return dtype, array.left, array.right
+    if is_a(array, "pandas.arrays", "SparseArray"):
+        return dtype, array.sp_index, ArrayData(array.sp_values)
+    if is_a(array, "pandas.arrays", "ArrowExtensionArray"):
+        return dtype, array.__arrow_array__()
+    return _pickled(array)
+
+
+# --- objects whose pickle is no use -----------------------------------------------------------------------------
+
+
+def _builtin(function: Any) -> Parts:
+    owner = function.__self__
+    if owner is None or isinstance(owner, types.ModuleType):
+        return (_global_name(function, function.__qualname__),)
+    return owner, function.__name__
+
+
+def _type_variable(variable: Any) -> Parts:
+    return variable.__name__, variable.__bound__, getattr(variable, "__constraints__", ())
+
+
+_BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
+    File: lambda file: (str(file), stamp_of(file)),
+    types.MethodType: lambda method: (method.__func__, method.__self__),
+    functools.partial: lambda each: (each.func, each.args, dict(each.keywords), tuple(vars(each).items())),
+    types.MappingProxyType: lambda proxy: tuple(proxy.items()),
+    **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), tuple),
+    **dict.fromkeys(map(type, (threading.Lock(), threading.RLock(), ..., NotImplemented)), lambda _: ()),
+    memoryview: lambda view: (view.format, view.shape, view.tobytes()),
+    weakref.ref: lambda reference: (reference(),),
+    property: lambda each: (each.fget, each.fset, each.fdel),
+    enum.property: lambda each: (tuple(vars(each).items()),),
+    staticmethod: lambda each: (each.__func__,),
+    classmethod: lambda each: (each.__func__,),
+    functools.cached_property: lambda each: (each.func,),
+    functools.singledispatchmethod: lambda each: (each.func, each.dispatcher),
+    functools._lru_cache_wrapper: lambda each: (each.__wrapped__, each.cache_parameters()),
+    typing.TypeVar: _type_variable,
+    typing.ParamSpec: _type_variable,
+    typing.NewType: lambda each: (each.__name__, each.__supertype__),
+    typing.ForwardRef: lambda each: (each.__forward_arg__,),
+}
+
+_BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
+    "agentflow.OncePerProcess": lambda each: (each.__wrapped__,),
+    "numpy.vectorize": lambda each: (each.pyfunc, each.otypes, each.excluded, each.signature),
+    "os._Environ": lambda variables: tuple(sorted(variables.items())),
+    "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),
+}
+"""The same for classes that cannot be imported here, by their package and name."""

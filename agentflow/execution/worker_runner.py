@@ -1,0 +1,415 @@
+"""What runs the orders of one life of a worker: its runner, and the locks that its tasks declare.
+
+Law: every order that was started comes back as one completion, or as what kept it from beginning; and a life ends
+with its runner.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from agentflow.core.control.commands import Completion
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.worker import Wait
+from agentflow.errors import InvalidConfig, LockHeld
+from agentflow.execution.batch_run import BatchRun
+from agentflow.execution.call_runner import BatchLost, CallRunner, Given, GivenBack, InputsLost
+from agentflow.execution.current_task import CurrentTask, InTask, enter
+from agentflow.execution.locks import ClusterLocks, LockedWork
+from agentflow.execution.process_batch import ProcessBatch
+from agentflow.execution.shipping import Shipper
+from agentflow.execution.slot_lending import follow_threads, take_place
+from agentflow.execution.tracing.here import InContext, spans_here
+from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunner, captured_output
+from agentflow.executors.base import Call, CallOutcome, perform
+from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.objects import MemoryStore
+from agentflow.objects.base import StoreUnavailable
+from agentflow.objects.throttle import Throttle
+
+if TYPE_CHECKING:
+    from agentflow.locks import BlockingLock
+
+_log = logging.getLogger("agentflow")
+
+
+class WorkerRunner:
+    """What runs one life of a worker.
+
+    Parameters
+    ----------
+    runner : Runner
+        Runs the tasks' functions.
+    owned : bool
+        Whether the runner ends with the life; one that the user made does not.
+    bench : CallRunner
+        Turns orders into calls.
+    worker : str
+        Whose life.
+    done : callable
+        Takes attempts, each with its completion or what kept it from beginning; from any thread.
+    locks : ClusterLocks, optional
+        Where the locks are that tasks declare.
+    tell : callable, optional
+        Tells the worker which of its attempts wait for runs; from any thread.
+
+    Attributes
+    ----------
+    waits : dict
+        Attempts whose functions wait for runs, with these.
+    in_threads : bool
+        Whether its tasks run in a pool of threads that is not our own.
+    begun : set
+        Attempts that such a pool has begun, and not ended.
+    lends : bool
+        Whether others can have the place of what waits: only where the threads are our own.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        owned: bool,
+        bench: CallRunner,
+        *,
+        worker: NodeId,
+        done: Callable[[Sequence[tuple[AttemptId, Completion | LockHeld]]], None],
+        locks: ClusterLocks | None,
+        tell: Callable[[Wait], None] | None = None,
+    ) -> None:
+        self.runner = runner
+        self._done = done
+        self.owned = owned
+        self.orders: dict[AttemptId, Order] = {}
+        self.locked: dict[AttemptId, LockedWork] = {}
+        self._worker = worker
+        self._locks = locks
+        self._unwanted: set[AttemptId] = set()
+        self._storing: set[AttemptId] = set()
+        self._last: dict[int, Order] = {}
+        self._bench = bench
+        # A runner that may send calls elsewhere gets them whole, with every argument in its place. What is
+        # no call of the user's is then done here, by a thread: it concerns values that are here.
+        self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
+        self.waits: dict[AttemptId, list[RunId]] = {}
+        self._waits_lock = threading.Lock()
+        self._tell = tell
+        self.in_threads = getattr(runner, "in_threads", False)
+        self.begun: set[AttemptId] = set()
+        follow_threads()
+        self.lends = isinstance(runner, ThreadRunner) and tell is not None
+        self._spans: dict[AttemptId, Any] = {}
+        """The spans of attempts that were sent elsewhere."""
+        self._helper: Runner | None = None
+        self._batches: dict[AttemptId, BatchRun[Completion] | ProcessBatch] = {}
+        """What runs in our own threads and processes, by its first attempt."""
+        self._throttle = bench.objects.throttle if isinstance(bench.objects, MemoryStore) else Throttle()
+        self._shipper = Shipper(bench.objects) if isinstance(runner, ProcessRunner) else None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no function runs and no result is being stored, not even of an abandoned attempt."""
+        return not (self.orders or self._batches or self._storing)
+
+    def start(self, work: Order | Sequence[Order]) -> None:
+        """Start an order, or the orders of a batch; their ends are told to `done`."""
+        orders = (work,) if isinstance(work, Order) else work
+        first = orders[0]
+        self.orders.update({order.attempt: order for order in orders})
+        try:
+            if first.locks:
+                self._start_locked(first)
+            elif self._is_here:
+                self._start_here(orders)
+            elif self._shipper is not None and self._can_ship(orders):
+                self._start_in_process(orders, self._shipper)
+            else:
+                self._start_alone(first, orders[1:])
+        except Exception as error:
+            if not first.batch and not isinstance(error, StoreUnavailable):
+                self.orders.pop(first.attempt, None)
+                raise
+            self._fail(orders, error)
+
+    def _start_here(self, orders: Sequence[Order]) -> None:
+        """Run orders in a thread of our own."""
+        key, bench = orders[0].attempt, self._bench
+
+        def perform_one(order: Order, given: Given | None) -> CallOutcome:
+            call = functools.partial(self._perform, order, given)
+            return perform(call, bench.clock, captured_output.current())
+
+        def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
+            completion = bench.complete(order, outcome, keep=key not in self._unwanted)
+            return completion, completion.has_value
+
+        def ended(key: int, outcome: CallOutcome) -> None:
+            self._forget(key)
+            if outcome.error is None:
+                self._report(outcome.value)
+            else:
+                self._fail(orders, outcome.error)
+
+        batch = self._batches[key] = BatchRun(
+            orders, perform_one, finish, self._report, bench.max_result_bytes
+        )
+
+        def run() -> list[Completion]:
+            self._throttle.enter(key)
+            try:
+                return batch.run()
+            finally:
+                self._throttle.leave(key)
+
+        self.runner.start(key, run, ended)
+
+    def _can_ship(self, orders: Sequence[Order]) -> bool:
+        """Whether a process can run orders by itself; the span of a traced attempt is made here, around its call."""
+        first = orders[0]
+        return (len(orders) > 1 or self._bench.is_users(first)) and not self._bench.traceparent(first)
+
+    def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
+        assert isinstance(self.runner, ProcessRunner), "only that has a shipper"
+        key = orders[0].attempt
+        whole_call = functools.partial(self._call_of, held={})
+        batch = self._batches[key] = ProcessBatch(
+            orders, self._bench, shipper, worker=self._worker, whole_call=whole_call, report=self._report
+        )
+
+        def ended(key: int, outcome: CallOutcome) -> None:
+            self._forget(key)
+            batch.finish(key, outcome)
+
+        self.runner.start_prepared(key, batch.prepare, batch.receive, ended)
+
+    def _start_alone(self, order: Order, rest: Sequence[Order]) -> None:
+        """Give the runner an order's complete call, and return the rest of its batch."""
+        now = self._bench.clock()
+        if rest:
+            self._report(
+                [self._bench.complete(each, CallOutcome(None, GivenBack(), now, now)) for each in rest]
+            )
+        try:
+            self._runner_of(order).start(order.attempt, self._call_of(order, {}), self._finish)
+        except InputsLost as lost:
+            self._finish(order.attempt, CallOutcome(None, lost, now, now))
+
+    def _report(self, completions: Sequence[Completion]) -> None:
+        """Pass on the completions of attempts that nobody has taken back."""
+        orders = self.orders
+        ends = [(each.attempt, each) for each in completions if orders.pop(each.attempt, None) is not None]
+        if ends:
+            self._done(ends)
+
+    def _fail(self, orders: Sequence[Order], error: BaseException) -> None:
+        """End the unfinished orders of a slot with an error that is none of their functions'."""
+        now = self._bench.clock()
+        if len(orders) > 1:
+            error = BatchLost.of(orders, repr(error))
+        left = [each for each in orders if each.attempt in self.orders]
+        self._report([self._bench.complete(each, CallOutcome(None, error, now, now)) for each in left])
+
+    def _forget(self, key: AttemptId) -> None:
+        self._batches.pop(key, None)
+        self._unwanted.discard(key)
+
+    def _call_of(self, order: Order, held: Mapping[str, BlockingLock]) -> Call:
+        if self._is_here or not self._bench.is_users(order):
+            call: Call = functools.partial(self._perform, order)
+            return InTask(CurrentTask(order, self._worker, held), call) if held else call
+        call = self._bench.call_of(order, pickled=getattr(self.runner, "pickles", False))
+        if traceparent := self._bench.traceparent(order):
+            call = self._traced(order, call, traceparent)
+        if self.in_threads:
+            call = functools.partial(self._perform_there, order, call)
+        return InTask(CurrentTask(order, self._worker, held), call, self._bench.table(order).settings)
+
+    def _traced(self, order: Order, call: Call, traceparent: str) -> Call:
+        """Let the spans that a call begins elsewhere be children of its attempt's, which is made here."""
+        spans = spans_here()
+        if spans is not None:
+            span = self._spans[order.attempt] = spans.begin_attempt(
+                traceparent, CurrentTask(order, self._worker, {})
+            )
+            traceparent = spans.traceparent(span)
+        return InContext(call, traceparent)
+
+    def _finish(self, key: int, outcome: CallOutcome) -> None:
+        if key in self._spans:
+            spans_here().end(self._spans.pop(key), outcome.error)
+        keep = True
+        if self._unwanted and key in self._unwanted:
+            keep = False
+            self._unwanted.discard(key)
+        if self.in_threads:
+            self.begun.discard(key)
+        self._storing.add(key)
+        try:
+            # There is none if it was taken back while its locks' thread had its end to tell.
+            order = self.orders.pop(key, None)
+            completion = None if order is None else self._bench.complete(order, outcome, keep=keep)
+        finally:
+            self._storing.discard(key)
+        if completion is not None:
+            self._done([(key, completion)])
+
+    def _perform(self, order: Order, given: Given | None = None) -> Any:
+        self._last[threading.get_ident()] = order
+        take_place(self, order)
+        if not order.locks:
+            enter(order, self._worker)
+        return self._bench.perform(order, given)
+
+    def _perform_there(self, order: Order, call: Call) -> Any:
+        """Call, on a thread of somebody's pool, what knows nothing of where it runs."""
+        self.begun.add(order.attempt)
+        take_place(self, order)
+        return call()
+
+    # --- waiting for runs ---------------------------------------------------------------------------------
+
+    def lend(self, attempt: AttemptId, run: RunId) -> None:
+        """Let others have the place of an attempt that waits for a run: its thread gets a substitute."""
+        with self._waits_lock:
+            waits = self.waits.setdefault(attempt, [])
+            waits.append(run)
+            is_first = len(waits) == 1
+        if is_first and self.lends and (order := self.orders.get(attempt)) is not None:
+            assert self._tell is not None, "who lends can tell"
+            batch = self._batches.get(order.batch)
+            if isinstance(batch, BatchRun):
+                batch.cut()  # what it waits for may need the tasks behind it
+            self._throttle.leave(order.batch or attempt)
+            self.runner.replace(order.batch or attempt)
+            self._tell(Wait(attempt, run))
+
+    def is_of(self, home: object) -> bool:
+        """Whether this is a life of one of a cluster's workers."""
+        return getattr(home, "_bench", None) is self._bench
+
+    def take_back(self, attempt: AttemptId) -> None:
+        """Let an attempt go on, beside whoever has its place now."""
+        with self._waits_lock:
+            waits = self.waits[attempt]
+            waits.pop()
+            if waits:
+                return
+            del self.waits[attempt]
+        if self.lends and attempt in self.orders:
+            assert self._tell is not None, "who lends can tell"
+            self._tell(Wait(attempt))
+
+    # --- locks --------------------------------------------------------------------------------------------
+
+    def _start_locked(self, order: Order) -> None:
+        """Take the order's locks first: that may wait, so it is done beside the runner's slots."""
+        attempt = order.attempt
+        if self._locks is None:
+            raise InvalidConfig(f"{order.id!r} declares locks, and {self._worker} has no lock database")
+
+        def begin(held: Mapping[str, BlockingLock], ended: Callable[[CallOutcome], None]) -> None:
+            call = self._call_of(order, held)
+            self._runner_of(order).start(attempt, call, lambda key, outcome: ended(outcome))
+
+        def stop() -> None:
+            left = self._runner_of(order).replace(attempt)
+            if left is not None:
+                fact = "%r of %s lost its lock but still runs in %s, which cannot be stopped from outside"
+                _log.warning(
+                    fact, order.id, order.run, left, extra={"node": self._worker, "attempt": attempt}
+                )
+
+        def tell(outcome: CallOutcome | LockHeld) -> None:
+            if isinstance(outcome, CallOutcome):
+                self._finish(attempt, outcome)
+            else:
+                self.orders.pop(attempt, None)
+                self._done([(attempt, outcome)])
+
+        def gone() -> None:
+            self.locked.pop(attempt, None)
+
+        work = LockedWork(
+            self._locks,
+            self._worker,
+            order,
+            begin=begin,
+            stop=stop,
+            done=tell,
+            gone=gone,
+            clock=self._bench.clock,
+        )
+        self.locked[attempt] = work
+        work.start()
+
+    def _take_back(self, order: Order) -> bool:
+        """Whether an attempt had not begun, and now will not."""
+        attempt = order.attempt
+        locked = self.locked.get(attempt)
+        if not ((locked is not None and locked.take_back()) or self._runner_of(order).abandon(attempt)):
+            return False
+        self._forget(attempt)
+        self.orders.pop(attempt, None)
+        if locked is not None:
+            locked.withdraw()
+        return True
+
+    def _runner_of(self, order: Order) -> Runner:
+        if self._is_here or (order.batch or order.attempt) in self._batches or self._bench.is_users(order):
+            return self.runner
+        if self._helper is None:
+            name = f"{getattr(self.runner, 'name', 'runner')}/here"
+            self._helper = ThreadRunner(name, 1, clock=self._bench.clock, capture=0)
+        return self._helper
+
+    def abandon(self, attempt: AttemptId) -> str | None:
+        """Want an attempt no more; name what goes on with it all the same.
+
+        The plane gives its slot away at once, so a thread that cannot be stopped gets a substitute.
+        """
+        order = self.orders.get(attempt)
+        # It ends on a thread of its own, at any moment.
+        if order is None or self._take_back(order):
+            return None
+        key = order.batch or attempt
+        batch = self._batches.get(key)
+        if batch is None and key != attempt:  # its batch was taken back, or has just ended
+            self.orders.pop(attempt, None)
+            return None
+        self._unwanted.add(key)
+        if batch is not None and batch.cancel() != attempt:
+            self.orders.pop(attempt, None)
+            return None
+        self._throttle.leave(key)
+        return self._runner_of(order).replace(key)
+
+    def forsake(self) -> None:
+        """The worker has died: its locks are neither renewed nor given back."""
+        for work in list(self.locked.values()):
+            work.forsake()
+
+    def end(self, timeout_secs: float) -> list[str]:
+        """Take back what has not begun, end the runner, and name the work that still runs."""
+        for attempt, order in list(self.orders.items()):
+            self._unwanted.add(attempt)
+            self._take_back(order)
+        for batch in list(self._batches.values()):
+            batch.cancel()
+        left = self.runner.close(timeout_secs) if self.owned else []
+        if self._shipper is not None:
+            self._shipper.close()
+        if self._helper is not None:
+            left += self._helper.close(timeout_secs)
+        waiting = list(self.locked.values())
+        self.forsake()  # what still runs keeps its locks until they run out
+        for work in waiting:
+            work.join(timeout_secs + 1.0)
+        return [self._described(name) for name in left]
+
+    def _described(self, name: str) -> str:
+        idents = [each.ident for each in threading.enumerate() if each.name == name]
+        order = self._last.get(idents[0] or 0) if idents else None
+        return name if order is None else f"{order.id!r} of {order.run} (in thread {name})"

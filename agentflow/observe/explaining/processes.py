@@ -1,0 +1,87 @@
+"""What is wrong with the processes of a cluster and their machines: silence, full disks, too many open files."""
+
+from __future__ import annotations
+
+import errno
+from typing import Final
+
+from agentflow.ids import NodeId
+from agentflow.observe.explaining.findings import Finding, listed, stopped
+from agentflow.observe.explaining.situation import Situation
+
+__all__ = ["last_errors", "no_answer", "shortages", "silent_nodes"]
+
+LEAST_FREE_BYTES: Final = 256 << 10
+"""A disk with less free space counts as full: it cannot take the next few writes."""
+
+
+def shortages(situation: Situation) -> list[Finding]:
+    """Name the disks that are full or cannot be written to, and the processes that cannot open a file."""
+    machines = situation.machines
+    found = [_unwritable(folder, error) for folder, error in machines.unwritable.items()]
+    full = tuple(node for node, free in machines.free_bytes.items() if free < LEAST_FREE_BYTES)
+    if full and not any(each.cause == "disk_full" for each in found):
+        said = f"The disk of {listed(full)} is full. Make room there; masters then continue by themselves."
+        found.append(Finding("disk_full", said, {"nodes": full}))
+    if starved := tuple(machines.out_of_files):
+        said = (
+            f"Too many open files in {listed(starved)}: no file or connection can be opened there until others are "
+            "closed. Close what is not needed, or raise the limit (`ulimit -n`) before the process starts."
+        )
+        found.append(Finding("out_of_files", said, {"nodes": starved}))
+    return found
+
+
+def _unwritable(folder: str, error: OSError) -> Finding:
+    facts = {"folder": folder, "reason": error.strerror}
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        said = (
+            f"The disk of {folder} is full ({error.strerror}). Make room there; nodes that are up then "
+            "continue by themselves."
+        )
+        return Finding("disk_full", said, facts)
+    said = f"Cannot write in {folder} ({error.strerror}), so no value can be stored. Check that folder and its disk."
+    return Finding("unwritable", said, facts)
+
+
+def last_errors(situation: Situation) -> list[Finding]:
+    """Quote the errors with which processes have ended."""
+    return [
+        Finding(
+            "node_failed",
+            f"{node} ended with an error: {stopped(error.rstrip('.'))}",
+            {"node": node, "error": error},
+        )
+        for node, error in situation.machines.last_errors.items()
+    ]
+
+
+def silent_nodes(situation: Situation) -> list[Finding]:
+    """Name the nodes whose process exists and does not answer."""
+    return [no_answer(situation, node) for node in situation.machines.unanswered]
+
+
+def no_answer(situation: Situation, node: NodeId) -> Finding:
+    """Say that a node is silent rather than dead, and what can cause that."""
+    said = f"{node} does not answer, but is not known to have ended"
+    if node not in situation.deployment.worker_specs:
+        why = "its process is busy, stopped or unreachable, so its state could not be checked"
+        return Finding("no_answer", f"{said}: {why}.", {"node": node})
+    worker, limit = situation.plane.workers.get(node), situation.deployment.health.offline_after_secs
+    if worker is not None and not worker.alive:
+        fate = "The masters have given up its tasks, and it registers again when it answers"
+    else:
+        fate = f"After {limit:g} s of silence its tasks start again"
+    if situation.deployment.starts_nodes:
+        remedy = (
+            "Open the home with executor='processes', or with a longer "
+            "health=af.HealthCheckConfig(offline_after_secs=...)"
+        )
+    else:
+        remedy = "Start such a worker with `--executor processes`"
+    return Finding(
+        "no_answer",
+        f"{said}: a task may hold the interpreter lock (GIL) in one long call, or its process is stopped or "
+        f"overloaded. {fate}. {remedy} if its tasks make such calls.",
+        {"node": node, "offline_after_s": limit},
+    )

@@ -1,0 +1,277 @@
+"""Why a task that is ready does not run: which workers could take it, what is missing, and which tasks come first."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from agentflow.core.control.commands import TaskOptions
+from agentflow.core.control.placement import Waiting, WorkerState, demand_of
+from agentflow.core.control.plane import PATIENCE_SECS
+from agentflow.core.control.runs import RunState
+from agentflow.core.policy import AGEING_PER_SECOND, entry_score
+from agentflow.observe.explaining.findings import Finding, plural, some
+from agentflow.observe.explaining.nested_runs import keepers, slots_kept
+from agentflow.observe.explaining.situation import Situation
+
+__all__ = ["lock_held", "why_ready"]
+
+
+def why_ready(situation: Situation, run: RunState, task: int, *, placed: bool = True) -> Finding:
+    """Say what keeps a ready task from running; with `placed`, also its place in the queue."""
+    plane = situation.plane
+    name, options = run.ids[task], run.option(task)
+    waited_s = max(0.0, situation.now - run.ready_at[task])
+    facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
+    if options.locks and not plane.gate.is_open(options.locks, plane.at):
+        return lock_held(situation, run, task, f"{name!r} has waited {waited_s:.1f} s")
+    waited = f"{name!r} has waited {waited_s:.1f} s for a worker"
+    workers = [worker for worker in plane.workers.values() if worker.alive]
+    if not workers:
+        said = f"{waited}: none is registered and alive. {_adding(situation)} adds one."
+        return Finding("no_worker", said, facts)
+    in_group = [worker for worker in workers if options.group in (None, worker.group)]
+    if not in_group:
+        groups = tuple(sorted({worker.group for worker in workers}))
+        return Finding(
+            "no_group",
+            f"{waited}: no worker of group {options.group!r} is alive (existing groups: {', '.join(groups)}). "
+            f"{_adding(situation, TaskOptions(group=options.group))} adds one.",
+            {**facts, "group": options.group, "groups": groups},
+        )
+    fitting = [worker for worker in in_group if worker.meets(demand_of(options))]
+    if not fitting:
+        return _lacking(situation, waited, facts, in_group, options)
+    if all(worker.draining for worker in fitting):
+        names = tuple(sorted(worker.id for worker in fitting))
+        return Finding(
+            "draining",
+            f"{waited}: every worker that could take it is draining ({some(names)}). {_adding(situation)} adds one.",
+            {**facts, "workers": names},
+        )
+    return _occupied(
+        situation, run, task, waited, facts, [each for each in fitting if not each.draining], placed
+    )
+
+
+def lock_held(situation: Situation, run: RunState, task: int, waits: str) -> Finding:
+    """Say who holds the lock that a task waits for, and until when."""
+    plane, locks = situation.plane, run.option(task).locks
+    waits += f" for {'its locks' if len(locks) > 1 else 'the lock'} {some(locks)}"
+    facts: dict[str, Any] = {"task": run.ids[task], "locks": locks}
+    lease = next((situation.leases[key] for key in locks if key in situation.leases), None)
+    until = ""
+    if lease is not None:
+        facts |= {"owner": lease.owner, "token": lease.token, "expires_at": lease.expires_at}
+        until = (
+            f" Its lease ends at {lease.expires_at:%H:%M:%S} UTC, in {max(0.0, lease.remaining_s):.1f} s, unless "
+            "it is renewed."
+        )
+    for key in locks:
+        live = plane.live.get(plane.gate.wanted.get(key, -1))
+        if live is not None and (live.run is not run or live.task != task):
+            other = live.run.ids[live.task]
+            whose = "" if live.run is run else f" of {live.run.id}"
+            facts |= {"holder": other, "worker": live.worker.id}
+            return Finding(
+                "lock", f"{waits}, which {other!r}{whose} holds on {live.worker.id}.{until}", facts
+            )
+    held = plane.gate.held_up.get(locks)
+    if held is None:
+        return Finding("lock_asked", f"{waits}: its worker is asking for it.", facts)
+    said = f"{waits}: {held.reason}, for {max(0.0, situation.now - held.since):.1f} s now.{until}"
+    return Finding("lock", said, {**facts, "reason": held.reason})
+
+
+_PLAIN = TaskOptions()
+
+
+# --- no worker can take it --------------------------------------------------------------------------------------
+
+
+def _lacking(
+    situation: Situation, waited: str, facts: dict[str, Any], workers: list[WorkerState], options: TaskOptions
+) -> Finding:
+    """Say what no worker offers, and which worker comes closest."""
+    missing: dict[str, Any] = {}
+    wants = []
+    for resource, amount in options.resources:
+        most = max(worker.total.get(resource, 0.0) for worker in workers)
+        if most < amount:
+            has = f"the most any worker has is {most:g}" if most else "no worker has any"
+            wants.append(f"{resource}={amount:g} ({has})")
+            missing[resource] = amount
+    for attribute, value in options.requires:
+        if not any(worker.attributes.get(attribute) == value for worker in workers):
+            offered = sorted(
+                {repr(worker.attributes[attribute]) for worker in workers if attribute in worker.attributes}
+            )
+            wants.append(
+                f"{attribute}={value!r} ({'workers have ' + ', '.join(offered) if offered else 'no worker has this attribute'})"
+            )
+            missing[attribute] = value
+    closest = min(workers, key=lambda worker: (*_distance(worker, options), worker.id))
+    lacks = _short_of(closest, options)
+    what = ", ".join(wants) or "no single worker has all of it"
+    near = f" {closest.id} comes closest but lacks {' and '.join(lacks)}." if len(lacks) != len(wants) else ""
+    return Finding(
+        "lacking",
+        f"{waited}: no worker offers what it asks for: {what}.{near} {_adding(situation, options)} adds one that fits.",
+        {**facts, "missing": missing, "closest": closest.id, "closest_lacks": lacks},
+    )
+
+
+def _short_of(worker: WorkerState, options: TaskOptions) -> tuple[str, ...]:
+    """Return what a worker lacks for a task."""
+    short = [
+        f"{name}={amount:g}" for name, amount in options.resources if worker.total.get(name, 0.0) < amount
+    ]
+    return (
+        *short,
+        *(f"{name}={value!r}" for name, value in options.requires if worker.attributes.get(name) != value),
+    )
+
+
+def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
+    """Measure how far a worker is from fitting: the number of things that it lacks, then the share of the amounts."""
+    shares = (
+        max(0.0, 1 - worker.total.get(name, 0.0) / amount) for name, amount in options.resources if amount
+    )
+    return len(_short_of(worker, options)), sum(shares)
+
+
+def _adding(situation: Situation, options: TaskOptions = _PLAIN) -> str:
+    """Write the call that adds a worker which can take the task; on several machines, the command."""
+    if not situation.deployment.starts_nodes:
+        group = "" if options.group is None else f" --group {options.group}"
+        return f"`agentflow worker ...{group}` on another machine"
+    wanted = dict(options.resources)
+    given = [] if options.group is None else [repr(options.group)]
+    if "cpu" in wanted:
+        given.append(f"cpu_cores={wanted.pop('cpu'):g}")
+    if "gpu" in wanted:
+        given.append(f"gpu_count={-int(-wanted.pop('gpu') // 1)}")
+    if wanted:
+        given.append(f"resources={wanted!r}")
+    if options.requires:
+        given.append(f"attributes={dict(options.requires)!r}")
+    return f"cluster.add_worker({', '.join(given)})"
+
+
+# --- a worker could take it -------------------------------------------------------------------------------------
+
+
+def _occupied(
+    situation: Situation,
+    run: RunState,
+    task: int,
+    waited: str,
+    facts: dict[str, Any],
+    able: list[WorkerState],
+    placed: bool,
+) -> Finding:
+    """Say what is busy on the workers that could take the task."""
+    demand = demand_of(run.option(task), run.level)
+    facts |= {"workers": tuple(worker.id for worker in able)}
+    place = ""
+    if placed:
+        ahead = _ahead(situation, run, task)
+        facts |= {"place": ahead + 1, "queue": sum(situation.plane.queue.depth)}
+        tasks = "no task is" if not ahead else "1 task is" if ahead == 1 else f"{ahead} tasks are"
+        place = f"; {tasks} served before it (place {ahead + 1} of {facts['queue']} in the queue)"
+    with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
+    probe = situation.plane.probe
+    reserved = None if probe is None else situation.plane.kept_for(probe)
+    if probe is not None and with_slot == [reserved]:
+        suspect = probe.run.ids[probe.task]
+        return Finding(
+            "kept",
+            f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is tried alone because workers died while "
+            f"they ran it{place}. {_adding(situation)} adds slots.",
+            {**facts, "kept_for": suspect},
+        )
+    with_slot = [worker for worker in with_slot if worker is not reserved]
+    if not with_slot:
+        kept = keepers(situation, able)
+        if kept:
+            return slots_kept(situation, kept, waited)
+        # The masters count on a worker until they have missed it; people can see that it is down.
+        able = [worker for worker in able if situation.state(worker.id) == "up"] or able
+        slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
+        waits = f" ({plural(lent, 'task')} there waiting for other runs)" if lent else ""
+        busy = (
+            "the only slot that could take it is busy"
+            if slots == 1
+            else f"all {slots} slots of {able[0].id}, the only worker that could take it, are busy"
+            if len(able) == 1
+            else f"all {slots} slots of the {len(able)} workers that could take it are busy"
+        )
+        first = " Tasks with a higher priority= go first." if facts.get("place", 1) > 1 else ""
+        return Finding(
+            "full",
+            f"{waited}: {busy}{waits}{place}. {_adding(situation)} adds slots.{first}",
+            {**facts, "slots": slots},
+        )
+    if not any(worker.has_room(demand) for worker in with_slot):
+        return _in_use(situation, waited, place, facts, with_slot, demand[1])
+    larger = _larger(situation, run, task, {name for name, _ in demand[1]})
+    if larger:
+        return Finding(
+            "reserved",
+            f"{waited}: what it asks for is reserved for {larger!r}, which asks for more and has waited longer{place}.",
+            {**facts, "reserved_for": larger},
+        )
+    return Finding("next", f"{waited}: one is free, and the task is about to start there{place}.", facts)
+
+
+def _ahead(situation: Situation, run: RunState, task: int) -> int:
+    """Count the waiting tasks that are served before this one."""
+    ranks = {}
+    for entry, priority, retries in situation.plane.queue.waiting():
+        score = entry_score(priority, retries) - AGEING_PER_SECOND * entry.at
+        ranks[entry.run.id, entry.task] = (-score, -entry.rank, entry.order)
+    mine = ranks.get((run.id, task))
+    return 0 if mine is None else sum(rank < mine for rank in ranks.values())
+
+
+def _in_use(
+    situation: Situation,
+    waited: str,
+    place: str,
+    facts: dict[str, Any],
+    workers: list[WorkerState],
+    resources: tuple[tuple[str, float], ...],
+) -> Finding:
+    closest = min(workers, key=lambda worker: (len(worker.short_of(resources)), worker.id))
+    name, amount = closest.short_of(resources)[0]
+    holders = []
+    for attempt in closest.running:
+        live = situation.plane.live[attempt]
+        if name in dict(live.run.option(live.task).resources):
+            holders.append(live.run.ids[live.task])
+    free = round(closest.free[name], 6)
+    return Finding(
+        "in_use",
+        f"{waited}: it asks for {name}={amount:g}, and {closest.id}, which comes closest, has {free:g} of "
+        f"{closest.total[name]:g} free; {some(holders)} {'has' if len(holders) == 1 else 'have'} the rest{place}.",
+        {**facts, "resource": name, "free": free, "closest": closest.id, "holders": tuple(holders)},
+    )
+
+
+def _larger(situation: Situation, run: RunState, task: int, names: set[str]) -> str:
+    """Name a task that asks for more of the same resources and has waited so long that they are reserved for it."""
+    plane, mine = situation.plane, dict(run.option(task).resources)
+    able = [worker for worker in plane.workers.values() if worker.alive and not worker.draining]
+
+    def is_kept_for(entry: Waiting) -> bool:
+        options = entry.run.option(entry.task)
+        wants = dict(options.resources)
+        return (
+            bool(names & set(wants))
+            and entry.at + PATIENCE_SECS <= plane.at
+            and any(wants[name] > mine.get(name, 0.0) for name in wants)
+            and any(worker.meets(demand_of(options)) for worker in able)
+        )
+
+    found = [entry for entry, _, _ in plane.queue.waiting() if is_kept_for(entry)]
+    first = min(found, key=lambda entry: (entry.at, entry.order), default=None)
+    return "" if first is None else first.run.ids[first.task]

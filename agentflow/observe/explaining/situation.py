@@ -1,0 +1,161 @@
+"""`Situation`: the state of the cluster that explanations are read from, taken between two turns of its loop."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from agentflow.core.control.plane import Plane
+from agentflow.core.nodes.standing import Objection
+from agentflow.core.raft.events import Role, RoleChanged
+from agentflow.deploy.deployment import Deployment
+from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.observe.tables.elections import Reign, reigns_of
+
+if TYPE_CHECKING:
+    from agentflow.locks import LockInfo
+
+__all__ = ["Machines", "Situation"]
+
+_STIRS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
+"""Changes to nodes and the network; after one of them, elections have a new chance."""
+
+LOOK_BACK = 20_000
+"""A change of leader is searched for in this many of the newest events."""
+
+
+class Machines(msgspec.Struct, frozen=True):
+    """What a client found out about the processes of a cluster and their machines.
+
+    Attributes
+    ----------
+    unanswered : collection of str
+        Nodes whose process exists, and which do not answer this client.
+    unreached : collection of str
+        Workers that should be listening, and to which this client has no connection.
+    out_of_files : collection of str
+        Processes that have reached the limit of open files.
+    free_bytes : mapping
+        The free space on the disks of the masters that reported it.
+    unwritable : mapping
+        Folders of a home in which a test file could not be written, each with the error.
+    last_errors : mapping
+        Nodes of a home that are down, each with the error at the end of its log.
+    """
+
+    unanswered: Collection[NodeId] = ()
+    unreached: Collection[NodeId] = ()
+    out_of_files: Collection[str] = ()
+    free_bytes: Mapping[NodeId, int] = {}
+    unwritable: Mapping[str, OSError] = {}
+    last_errors: Mapping[NodeId, str] = {}
+
+
+class Situation(msgspec.Struct, frozen=True):
+    """The state of a cluster at one moment.
+
+    Attributes
+    ----------
+    deployment : Deployment
+        The nodes.
+    plane : Plane
+        The control plane to read from.
+    now, speed : float
+        Seconds since the start, and how many of them pass in a real second.
+    closed : str
+        Why the cluster does nothing any more; empty while it is open.
+    threads : collection of str
+        Workers whose tasks run in threads of this process.
+    asking : collection of int
+        Attempts that wait for their locks.
+    overdue : mapping
+        Attempts that were given up and still run, each with a description.
+    troubles : mapping
+        Workers whose executors cannot work, each with the reason.
+    queued : collection of int
+        Attempts that an executor has not begun yet, where that is known.
+    waits : mapping
+        Attempts whose functions wait for runs: the run, and whether the slot is lent out meanwhile.
+    leases : mapping
+        The locks that the explained task needs, and who holds them.
+    expiring : mapping
+        The nodes whose certificates expire soon, each with the Unix time of that.
+    objections : mapping
+        The nodes that take no part because of their history, disk or place for values.
+    machines : Machines
+        The state of nodes that are processes.
+    checked, unchecked : tuple of str
+        What was found in order besides the nodes, and what the cluster depends on that was not examined.
+    """
+
+    deployment: Deployment
+    plane: Plane
+    now: float
+    speed: float = 1.0
+    closed: str = ""
+    threads: Collection[NodeId] = ()
+    asking: Collection[AttemptId] = ()
+    overdue: Mapping[AttemptId, str] = {}
+    troubles: Mapping[NodeId, str] = {}
+    queued: Collection[AttemptId] = ()
+    waits: Mapping[AttemptId, tuple[RunId, bool]] = {}
+    leases: Mapping[str, LockInfo] = {}
+    expiring: Mapping[NodeId, float] = {}
+    objections: Mapping[NodeId, Objection] = {}
+    machines: Machines = Machines()
+    checked: tuple[str, ...] = ()
+    unchecked: tuple[str, ...] = ()
+
+    def state(self, node_id: NodeId) -> str:
+        """Return a node's state; `removed` if there is no such node."""
+        host = self.deployment.host
+        return host.state(node_id) if node_id in host.nodes else "removed"
+
+    def way_back(self, node_id: NodeId) -> str:
+        """Write what starts a node again."""
+        if self.deployment.starts_nodes:
+            return f"cluster.restart({node_id!r})"
+        kind = "master" if node_id in self.deployment.master_ids else "worker"
+        return f"`agentflow {kind} {node_id} ...` on its machine"
+
+    def is_cut(self, one: NodeId, other: NodeId) -> bool:
+        """Whether the network is cut between two nodes, in one direction at least."""
+        blocked = self.deployment.host.network.blocked
+        return bool(blocked(one, other) or blocked(other, one))
+
+    def leaderless(self) -> float:
+        """Return for how many seconds there has been no leader while no node or wire was changed."""
+        trace, ended, oldest = self.deployment.trace, dict[NodeId, float](), self.now
+        for record in reversed(trace.since(max(0, trace.next - LOOK_BACK))):
+            oldest, fact = record.time, record.payload
+            if record.kind in _STIRS:
+                return self.now - oldest
+            if fact.__class__ is RoleChanged and fact.role is Role.LEADER:
+                return self.now - ended.get(record.node, self.now)
+            if fact.__class__ is RoleChanged:
+                ended[record.node] = record.time
+        return self.now - oldest
+
+    def silence(self, worker_id: NodeId) -> float | None:
+        """Return the seconds since the leader last heard from a worker; None if it never did."""
+        leader = self.deployment.leader()
+        machine = None if leader is None else self.deployment.master(leader)
+        heard = None if machine is None or machine.lead is None else machine.lead.heard.get(worker_id)
+        return None if heard is None else max(0.0, self.now - heard)
+
+    def follower(self) -> NodeId | None:
+        """Name the follower whose tables are read while there is no leader; None if there is one, or no master is up."""
+        if self.closed or self.deployment.leader() is not None:
+            return None
+        machines = map(self.deployment.master, self.deployment.master_ids)
+        return next((each.id for each in machines if each is not None and each.plane is self.plane), None)
+
+    def change_of_leader(self) -> tuple[Reign, Reign] | None:
+        """Return the previous reign and the present one; None without a leader, or if the change is too long ago."""
+        trace = self.deployment.trace
+        reigns = reigns_of(trace.since(max(0, trace.next - LOOK_BACK)))
+        if len(reigns) < 2 or reigns[-1].leader != self.deployment.leader():
+            return None
+        return reigns[-2], reigns[-1]

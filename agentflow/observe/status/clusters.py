@@ -1,0 +1,203 @@
+"""Reads a cluster's status."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import msgspec
+
+from agentflow.core.nodes.leadership import QueueSample
+from agentflow.core.raft.events import Role
+from agentflow.core.record import Record
+from agentflow.ids import in_order
+from agentflow.observe.status.milestones import milestones
+from agentflow.observe.status.statuses import (
+    ClusterStatus,
+    MasterStatus,
+    QueuePoint,
+    RunBrief,
+    WorkerStatus,
+)
+from agentflow.observe.tables.elections import candidacies, reigns_of
+from agentflow.observe.tables.rows import standing_of
+
+if TYPE_CHECKING:
+    from agentflow.cluster.facade import Facade
+
+_T = TypeVar("_T")
+
+LOG_TAIL: Final = 12
+"""How many of the last entries in a master's log a picture shows."""
+
+PATIENCE_SECS: Final = 1.0
+"""How long a display waits for the loop before it shows the last known status."""
+
+_last: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
+
+
+def cluster_status(cluster: Facade) -> ClusterStatus:
+    """Read a cluster in one turn of its loop."""
+    parts = cluster.read(lambda: parts_of(cluster))
+    records = list(cluster.records())  # the trace may be read from any thread, so the loop need not wait
+    return ClusterStatus(
+        title=getattr(cluster, "name", None) or type(cluster).__name__,
+        closed=cluster.closed,
+        reigns=tuple(reigns_of(records)),
+        stands=tuple(candidacies(records)),
+        queue=tuple(queue_of(records)),
+        milestones=tuple(milestones(records, parts["now"], cluster.closed)),
+        **parts,
+    )
+
+
+def published(cluster: Facade, patience: float = PATIENCE_SECS) -> ClusterStatus:
+    """Return the cluster's status, or the last known one if its loop does not answer in time.
+
+    Displays use this: a blocked loop must not keep a notebook cell from ending.
+    """
+    if cluster.moves_time or cluster.closed:
+        status: ClusterStatus | None = cluster_status(cluster)
+    else:
+        status = within(patience, lambda: cluster_status(cluster))
+    if status is None:
+        last = _last.get(cluster) or ClusterStatus(title=type(cluster).__name__, now=0.0)
+        return msgspec.structs.replace(last, stale=True)
+    _last[cluster] = status
+    return status
+
+
+def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
+    """Call `fn` in a thread and return its result; None if it has not ended in time."""
+    found: list[_T] = []
+    errors: list[Exception] = []
+
+    def look() -> None:
+        try:
+            found.append(fn())
+        except Exception as error:
+            errors.append(error)
+
+    reader = threading.Thread(target=look, name="agentflow-status", daemon=True)
+    reader.start()
+    reader.join(seconds)
+    if errors:
+        raise errors[0]
+    return found[0] if found else None
+
+
+def parts_of(cluster: Facade) -> dict[str, Any]:
+    """Read the parts of a status that must belong to the same moment."""
+    deployment, now, plane = cluster._deployment, cluster.now, cluster.plane()
+    hosted = deployment.host.nodes
+    state_of = {} if cluster.closed else {node: deployment.host.state(node) for node in hosted}
+    masters = tuple(
+        _master(node_id, machine, "down" if machine is None else state_of.get(node_id, "up"), now)
+        for node_id, machine in cluster.masters_up().items()
+    )
+    ages = cluster.heartbeat_ages()
+    registered = [
+        _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"))
+        for worker in plane.workers.values()
+    ]
+    # Without a master that is up, it is not known which workers had registered.
+    word = "STARTING" if any(master.state != "down" for master in masters) else "UNKNOWN"
+    unknown = [
+        WorkerStatus(name, spec.group, "DOWN" if state_of.get(name) == "down" else word, 0, spec.max_tasks)
+        for name, spec in deployment.worker_specs.items()
+        if name not in plane.workers
+    ]
+    workers = tuple(sorted([*registered, *unknown], key=lambda each: in_order(each.id)))
+    names = [master.id for master in masters]
+    blocked = deployment.host.network.blocked
+    cuts = tuple(
+        (a, b) for i, a in enumerate(names) for b in names[i + 1 :] if blocked(a, b) or blocked(b, a)
+    )
+    _, low, medium, high, urgent = plane.queue.depth
+    oldest = plane.queue.oldest()
+    waiting = QueuePoint(now, low, medium, high, urgent, now - oldest if oldest <= now else None)
+    runs = tuple(
+        RunBrief(run.id, run.name, tuple(run.counts), run.submitted_at, _end(run.finished_at), run.origin)
+        for run in plane.runs.values()
+    )
+    leading = [m for m in masters if m.role == "leader" and m.state == "up"]
+    leader = max(leading, key=lambda m: m.term).id if leading else None
+    return {
+        "now": now,
+        "leader": leader,
+        "masters": masters,
+        "workers": workers,
+        "cuts": cuts,
+        "waiting": waiting,
+        "runs": runs,
+        "alerts": _alerts(cluster),
+    }
+
+
+def _alerts(cluster: Facade) -> tuple[str, ...]:
+    """Say what is wrong, the most important first."""
+    if cluster.closed:
+        return ()
+    found = tuple(each.said for each in cluster.diagnose().findings if each.cause != "well")
+    is_cut = not cluster.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
+    if is_cut and not any("heal()" in each for each in found):
+        return (*found, "The network is cut; cluster.heal() reconnects it.")
+    return found
+
+
+def _end(instant: float) -> float | None:
+    return None if instant < 0 else instant
+
+
+def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
+    if machine is None:
+        return MasterStatus(node_id, state)
+    raft = machine.raft
+    first = max(raft.log.first, raft.last_index - LOG_TAIL + 1)
+    tail = tuple((i, raft.log.term(i) or 0) for i in range(first, raft.last_index + 1))
+    votes = tuple(voter for voter, granted in raft.tracker.votes.items() if granted)
+    timeout = raft.election_timeout
+    fuse = (now - raft.election_base) / timeout if 0 < timeout < float("inf") else 0.0
+    return MasterStatus(
+        node_id,
+        state,
+        str(raft.role),
+        raft.term,
+        raft.leader,
+        raft.commit,
+        raft.applied,
+        raft.last_index,
+        tail,
+        votes if raft.role in (Role.CANDIDATE, Role.PRE_CANDIDATE) else (),
+        min(1.0, max(0.0, fuse)),
+    )
+
+
+def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
+    # The masters call a worker offline that they do not hear; the host knows that it is down.
+    status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker)
+    running = worker.active
+    return WorkerStatus(
+        worker.id, worker.group, status, running, worker.slots, worker.load, age, worker.reason or ""
+    )
+
+
+# --- what the trace tells ------------------------------------------------------------------------------------
+
+
+def queue_of(records: Iterable[Record]) -> list[QueuePoint]:
+    """Return the samples of the queue that leaders took."""
+    return [
+        QueuePoint(
+            record.time,
+            sample.low,
+            sample.medium,
+            sample.high,
+            sample.urgent,
+            None if sample.oldest_at is None else record.time - sample.oldest_at,
+        )
+        for record in records
+        if isinstance(sample := record.payload, QueueSample)
+    ]

@@ -1,0 +1,172 @@
+"""What each master was and held from instant to instant, and what happened, sentence by sentence.
+
+Law: read from the trace alone. A stretch begins with what earlier records tell, so it may lie anywhere in a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from agentflow.check.raft_view import RaftView
+from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged, VoteCounted
+from agentflow.core.record import Record
+from agentflow.ids import Index, NodeId, Term
+from agentflow.observe.status.headline import cuts_told
+from agentflow.observe.status.message_labels import saying
+from agentflow.observe.status.milestones import WORDS, sentence, went
+from agentflow.observe.status.spacetime import SpaceTime
+from agentflow.observe.status.statuses import MasterStatus
+
+_STATES = {"crash": "down", "stop": "down", "pause": "paused", "resume": "up", "restart": "up", "start": "up"}
+
+
+class Phase(msgspec.Struct, frozen=True):
+    """A time during which a master looked like this."""
+
+    start: float
+    end: float
+    master: MasterStatus
+
+
+class Held(msgspec.Struct, frozen=True):
+    """A time during which a master had an entry, and knew it to be committed or not."""
+
+    start: float
+    end: float
+    master: NodeId
+    index: Index
+    term: Term
+    committed: bool
+
+
+class Course(msgspec.Struct, frozen=True):
+    """A stretch of a run as a film shows it; `lines` are instants with what happened then."""
+
+    phases: tuple[Phase, ...]
+    held: tuple[Held, ...]
+    lines: tuple[tuple[float, str], ...]
+
+
+def course(records: Iterable[Record], story: SpaceTime) -> Course:
+    """Follow the masters through the time of a story.
+
+    Examples
+    --------
+    >>> course([Record(0, 1.0, "a", "crash", type="kill")], SpaceTime("", 0.0, 2.0)).lines
+    ((1.0, 'a was killed'),)
+    """
+    kept = [record for record in records if record.time <= story.end]
+    lines = [*_spoken(kept, story.start), *cuts_told(story)]
+    return Course(
+        phases=tuple(each for each in _phases(kept, story.end) if each.end > max(story.start, each.start)),
+        held=tuple(each for each in _held(kept, story.end) if each.end > max(story.start, each.start)),
+        lines=tuple(sorted((each for each in lines if each[0] >= story.start), key=lambda each: each[0])),
+    )
+
+
+def _phases(records: Iterable[Record], end: float) -> list[Phase]:
+    found: list[Phase] = []
+    now: dict[NodeId, tuple[float, MasterStatus]] = {}
+
+    def become(node: NodeId, time: float, status: MasterStatus) -> None:
+        since, before = now.get(node, (time, status))
+        if status == before and node in now:
+            return
+        if time > since:
+            found.append(Phase(since, time, before))
+        now[node] = (time, status)
+
+    for record in records:
+        node, fact = record.node, record.payload
+        _, status = now.get(node, (0.0, MasterStatus(node)))
+        if isinstance(fact, RoleChanged):
+            status = MasterStatus(node, "up", str(fact.role), fact.term)
+            become(node, record.time, status)
+        elif isinstance(fact, VoteCounted) and fact.granted and node in now:
+            votes = (*status.votes, fact.voter) if fact.voter not in status.votes else status.votes
+            become(node, record.time, msgspec.structs.replace(status, votes=votes))
+        elif record.kind in _STATES and node in now:
+            become(node, record.time, msgspec.structs.replace(status, state=_STATES[record.kind], votes=()))
+    return [*found, *(Phase(since, end, status) for since, status in now.values() if since <= end)]
+
+
+def _held(records: Iterable[Record], end: float) -> list[Held]:
+    view = RaftView()
+    found: list[Held] = []
+    now: dict[NodeId, dict[Index, tuple[float, Term, bool]]] = {}
+    known: dict[NodeId, tuple[Index, Index]] = {}
+    """Up to where each log went, and was committed, when it was last looked at."""
+    for record in records:
+        view.begin(record)
+        fact = view.update(record)
+        view.conclude(fact, record)
+        if fact not in ("persist", "commit", "start", "snapshot"):
+            continue
+        node, mine = view.node(record.node), now.setdefault(record.node, {})
+        last, committed = known.get(record.node, (0, 0))
+        first = committed + 1
+        if fact == "persist":
+            first = min((entry.index for entry in record.payload.entries), default=last + 1)
+        elif fact != "commit":
+            first = 1
+        for index in range(first, max(node.log.last, last) + 1):
+            term = node.log.term(index) if node.log.base < index <= node.log.last else None
+            before = mine.get(index)
+            after = None if term is None else (term, index <= node.commit)
+            if before is not None and before[1:] != after:
+                found.append(Held(before[0], record.time, record.node, index, *before[1:]))
+                del mine[index]
+            if after is not None and index not in mine:
+                mine[index] = (record.time, *after)
+        known[record.node] = (node.log.last, node.commit)
+    for name, entries in now.items():
+        found += [Held(since, end, name, i, term, done) for i, (since, term, done) in entries.items()]
+    return found
+
+
+def _spoken(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
+    """What the nodes did, in the words of a commentator."""
+    found: list[tuple[float, str]] = []
+    votes: dict[NodeId, str] = {}
+    roles: dict[NodeId, Role] = {}
+    asked: set[str] = set()
+    for record in records:
+        node, fact, said = record.node, record.payload, ""
+        if isinstance(fact, VoteCounted) and fact.granted:
+            votes[node] = f"{fact.votes} of {fact.voters} votes"
+        elif isinstance(fact, RoleChanged):
+            said = _role(node, fact, roles.get(node), votes.get(node, ""))
+            roles[node] = fact.role
+        elif record.kind in WORDS:
+            said = sentence(node, went(record))
+            if record.kind != "resume":
+                roles.pop(node, None)
+        elif isinstance(fact, CommitAdvanced) and roles.get(node) is Role.LEADER:
+            said = f"entry {fact.index} is committed: a majority has it"
+        elif record.time < start:
+            continue
+        elif record.kind == "send" and (words := saying(record)).family == "client" and words.label:
+            said = (
+                f"{record.source} {'answers' if words.answer else 'asks'} {record.destination}: {words.label}"
+            )
+            if said in asked:
+                continue
+            asked.add(said)
+        if said and record.time >= start:
+            found.append((record.time, said))
+    return found
+
+
+def _role(node: NodeId, fact: RoleChanged, before: Role | None, votes: str) -> str:
+    if fact.role is Role.PRE_CANDIDATE:
+        why = "hears no leader" if fact.cause == "timeout" else "wants to lead"
+        return f"{node} {why} and asks for pre-votes"
+    if fact.role is Role.CANDIDATE:
+        return f"{node} stands for term {fact.term}"
+    if fact.role is Role.LEADER:
+        return f"{node} leads term {fact.term}" + (f", with {votes}" if votes else "")
+    if before is Role.LEADER:
+        return f"{node} no longer leads"
+    return f"{node} gives up" if before is Role.CANDIDATE else ""

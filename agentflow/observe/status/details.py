@@ -1,0 +1,249 @@
+"""The statuses of single parts: a queue, agents' mailboxes, locks, a worker registry, a Raft node.
+
+Law: as in `agentflow.observe.status`, a status is plain data that is read once.
+"""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.core.agents.messages import AgentMessage
+from agentflow.core.policy import AGEING_PER_SECOND, entry_score
+from agentflow.core.scheduling import WorkerRegistry
+from agentflow.core.scheduling.queue import TaskQueue
+from agentflow.errors import AgentflowError
+from agentflow.observe.status import MasterStatus, QueuePoint, WorkerStatus, within
+
+HISTORY: Final = 8
+"""How many of its last messages an agent's card lists."""
+
+
+class WaitingStatus(msgspec.Struct, frozen=True):
+    """The tasks that wait in a queue, each as (priority, score, seconds waited), and some counts."""
+
+    title: str
+    tasks: tuple[tuple[int, float, float], ...] = ()
+    first: tuple[str, ...] = ()
+    delayed: int = 0
+    dead: int = 0
+
+    @property
+    def depths(self) -> QueuePoint:
+        """The number of waiting tasks, by priority."""
+        counts = [0] * 5
+        for priority, _, _ in self.tasks:
+            counts[priority] += 1
+        oldest = max((waited for _, _, waited in self.tasks), default=None)
+        return QueuePoint(0.0, counts[1], counts[2], counts[3], counts[4], oldest)
+
+
+class MailStatus(msgspec.Struct, frozen=True):
+    """One agent; `last` lists its last messages as (direction, type, other agent, content)."""
+
+    id: str
+    state: str = "up"
+    waiting: int = 0
+    capacity: int = 1
+    sent: int = 0
+    received: int = 0
+    handled: int = 0
+    failed: int = 0
+    pending: int = 0
+    dead: tuple[tuple[str, int], ...] = ()
+    topics: tuple[str, ...] = ()
+    last: tuple[tuple[str, str, str, str], ...] = ()
+
+
+class LeaseStatus(msgspec.Struct, frozen=True):
+    """One lock; `left_s` of its `ttl_s` seconds are left, 0 if it has expired."""
+
+    key: str
+    owner: str
+    token: int
+    ttl_s: float
+    left_s: float
+    note: str = ""
+
+
+# --- queues --------------------------------------------------------------------------------------------------
+
+
+def waiting_in_cluster(cluster: Any) -> WaitingStatus:
+    """Read the tasks that wait in the cluster's queue."""
+
+    def look() -> tuple[float, list[tuple[int, int, float]]]:
+        entries = [
+            (priority, retries, entry.at) for entry, priority, retries in cluster.plane().queue.waiting()
+        ]
+        return cluster.now, entries
+
+    now, entries = cluster.read(look)
+    return WaitingStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(entries, now))
+
+
+def waiting_in_queue(queue: TaskQueue) -> WaitingStatus:
+    """Read the tasks that wait in a queue of the user's own."""
+    stats = queue.stats()  # first, because it moves delayed tasks that are due into the queue
+    entries = [(int(e.priority), e.retries, e.at) for e in list(queue._entries.values())]
+    return WaitingStatus(
+        "queue",
+        _scored(entries, queue._clock()),
+        tuple(task.id for task in queue.tasks()[:10]),
+        stats.delayed,
+        stats.dead_letters,
+    )
+
+
+def _scored(entries: Iterable[tuple[int, int, float]], now: float) -> tuple[tuple[int, float, float], ...]:
+    """Add each task's score, by which the queue serves."""
+    found = []
+    for priority, retries, at in entries:
+        waited = max(0.0, now - at)
+        score = entry_score(priority, retries) + AGEING_PER_SECOND * waited
+        found.append((priority, score, waited))
+    return tuple(found)
+
+
+# --- agents --------------------------------------------------------------------------------------------------
+
+
+def mailbox(agent: Any) -> MailStatus:
+    """Read one agent; if it is closed or its loop does not answer in time, only its name and state are known."""
+    if agent.closed:
+        return MailStatus(agent.id, "closed")
+    found = within(1.0, lambda: open_mailbox(agent)) if not agent._bus.virtual else open_mailbox(agent)
+    return found or MailStatus(agent.id, "busy")
+
+
+def open_mailbox(agent: Any) -> MailStatus:
+    """Read one agent that is open, if its loop answers."""
+    stats = agent.stats()
+    up = agent._machine is not None and not agent._machine.over
+    return MailStatus(
+        agent.id,
+        "up" if up else "down",
+        stats.mailbox,
+        agent._config.capacity,
+        stats.sent,
+        stats.received,
+        stats.handled,
+        stats.failed,
+        stats.pending_requests,
+        tuple(sorted(stats.dead_letters.items())),
+        (*agent._handlers.topics(), *agent.subscriptions),
+        tuple(
+            (
+                "to" if message.from_ == agent.id else "from",
+                message.type,
+                message.to if message.from_ == agent.id else message.from_,
+                _said(message),
+            )
+            for message in agent.get_history(HISTORY)
+        ),
+    )
+
+
+def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
+    """Read every open agent of a cluster, those of other programs included."""
+    if cluster.closed:
+        return ()
+    bus = cluster._lay_bus()
+    return (*map(mailbox, list(bus.agents.values())), *bus.elsewhere())
+
+
+def _said(message: AgentMessage) -> str:
+    """Give the subject and the content of a message in a few words."""
+    if message.subject and message.content is None:
+        return message.subject
+    return f"{message.subject} {_short(message.content)}".strip()
+
+
+def _short(value: Any) -> str:
+    try:
+        return repr(value)[:80]
+    except Exception:  # a repr of somebody's own may do anything
+        return type(value).__name__
+
+
+# --- locks ---------------------------------------------------------------------------------------------------
+
+
+def leases(infos: Iterable[Any]) -> tuple[LeaseStatus, ...]:
+    """Turn the results of `check_lock` and `list_locks` into statuses."""
+    found = []
+    for info in infos:
+        ttl = (info.expires_at - info.acquired_at) / datetime.timedelta(seconds=1)
+        note = "" if info.metadata is None else _short(info.metadata)
+        found.append(
+            LeaseStatus(info.key, info.owner, info.token, max(0.0, ttl), max(0.0, info.remaining_s), note)
+        )
+    return tuple(found)
+
+
+def held(lock: Any) -> tuple[LeaseStatus, ...]:
+    """Return the locks that a `DistributedLock` holds, as far as it knows; the database is not read."""
+    known = leases(lock._own().infos())
+    return tuple(
+        msgspec.structs.replace(lease, left_s=lock.remaining(lease.key), ttl_s=lock.ttl_s) for lease in known
+    )
+
+
+# --- workers and nodes ---------------------------------------------------------------------------------------
+
+
+def registered(registry: WorkerRegistry) -> tuple[WorkerStatus, ...]:
+    """Read the workers in a registry of the user's own."""
+    return tuple(
+        WorkerStatus(
+            info.id,
+            info.group_name,
+            info.status.value,
+            info.resources.concurrent_tasks,
+            info.resources.max_tasks,
+            info.load,
+            registry.heartbeat_age(info.id),
+            info.error,
+        )
+        for info in registry.get_workers()
+    )
+
+
+def member(node: Any) -> MasterStatus:
+    """Read one `RaftNode`; it counts as down if it is stopped or its loop does not answer in time."""
+
+    def look() -> MasterStatus | None:
+        try:
+            status = node.status()
+        except AgentflowError:
+            return None
+        return MasterStatus(
+            node.id,
+            "up",
+            str(status.role),
+            status.term,
+            status.leader,
+            status.commit_index,
+            status.applied_index,
+            status.last_index,
+        )
+
+    return within(1.0, look) or MasterStatus(node.id, "down")
+
+
+__all__ = [
+    "LeaseStatus",
+    "MailStatus",
+    "WaitingStatus",
+    "held",
+    "leases",
+    "mailbox",
+    "mailboxes",
+    "member",
+    "registered",
+    "waiting_in_cluster",
+    "waiting_in_queue",
+]

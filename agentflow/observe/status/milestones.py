@@ -1,0 +1,185 @@
+"""What changed the course of a run: nodes that went and came back, leaders elected, and the time without one.
+
+Law: read from the trace alone and told in order, so that every picture with time marks the same instants with the
+same words.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from agentflow.core.record import Record
+from agentflow.ids import NodeId, Term
+from agentflow.observe.tables.elections import Reign, reigns_of
+
+WORDS: Final = {
+    "crash": "crashed",
+    "stop": "stopped",
+    "remove": "removed",
+    "pause": "paused",
+    "resume": "resumed",
+    "restart": "restarted",
+}
+"""The kinds of record that tell that a node went or came back."""
+
+_CRASHES: Final = {
+    "": "crashed",
+    "kill": "killed",
+    "nemesis": "killed by a planned fault",
+    "restart": "stopped to restart",
+}
+
+
+class Milestone(msgspec.Struct, frozen=True):
+    """One such instant, or stretch: only `leaderless` has an end, which is None while it lasts.
+
+    `kind` is a key of `WORDS`, `elected` or `leaderless`. `said` fits beside a mark that stands on the node's own
+    line; `sentence` names the node.
+    """
+
+    time: float
+    kind: str
+    said: str
+    node: NodeId = ""
+    term: Term = 0
+    ended: float | None = None
+
+    @property
+    def sentence(self) -> str:
+        """The whole fact, for a tooltip or a caption."""
+        return sentence(self.node, self.said)
+
+
+def milestones(records: Iterable[Record], now: float, closed: bool = False) -> list[Milestone]:
+    """Tell what changed the course of a run, in order.
+
+    Parameters
+    ----------
+    records : iterable of Record
+        In the order of the trace.
+    now : float
+        When it was last looked at.
+    closed : bool
+        Whether the cluster was closed: after that nobody misses a leader.
+
+    Examples
+    --------
+    >>> found = milestones([Record(0, 1.0, "master-1", "crash", type="kill")], now=2.0)
+    >>> found[0].kind, found[0].sentence
+    ('crash', 'master-1 was killed')
+    """
+    kept = [record for record in records if record.kind in WORDS or record.kind == "role"]
+    reigns = reigns_of(kept)
+    found = [Milestone(r.time, r.kind, went(r), r.node) for r in kept if r.kind in WORDS]
+    found += [
+        Milestone(reign.started, "elected", f"leads term {reign.term}", reign.leader, reign.term)
+        for reign in reigns
+    ]
+    found += [
+        Milestone(begin, "leaderless", "no leader", ended=None if end >= now else end)
+        for begin, end in leaderless(reigns, now, closed)
+    ]
+    return sorted(found, key=lambda each: each.time)
+
+
+def during(found: Iterable[Milestone], begin: float, end: float) -> list[Milestone]:
+    """Keep what happened between two instants, and what lasted into that time.
+
+    Examples
+    --------
+    >>> gap = Milestone(1.0, "leaderless", "no leader", ended=3.0)
+    >>> during([gap], 2.0, 9.0) == [gap], during([gap], 4.0, 9.0)
+    (True, [])
+    """
+    return [
+        each
+        for each in found
+        if each.time <= end
+        and (each.time >= begin or (each.kind == "leaderless" and (each.ended is None or each.ended > begin)))
+    ]
+
+
+def end_of(found: Iterable[Milestone], node: NodeId, begin: float, end: float) -> float:
+    """Return when what ran on a node between two instants ended: with the node, if that went down meanwhile.
+
+    Examples
+    --------
+    >>> end_of([Milestone(1.5, "crash", "was killed", "worker-1")], "worker-1", 1.0, 4.0)
+    1.5
+    """
+    gone = (each.time for each in found if each.node == node and each.kind in ("crash", "stop", "remove"))
+    return next((time for time in gone if begin <= time < end), end)
+
+
+def vacancies(found: Iterable[Milestone], begin: float, end: float) -> list[tuple[float, float]]:
+    """Give the times without a leader between two instants.
+
+    Examples
+    --------
+    >>> vacancies([Milestone(1.0, "leaderless", "no leader", ended=3.0)], 2.0, 9.0)
+    [(2.0, 3.0)]
+    """
+    return [
+        (max(begin, each.time), end if each.ended is None else min(end, each.ended))
+        for each in during(found, begin, end)
+        if each.kind == "leaderless"
+    ]
+
+
+def leaderless(reigns: Sequence[Reign], now: float, closed: bool = False) -> list[tuple[float, float]]:
+    """Give the times without a leader, between two and after the last.
+
+    Examples
+    --------
+    >>> leaderless([Reign(1, "a", 0.1, 1.0), Reign(2, "b", 1.2)], 5.0)
+    [(1.0, 1.2)]
+    """
+    found = []
+    for this, following in itertools.pairwise(reigns):
+        if this.ended is not None and following.started > this.ended:
+            found.append((this.ended, following.started))
+    if reigns and (end := reigns[-1].ended) is not None and now > end and not closed:
+        found.append((end, now))
+    return found
+
+
+def sentence(node: NodeId, said: str) -> str:
+    """Say what happened to a node, with its name.
+
+    Examples
+    --------
+    >>> sentence("master-1", "killed"), sentence("master-1", "restarted")
+    ('master-1 was killed', 'master-1 restarted')
+    """
+    passive = said.startswith(("killed", "removed", "paused"))
+    return " ".join(word for word in (node, "was" if node and passive else "", said) if word)
+
+
+def went(record: Record) -> str:
+    """Say what happened to a node in a record whose kind is a key of `WORDS`.
+
+    Examples
+    --------
+    >>> went(Record(0, 1.0, "a", "crash", type="kill")), went(Record(0, 1.0, "a", "crash", type="error"))
+    ('killed', 'crashed: error')
+    """
+    if record.kind == "crash":
+        return _CRASHES.get(record.type, f"crashed: {record.type}")
+    return WORDS[record.kind]
+
+
+__all__ = [
+    "WORDS",
+    "Milestone",
+    "during",
+    "end_of",
+    "leaderless",
+    "milestones",
+    "sentence",
+    "vacancies",
+    "went",
+]

@@ -1,0 +1,183 @@
+"""A record of the trace in words, for those who look at one event after the other.
+
+Law: a message has the name that it has everywhere; a kind that is not known here is told by its own word.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.core.agents.messages import AgentMessage
+from agentflow.core.control.command_words import in_words
+from agentflow.core.control.commands import ClientCommand
+from agentflow.core.raft.messages import Message
+from agentflow.core.raft.messages import RaftMessageType as Raft
+from agentflow.core.record import Record
+from agentflow.observe.status.message_labels import NAMES, brief, message_name, name_of, saying
+
+FIELDS_AT_MOST: Final = 9
+VALUE_AT_MOST: Final = 60
+
+_INNER: Final = frozenset({"number", "floor", "sending", "epoch", "follow", "known", "have", "op", "process"})
+"""Fields by which the nodes find what belongs together; nobody learns anything from them."""
+
+_KINDS: Final[dict[str, str]] = {
+    "start": "starts",
+    "crash": "crashes",
+    "restart": "restarts from its disk",
+    "stop": "stops",
+    "remove": "leaves",
+    "pause": "is paused",
+    "resume": "goes on",
+    "timer": "looks at its clock",
+    "persist": "writes to its disk",
+    "persisted": "has it on disk",
+    "ask": "is asked by its user",
+    "answer": "answers its user",
+    "invoke": "begins a call",
+    "return": "has its result",
+    "commit": "commits",
+    "apply": "applies what is committed",
+    "serve": "serves clients",
+    "execute": "runs tasks",
+    "finish": "has finished tasks",
+    "assign": "gives out tasks",
+    "election": "wants to be leader",
+    "vote-requested": "asks for a vote",
+    "count": "counts a vote",
+    "vote": "votes",
+    "config": "knows who votes",
+    "higher-term": "hears of a higher term",
+    "conflict": "finds an entry that differs",
+    "replace": "replaces the end of its log",
+    "reject": "refuses entries",
+    "rejected": "hears that entries were refused",
+    "quorum-lost": "has lost its majority",
+    "error": "raises an error",
+}
+
+_ASKS: Final = (
+    ("term", "term"),
+    ("last log index", "index"),
+    ("last log term", "log_term"),
+)
+_RAFT_FIELDS: Final[dict[str, tuple[tuple[str, str], ...]]] = {
+    Raft.VOTE: _ASKS,
+    Raft.PRE_VOTE: _ASKS,
+    Raft.APP: (
+        ("term", "term"),
+        ("previous index", "index"),
+        ("previous term", "log_term"),
+        ("leader's commit", "commit"),
+    ),
+    Raft.HEARTBEAT: (("term", "term"), ("commit", "commit")),
+}
+
+
+def in_few_words(record: Record) -> str:
+    """Say what happened.
+
+    Examples
+    --------
+    >>> in_few_words(Record(0, 0.0, "a", "send", source="a", destination="b", type="MsgVote"))
+    'a sends b a vote request'
+    >>> in_few_words(Record(1, 0.0, "a", "crash"))
+    'a crashes'
+    """
+    name = name_of(record) if record.kind in ("send", "deliver") else message_name(record.type)
+    article = "" if name not in NAMES.values() or name == "orders" else "an " if name[0] in "aeiou" else "a "
+    if record.kind == "send":
+        return f"{record.source} sends {record.destination} {article}{name}"
+    if record.kind == "deliver":
+        return f"{record.destination} gets {article}{name} from {record.source}"
+    if record.kind == "drop":
+        return f"{article}{name} from {record.source} to {record.destination} is lost: {record.payload}"
+    if record.kind == "role":
+        return f"{record.node} is {record.payload.role} in term {record.payload.term}"
+    if record.kind == "timer" and record.type:
+        return f"timer {record.type} of {record.node} rings"
+    if record.kind == "fault" and record.type == "network":
+        return "the network is changed by hand"
+    if record.kind == "fault":
+        return f"{record.node or 'the network'}: {record.type or 'fault'}, by hand"
+    return f"{record.node} {_KINDS.get(record.kind, record.kind.replace('-', ' '))}".strip()
+
+
+def fields_of(record: Record) -> list[tuple[str, str]]:
+    """Give the facts of an event, by name.
+
+    Examples
+    --------
+    >>> asked = Message(Raft.VOTE, "b", "a", term=2, log_term=1, index=7)
+    >>> fields_of(Record(0, 0.0, "a", "send", type="MsgVote", payload=asked))
+    [('term', '2'), ('last log index', '7'), ('last log term', '1')]
+    """
+    fact = record.payload
+    if isinstance(fact, Message):
+        return _of_message(fact)
+    if isinstance(fact, AgentMessage):
+        return [("says", saying(record).said)]
+    if isinstance(fact, msgspec.Struct):
+        found = [(name, getattr(fact, name)) for name in fact.__struct_fields__]
+    elif isinstance(fact, dict):
+        return [(str(name), _value(value) or repr(value)) for name, value in fact.items()][:FIELDS_AT_MOST]
+    elif fact is None or record.kind == "drop":
+        return []
+    else:
+        found = [("value", fact)]
+    told = [(name.replace("_", " "), _value(value)) for name, value in found if name not in _INNER]
+    return [(name, value) for name, value in told if value][:FIELDS_AT_MOST]
+
+
+def _of_message(message: Message) -> list[tuple[str, str]]:
+    kind = message.type
+    found = [
+        (name, str(getattr(message, field))) for name, field in _RAFT_FIELDS.get(kind, (("term", "term"),))
+    ]
+    if message.entries:
+        shown = ", ".join(f"{entry.index} of term {entry.term}" for entry in message.entries[:4])
+        more = f" and {len(message.entries) - 4} more" if len(message.entries) > 4 else ""
+        found.append(("entries", shown + more))
+    elif kind is Raft.APP:
+        found.append(("entries", "none"))
+    if kind in (Raft.VOTE_RESP, Raft.PRE_VOTE_RESP):
+        found.append(("granted", "no" if message.reject else "yes"))
+    elif kind is Raft.APP_RESP:
+        found.append(("accepted", "no" if message.reject else "yes"))
+        found.append(("has entries up to", str(message.reject_hint if message.reject else message.index)))
+    elif message.snapshot is not None:
+        found.append(("up to index", str(message.snapshot.index)))
+    return found
+
+
+def _value(value: Any) -> str:
+    if value is None or value == () or value == {} or isinstance(value, bytes):
+        return ""
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, Raft):
+        return message_name(value)
+    if isinstance(value, Enum):
+        return str(value) if isinstance(value, str) else value.name.lower()
+    if isinstance(value, float):
+        return f"{value:.6g}"
+    if isinstance(value, ClientCommand):
+        return brief(in_words(value), VALUE_AT_MOST)
+    if isinstance(value, msgspec.Struct):
+        inner = [(name.replace("_", " "), getattr(value, name)) for name in value.__struct_fields__]
+        value = [f"{name} {_value(each)}" for name, each in inner if _value(each)]
+    if isinstance(value, list | tuple) and all(isinstance(each, str | int | float) for each in value):
+        return brief(
+            ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in value), VALUE_AT_MOST
+        )
+    if isinstance(value, list | tuple) and all(isinstance(each, list) for each in value):
+        return brief(" | ".join(map(_value, value)), VALUE_AT_MOST)  # the sides of a cut network
+    if isinstance(value, list | tuple):
+        return str(len(value))
+    try:
+        return brief(value if isinstance(value, str) else repr(value), VALUE_AT_MOST)
+    except Exception:  # a repr of somebody's own may do anything
+        return type(value).__name__

@@ -1,0 +1,190 @@
+"""The data of a status, ready to be drawn."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from agentflow.core.control.runs import StateCode
+from agentflow.core.origin import Origin
+from agentflow.observe.status.milestones import Milestone, leaderless
+from agentflow.observe.tables.elections import Candidacy, Reign
+
+
+class MasterStatus(msgspec.Struct, frozen=True):
+    """One master: its role, its log, and the votes that it has as a candidate.
+
+    `tail` lists (index, term) of the last entries in its log; `fuse` is the share of its election time-out that has
+    passed, from 0 to 1.
+    """
+
+    id: str
+    state: str = "up"
+    role: str = "follower"
+    term: int = 0
+    leader: str | None = None
+    commit: int = 0
+    applied: int = 0
+    last: int = 0
+    tail: tuple[tuple[int, int], ...] = ()
+    votes: tuple[str, ...] = ()
+    fuse: float = 0.0
+
+
+class WorkerStatus(msgspec.Struct, frozen=True):
+    """One worker; `status` is the column of the table `workers`, or `STARTING`, `UNKNOWN`, `DOWN` or `PAUSED`."""
+
+    id: str
+    group: str = "default"
+    status: str = "ACTIVE"
+    running: int = 0
+    slots: int = 1
+    load: float = 0.0
+    heartbeat_age_s: float | None = None
+    reason: str = ""
+
+    @property
+    def absent(self) -> bool:
+        """Whether the masters can give it nothing."""
+        return self.status in ("OFFLINE", "DOWN", "PAUSED", "STARTING", "UNKNOWN")
+
+
+class QueuePoint(msgspec.Struct, frozen=True):
+    """The number of waiting tasks at one moment, by priority."""
+
+    time: float
+    low: int = 0
+    medium: int = 0
+    high: int = 0
+    urgent: int = 0
+    oldest_s: float | None = None
+
+    @property
+    def depth(self) -> int:
+        """The number of waiting tasks."""
+        return self.low + self.medium + self.high + self.urgent
+
+
+class RunBrief(msgspec.Struct, frozen=True):
+    """A run in one line; `counts` has the number of tasks in each state."""
+
+    id: str
+    name: str
+    counts: tuple[int, ...]
+    submitted: float = 0.0
+    finished: float | None = None
+    origin: Origin | None = None
+
+
+class ClusterStatus(msgspec.Struct, frozen=True):
+    """A cluster at one instant; `milestones` tell what changed its course until then."""
+
+    title: str
+    now: float
+    closed: bool = False
+    leader: str | None = None
+    masters: tuple[MasterStatus, ...] = ()
+    workers: tuple[WorkerStatus, ...] = ()
+    reigns: tuple[Reign, ...] = ()
+    stands: tuple[Candidacy, ...] = ()
+    queue: tuple[QueuePoint, ...] = ()
+    waiting: QueuePoint = QueuePoint(0.0)
+    runs: tuple[RunBrief, ...] = ()
+    cuts: tuple[tuple[str, str], ...] = ()
+    alerts: tuple[str, ...] = ()
+    stale: bool = False
+    milestones: tuple[Milestone, ...] = ()
+
+    @property
+    def term(self) -> int:
+        """The highest term that any master is in."""
+        return max((master.term for master in self.masters), default=0)
+
+    @property
+    def commit(self) -> int:
+        """The highest commit index that any master knows."""
+        return max((master.commit for master in self.masters), default=0)
+
+    @property
+    def up(self) -> int:
+        """How many masters are up."""
+        return sum(1 for master in self.masters if master.state == "up")
+
+    @property
+    def vacant(self) -> list[tuple[float, float]]:
+        """The times without a leader."""
+        return leaderless(self.reigns, self.now, self.closed)
+
+    @property
+    def cut_off(self) -> tuple[str, ...]:
+        """The masters that are up but cannot reach most of the others."""
+        return cut_off(self.masters, self.cuts, self.leader)
+
+
+def cut_off(
+    masters: Sequence[MasterStatus], cuts: Sequence[tuple[str, str]], leader: str | None = None
+) -> tuple[str, ...]:
+    """Name the masters that are up but do not belong to the largest side of a cut network.
+
+    A side is a master and all that it can reach. Of equal sides the leader's counts.
+
+    Examples
+    --------
+    >>> three = [MasterStatus(name) for name in "abc"]
+    >>> cut_off(three, [("a", "b"), ("a", "c")]), cut_off(three, [])
+    (('a',), ())
+    """
+    up = [master.id for master in masters if master.state == "up"]
+    apart = {*cuts, *((b, a) for a, b in cuts)}
+    if not apart or not up:
+        return ()
+    sides = {each: {other for other in up if (each, other) not in apart} for each in up}
+    middle = max(up, key=lambda each: (len(sides[each]), each == leader))
+    return tuple(each for each in up if each not in sides[middle])
+
+
+class Try(msgspec.Struct, frozen=True, gc=False):
+    """One attempt at a task, by the task's position; `finished` is None while it runs."""
+
+    task: int
+    number: int
+    worker: str
+    state: str
+    started: float
+    finished: float | None = None
+    assigned: float = 0.0
+    error: str = ""
+
+
+class RunStatus(msgspec.Struct, frozen=True):
+    """A run at one instant. Tasks are positions in `ids`; `needs` lists what each waits for.
+
+    `milestones` tell what happened to the cluster meanwhile.
+    """
+
+    id: str
+    name: str
+    now: float
+    ids: tuple[str, ...] = ()
+    states: bytes = b""
+    needs: tuple[tuple[int, ...], ...] = ()
+    tries: tuple[Try, ...] = ()
+    errors: tuple[tuple[str, str, str], ...] = ()
+    submitted: float = 0.0
+    finished: float | None = None
+    done: bool = False
+    critical: tuple[int, ...] = ()
+    note: str = ""
+    milestones: tuple[Milestone, ...] = ()
+    origin: Origin | None = None
+
+    @property
+    def counts(self) -> tuple[int, ...]:
+        """Tasks by state, in the order of `StateCode`."""
+        return tuple(self.states.count(state) for state in StateCode)
+
+    @property
+    def elapsed(self) -> float:
+        """Seconds since it was submitted, to its end or to now."""
+        return max(0.0, (self.now if self.finished is None else self.finished) - self.submitted)

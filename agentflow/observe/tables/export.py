@@ -1,0 +1,355 @@
+r"""Writes tables to files and reads them back: csv, parquet, xlsx and sqlite.
+
+Law: nothing is written before everything has been checked, and a file is either complete or not there. Tables come back
+with the dtypes of their schemas. Files cannot hold everything: a column of arbitrary objects becomes text, NUL and
+surrogate characters are escaped (`\x00`), in csv and xlsx an empty text comes back as a missing one, and an xlsx cell
+ends after 32,767 characters. `cell_text` says how other text is written.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import math
+import os
+import sqlite3
+import sys
+import warnings
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TextIO
+
+from agentflow._util.paths import path_of
+from agentflow._util.rows import ANY, TEXT, Schema
+from agentflow._util.tracebacks import level_of_caller
+from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.observe.tables import schemas
+from agentflow.observe.tables.cell_text import fitting, guarded, is_formula, printable, unescaped, unguarded
+from agentflow.observe.tables.read_back import read_csv, restored
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+FORMATS: Final = ("csv", "parquet", "xlsx", "sqlite")
+NEEDS: Final = {"parquet": "pyarrow", "xlsx": "openpyxl"}
+BOOKS: Final = ("xlsx", "sqlite")
+"""The formats that hold all tables in one file."""
+BOOK: Final = "agentflow"
+"""What that file is called in a directory."""
+SHEET_ROWS: Final = 1_048_575
+WRITTEN_OUT: Final = 10_000
+"""Python shortens the text of arrays and tables with more elements than this."""
+
+CRLF: Final = "\r\n"
+
+
+class ShortenedResults(UserWarning):
+    """Arrays or tables among the results were written as shortened text."""
+
+
+def schemas_of(frames: Any) -> dict[str, Schema]:
+    """Return the schemas of the tables that an object has methods for.
+
+    Parameters
+    ----------
+    frames : ClusterFrames or RunFrames
+        The object.
+    """
+    found = {}
+    for name in dir(type(frames)):
+        schema = getattr(schemas, name.upper(), None)
+        if not name.startswith("_") and isinstance(schema, Schema):
+            found[name] = schema
+    return found
+
+
+def export(frames: Any, directory: str | os.PathLike[str], format: str) -> list[Path]:  # noqa: A002
+    """Write every table of `frames` to a directory, or to the one file that is named; return the files."""
+    _check_format(format)
+    folder, book = _places(path_of(directory, "dir"), format)
+    if folder.exists() and not folder.is_dir():
+        raise InvalidConfig(f"{str(folder)!r} is a file; choose a directory for the tables", field="dir")
+    schemas = schemas_of(frames)
+    found = {name: getattr(frames, name)() for name in schemas}
+    data = {name: flat(found[name], schema) for name, schema in schemas.items()}
+    if "results" in data:
+        _warn_of_shortened(data["results"], found["results"])
+    if format == "xlsx" and (long := [name for name, frame in data.items() if len(frame) > SHEET_ROWS]):
+        raise InvalidConfig(
+            f"{', '.join(long)}: longer than the {SHEET_ROWS:,} rows of a sheet; choose 'parquet', 'csv' or 'sqlite'",
+            field="format",
+        )
+    folder.mkdir(parents=True, exist_ok=True)
+    if format in BOOKS:
+        write: Callable[[Path, Mapping[str, pd.DataFrame]], None] = _xlsx if format == "xlsx" else _sqlite
+        with _whole(book) as part:
+            write(part, data)
+        return [book]
+    for name, frame in data.items():
+        with _whole(folder / f"{name}.{format}") as part:
+            if format == "csv":
+                _csv(part, frame)
+            else:
+                frame.to_parquet(part, index=False, engine="pyarrow")
+    return [folder / f"{name}.{format}" for name in data]
+
+
+def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFrame]:  # noqa: A002
+    """Read exported tables, with the dtypes of their schemas.
+
+    Parameters
+    ----------
+    directory : str or path
+        The directory that they were exported to, or the one file.
+    format : {"csv", "parquet", "xlsx", "sqlite"}
+        The format that they were exported in.
+
+    Returns
+    -------
+    dict
+        Table name to DataFrame.
+
+    Raises
+    ------
+    InvalidConfig
+        If the directory has no tables in that format, or a cell was changed to something that its column cannot hold.
+    """
+    import pandas as pd
+
+    _check_format(format)
+    folder, book = _places(path_of(directory), format)
+    if book == path_of(directory) and not book.is_file():
+        raise InvalidConfig(
+            f"there is no file {str(book)!r}; is it the one that the tables were exported to?",
+            field="directory",
+        )
+    if not (book.is_file() if format in BOOKS else any(folder.glob(f"*.{format}"))):
+        there = [other for other in FORMATS if any(folder.glob(f"*.{other}"))]
+        raise InvalidConfig(
+            f"{str(folder)!r} has no tables as {format}"
+            + (
+                f"; there are some as {', '.join(there)}"
+                if there
+                else "; is it the folder they were exported to?"
+            ),
+            field="format" if there else "directory",
+        )
+    known = {name.lower(): each for name, each in vars(schemas).items() if isinstance(each, Schema)}
+    found: dict[str, pd.DataFrame] = {}
+    if format == "xlsx":
+        sheets = pd.read_excel(book, sheet_name=None, dtype=object, na_values=[""], keep_default_na=False)
+        found = {str(name): _each_text(frame, unescaped) for name, frame in sheets.items()}
+    elif format == "sqlite":
+        with contextlib.closing(sqlite3.connect(book)) as base:
+            names = [row[0] for row in base.execute("select name from sqlite_master where type = 'table'")]
+            for name in names:
+                cursor = base.execute(f'select * from "{name}"')
+                columns = [entry[0] for entry in cursor.description]
+                found[name] = pd.DataFrame(cursor.fetchall(), columns=columns, dtype=object)
+    else:
+        for path in sorted(folder.glob(f"*.{format}")):
+            if (schema := known.get(path.stem.lower())) is None:
+                continue
+            if format == "csv":
+                found[path.stem] = _each_text(read_csv(path, schema), unguarded)
+            else:
+                found[path.stem] = pd.read_parquet(path, engine="pyarrow")
+    return {
+        name: restored(frame, known[name.lower()]) for name, frame in found.items() if name.lower() in known
+    }
+
+
+def summary(frames: Any) -> pd.DataFrame:
+    """Return one row for each table: how many rows and columns it has, and what a row is."""
+    import pandas as pd
+
+    rows = []
+    for name, schema in schemas_of(frames).items():
+        frame = getattr(frames, name)()
+        rows.append(
+            (name, len(frame), len(frame.columns), int(frame.memory_usage(deep=False).sum()), schema.doc)
+        )
+    return pd.DataFrame(rows, columns=["table", "rows", "columns", "bytes", "meaning"]).set_index("table")
+
+
+# --- what a file can hold ------------------------------------------------------------------------------------
+
+
+def flat(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
+    """Turn the objects in a table into text, and escape text that cannot be written."""
+    import pandas as pd
+
+    kinds = {column.name: column.kind for column in schema.columns}
+    changed = {
+        name: pd.Series([_text(value) for value in frame[name]], dtype="string", index=frame.index)
+        for name in frame.columns
+        if kinds.get(name, ANY) == ANY or (kinds[name] == TEXT and not _categorical(schema, name))
+    }
+    return frame.assign(**changed)
+
+
+def _warn_of_shortened(written: pd.DataFrame, results: pd.DataFrame) -> None:
+    """Warn of arrays and tables whose text leaves out most of what they hold: somebody may count on the file."""
+    pairs = zip(results["task"], results["value"], written["value"], strict=False)
+    short = [task for task, value, text in pairs if _is_shortened(value, text)]
+    if short:
+        others = f" and {len(short) - 1} more" if len(short) > 1 else ""
+        warnings.warn(
+            f"the file of results has only the beginning and the end of arrays and tables: {short[0]!r}{others}; write them "
+            f"yourself, as by run.result({short[0]!r}) and its own methods",
+            ShortenedResults,
+            stacklevel=level_of_caller(),
+        )
+
+
+def _is_shortened(value: Any, text: str) -> bool:
+    """Whether the text of an array or a table leaves something out. What it holds may have dots of its own."""
+    import numpy as np
+    import pandas as pd
+
+    shape = getattr(value, "shape", None)
+    if not isinstance(shape, tuple):
+        return False
+    # A table that is computed later, as by dask, may not know its length.
+    if all(isinstance(length, int) for length in shape) and math.prod(shape) > WRITTEN_OUT:
+        return True
+    if not isinstance(value, np.ndarray | pd.DataFrame | pd.Series):
+        return "..." in text or "…" in text
+    whole = ("display.max_rows", None, "display.max_columns", None, "display.max_colwidth", None)
+    with pd.option_context(*whole), np.printoptions(threshold=sys.maxsize):
+        return _text(value) != text
+
+
+def _categorical(schema: Schema, name: str) -> bool:
+    return any(column.name == name and column.categories for column in schema.columns)
+
+
+def _text(value: Any) -> str | None:
+    """Write a value as text that can be encoded as UTF-8."""
+    import pandas as pd
+
+    if value is None or value is pd.NA:
+        return None
+    if not isinstance(value, str):
+        try:
+            value = repr(value)
+        except Exception as error:
+            value = f"<{type(value).__name__}: no repr, {type(error).__name__}>"
+    return printable(str(value))
+
+
+def _cells(frame: pd.DataFrame) -> Iterator[tuple[Any, ...]]:
+    """Yield rows of None, numbers and text; instants are ISO 8601, which keeps their microseconds."""
+    import pandas as pd
+
+    def plain(value: Any) -> Any:
+        if value is None or value is pd.NA or value is pd.NaT or value != value:
+            return None
+        if isinstance(value, pd.Timestamp):
+            return value.isoformat()
+        return value.item() if hasattr(value, "item") else value
+
+    columns = [[plain(value) for value in frame[name].astype(object)] for name in frame.columns]
+    yield from zip(*columns, strict=True)
+
+
+def _each_text(frame: pd.DataFrame, change: Callable[[str], str]) -> pd.DataFrame:
+    """Apply a function to every text in a table, except the fixed ones of categories."""
+    changed = {
+        name: frame[name].map(lambda value: change(value) if isinstance(value, str) else value)
+        for name in frame.columns
+        if frame[name].dtype == "string" or frame[name].dtype == object
+    }
+    return frame.assign(**changed)
+
+
+# --- the formats ---------------------------------------------------------------------------------------------
+
+
+class _Newlines:
+    r"""A text file that ends each row with `\n`, though pandas writes `\r\n`.
+
+    pandas quotes fields that contain a character of the line end, so it must be told both characters.
+    """
+
+    def __init__(self, file: TextIO) -> None:
+        self._file = file
+
+    def write(self, row: str) -> int:
+        return self._file.write(f"{row.removesuffix(CRLF)}\n")
+
+
+def _csv(path: Path, frame: pd.DataFrame) -> None:
+    with path.open("w", encoding="utf-8", newline="") as file:
+        lines: Any = _Newlines(file)
+        _each_text(frame, guarded).to_csv(lines, index=False, lineterminator=CRLF)
+
+
+def _xlsx(path: Path, data: Mapping[str, pd.DataFrame]) -> None:
+    openpyxl: Any = importlib.import_module("openpyxl")
+    cells: Any = importlib.import_module("openpyxl.cell.cell")
+    book = openpyxl.Workbook(write_only=True)
+    for name, frame in data.items():
+        sheet = book.create_sheet(name)
+
+        def cell(value: Any, sheet: Any = sheet) -> Any:
+            if not isinstance(value, str):
+                return value
+            made = cells.WriteOnlyCell(sheet, fitting(value))
+            # Text that begins with "=" is not a formula, and must not become one when somebody edits the cell.
+            made.data_type = "s"
+            if is_formula(value):
+                made.quotePrefix = True
+            return made
+
+        sheet.append(list(frame.columns))
+        for row in _cells(frame):
+            sheet.append([cell(value) for value in row])
+    book.save(path)
+
+
+def _sqlite(path: Path, data: Mapping[str, pd.DataFrame]) -> None:
+    with contextlib.closing(sqlite3.connect(path)) as base:
+        for name, frame in data.items():
+            columns = ", ".join(f'"{column}"' for column in frame.columns)
+            base.execute(f'create table "{name}" ({columns})')
+            marks = ", ".join("?" * len(frame.columns))
+            base.executemany(f'insert into "{name}" values ({marks})', _cells(frame))
+        base.commit()
+
+
+@contextlib.contextmanager
+def _whole(target: Path) -> Iterator[Path]:
+    """Open a file beside the target, and put it in the target's place once it is complete."""
+    part = target.with_name(f".{target.stem}.part{target.suffix}")
+    try:
+        part.unlink(missing_ok=True)
+        yield part
+        os.replace(part, target)
+    finally:
+        part.unlink(missing_ok=True)
+
+
+def _places(path: Path, format: str) -> tuple[Path, Path]:  # noqa: A002
+    """Return the directory of the tables and the one file that may hold them all.
+
+    "results.xlsx" is that file if the format is xlsx, unless a directory has this name.
+    """
+    if format in BOOKS and path.suffix.lower() == f".{format}" and not path.is_dir():
+        return path.parent, path
+    return path, path / f"{BOOK}.{format}"
+
+
+def _check_format(format: str) -> None:  # noqa: A002
+    """Raise if there is no such format, or if the package that it needs is missing."""
+    if format not in FORMATS:
+        raise InvalidConfig(
+            f"format={format!r} must be one of {', '.join(map(repr, FORMATS))}", field="format"
+        )
+    package = NEEDS.get(format)
+    if package is None:
+        return
+    try:
+        importlib.import_module(package)
+    except ImportError:
+        raise MissingExtra.of(package, "export", f"format={format!r}") from None

@@ -1,0 +1,264 @@
+"""The tables as DataFrames: `cluster.frames` and `run.frames`.
+
+Law: a table is read in one turn of the loop, so its rows belong to the same moment.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from agentflow._util.other_names import Advising, by_other_name
+from agentflow._util.rows import Rows, Schema, frame_of
+from agentflow._util.views import find
+from agentflow.errors import InvalidConfig
+from agentflow.ids import RunId, TaskId
+from agentflow.observe.tables import schemas
+from agentflow.observe.tables.consequences import Consequences
+from agentflow.observe.tables.elections import elections_of
+from agentflow.observe.tables.rows import (
+    Source,
+    attempt_rows,
+    error_rows,
+    event_columns,
+    log_rows,
+    message_rows,
+    node_rows,
+    queue_rows,
+    refused_rows,
+    task_rows,
+    worker_rows,
+)
+from agentflow.runtime.trace import vector_clocks as clocks_of
+
+if TYPE_CHECKING:
+    import pandas as pd
+    from pandas.io.formats.style import Styler
+
+__all__ = ["ClusterFrames", "Frames", "RunFrames", "Source"]
+
+
+class Frames:
+    """What the tables of a cluster and of a run have in common."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+
+    def _frame(self, schema: Schema, rows: Callable[[], Iterable[Any]]) -> pd.DataFrame:
+        data = self._source.read(lambda: list(rows()))
+        return Rows(schema, data, self._source.began).to_pandas()
+
+    def export(self, dir: str | os.PathLike[str], format: str = "csv") -> list[Path]:  # noqa: A002
+        """Write every table to files.
+
+        Parameters
+        ----------
+        dir : str or path
+            The directory to write to. It is created if it does not exist; files of the same names are replaced.
+        format : {"csv", "parquet", "xlsx", "sqlite"}
+            csv and parquet: one file for each table; xlsx and sqlite: a single file, `agentflow.xlsx` or
+            `agentflow.sqlite`, or the one that `dir` names, such as "results.xlsx". parquet and xlsx need the extra
+            `export`.
+
+        Returns
+        -------
+        list of pathlib.Path
+            The files; `agentflow.observe.tables.export.read(dir, format)` reads them back.
+
+        Raises
+        ------
+        InvalidConfig
+            If the format is unknown, or a table is too long for a sheet; nothing was written.
+        MissingExtra
+            If the format needs a package that is not installed; nothing was written.
+        """
+        from agentflow.observe.tables.export import export
+
+        return export(self, dir, format)
+
+    def summary(self) -> pd.DataFrame:
+        """Return one row for each table: how many rows it has, and what a row is."""
+        from agentflow.observe.tables.export import summary
+
+        return summary(self)
+
+    def styled(self, table: str) -> Styler:
+        """Return a table in colour, as a pandas Styler: states, terms and durations stand out."""
+        # Imported on first use, because it needs the notebook layer.
+        draw = find("styled", type(self))
+        assert draw is not None, "registered by the provider of views"
+        styler: Styler = draw(self)(table)
+        return styler
+
+
+class ClusterFrames(Frames, Advising):
+    """A cluster's tables. Each method returns a new pandas DataFrame; `docs(table)` explains the columns."""
+
+    _other_names = by_other_name(
+        {
+            "events()": "crashes deliveries faults logs timers trace",
+            "mail()": "agents conversation conversations talk",
+            "messages()": "sends sent",
+            "requests()": "answers history latencies latency operations",
+        }
+    )
+
+    def __repr__(self) -> str:
+        names = [name for name in dir(type(self)) if not name.startswith("_") and name != "docs"]
+        return f"<frames: {', '.join(f'{name}()' for name in names)}>"
+
+    @staticmethod
+    def docs(table: str) -> pd.DataFrame:
+        """Explain the columns of a table.
+
+        Parameters
+        ----------
+        table : str
+            Its name: `tasks`, `attempts`, ...
+        """
+        import pandas as pd
+
+        schema = getattr(schemas, table.upper(), None)
+        if not isinstance(schema, Schema):
+            known = [name.lower() for name in vars(schemas) if isinstance(getattr(schemas, name), Schema)]
+            raise InvalidConfig(
+                f"there is no table {table!r}; the tables are {', '.join(known)}", field="table"
+            )
+        dtypes = Rows(schema, []).to_pandas().dtypes
+        rows = [(column.name, str(dtypes[column.name]), column.kind, column.doc) for column in schema.columns]
+        return pd.DataFrame(rows, columns=["column", "dtype", "kind", "meaning"])
+
+    def tasks(self) -> pd.DataFrame:
+        """Every task of every run that has not been released."""
+        return self._frame(schemas.TASKS, lambda: task_rows(self._source, None))
+
+    def attempts(self) -> pd.DataFrame:
+        """Every attempt at a task, including those that run now."""
+        return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), None))
+
+    def workers(self) -> pd.DataFrame:
+        """Every worker that ever registered."""
+        return self._frame(schemas.WORKERS, lambda: worker_rows(self._source))
+
+    def nodes(self) -> pd.DataFrame:
+        """Every master, with its role, term and log, and every node of your own."""
+        return self._frame(schemas.NODES, lambda: node_rows(self._source))
+
+    def refused(self) -> pd.DataFrame:
+        """Whom the nodes did not let in or did not hear, and why; empty where all nodes share a process."""
+        return self._frame(schemas.REFUSED, lambda: refused_rows(self._source))
+
+    def log(self) -> pd.DataFrame:
+        """Every entry in every master's log; if a master is down, its disk is read."""
+        return self._frame(schemas.LOG, lambda: log_rows(self._source))
+
+    def elections(self) -> pd.DataFrame:
+        """Every candidacy, won or lost."""
+        return self._frame(schemas.ELECTIONS, lambda: elections_of(self._source.records()))
+
+    def queue(self) -> pd.DataFrame:
+        """The depth of the queue over time."""
+        return self._frame(schemas.QUEUE, lambda: queue_rows(self._source.records()))
+
+    def messages(self) -> pd.DataFrame:
+        """Every message sent, and whether it arrived."""
+        return self._frame(schemas.MESSAGES, lambda: message_rows(self._source.records()))
+
+    def mail(self, conversation: str | None = None) -> pd.DataFrame:
+        """What agents said to one another, and what became of it.
+
+        Parameters
+        ----------
+        conversation : str, optional
+            Only one conversation: its `correlation_id`, or the id of any message in it.
+        """
+        from agentflow.observe.tables.mail import mail_rows
+
+        return self._frame(schemas.MAIL, lambda: mail_rows(self._source.records(), conversation))
+
+    def events(self, *, vector_clocks: bool = False) -> pd.DataFrame:
+        """Every event that the trace still has.
+
+        Parameters
+        ----------
+        vector_clocks : bool
+            Add a column `vector` with each event's vector clock: how many events of each node it may depend on. An
+            event can have caused another only if no entry of its clock is larger than the other's.
+        """
+        records = self._source.read(lambda: list(self._source.records()))
+        table = frame_of(schemas.EVENTS, event_columns(records), self._source.began)
+        if vector_clocks:
+            import pandas as pd
+
+            table["vector"] = pd.Series(clocks_of(records), index=table.index, dtype=object)
+        return table
+
+    def requests(self) -> pd.DataFrame:
+        """What users asked of your own nodes, and what it took to answer: time, message delays and messages."""
+        return self._frame(schemas.REQUESTS, lambda: self._consequences().requests())
+
+    def decisions(self) -> pd.DataFrame:
+        """What your own nodes decided, and how long after the request that led to it."""
+        return self._frame(schemas.DECISIONS, lambda: self._consequences().decisions())
+
+    def _consequences(self) -> Consequences:
+        return Consequences(self._source.records(), self._source.own_nodes())
+
+    def locks(self) -> pd.DataFrame:
+        """Every lock that is held now, by tasks, notebook cells and other users of the database."""
+        # Read outside the cluster's turn: a slow database must not delay an election.
+        began = self._source.began
+        data = [
+            (
+                info.key,
+                info.owner,
+                info.token,
+                info.acquired_at.timestamp() - began,
+                info.expires_at.timestamp() - began,
+                info.metadata,
+            )
+            for info in self._source.lock_rows()
+        ]
+        return Rows(schemas.LOCKS, data, began).to_pandas()
+
+
+class RunFrames(Frames):
+    """One run's tables. Each method returns a fresh pandas DataFrame.
+
+    Parameters
+    ----------
+    source : Source
+        The cluster that the run belongs to.
+    run : str
+        The run's id.
+    values : callable
+        Returns the values of the tasks that have completed, by task id.
+    """
+
+    def __init__(
+        self, source: Source, run: RunId, values: Callable[[], Mapping[TaskId, Any]] = dict[TaskId, Any]
+    ) -> None:
+        super().__init__(source)
+        self._run = run
+        self._values = values
+
+    def __repr__(self) -> str:
+        return f"<frames of {self._run}: tasks(), attempts(), results(), errors(), summary(), export(dir)>"
+
+    def tasks(self) -> pd.DataFrame:
+        """Every task of the run."""
+        return self._frame(schemas.TASKS, lambda: task_rows(self._source, self._run))
+
+    def attempts(self) -> pd.DataFrame:
+        """Every attempt at one of its tasks."""
+        return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), self._run))
+
+    def results(self) -> pd.DataFrame:
+        """Every completed task's value."""
+        return Rows(schemas.RESULTS, self._values().items(), self._source.began).to_pandas()
+
+    def errors(self) -> pd.DataFrame:
+        """The exceptions that made tasks fail, and how many tasks failed with each."""
+        return self._frame(schemas.ERRORS, lambda: error_rows(self._source.plane().runs.get(self._run)))

@@ -1,0 +1,366 @@
+"""Reads the rows of the tables from the control plane, the masters and the trace.
+
+Law: call these functions inside `Source.read`, where nothing changes meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from agentflow.core.control.command_words import in_words
+from agentflow.core.control.commands import AttemptState, ClientOp, RegisterWorker, Report, WorkerLost, decode
+from agentflow.core.control.identity import BeginEra, DiskSeen
+from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.nodes.leadership import QueueSample
+from agentflow.core.nodes.master import Master
+from agentflow.core.raft.messages import Entry, EntryKind, Stored
+from agentflow.core.record import Record
+from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
+from agentflow.observe.tables import schemas
+
+if TYPE_CHECKING:
+    from agentflow.locks import LockInfo
+    from agentflow.transport.tcp import Tally
+
+
+class Source(Protocol):
+    """What the tables need of a cluster or a simulation."""
+
+    began: float
+    """Unix time at which it started."""
+
+    @property
+    def now(self) -> float:
+        """Seconds since the start."""
+        ...
+
+    def read(self, fn: Callable[[], Any]) -> Any:
+        """Call `fn` where nothing changes meanwhile."""
+        ...
+
+    def plane(self) -> Plane:
+        """The control plane to read from."""
+        ...
+
+    def records(self) -> Iterable[Record]:
+        """The trace."""
+        ...
+
+    def own_nodes(self) -> Mapping[NodeId, bool]:
+        """The nodes that a user wrote, and whether each is alive."""
+        ...
+
+    def masters_up(self) -> dict[NodeId, Master | None]:
+        """Every master's machine; None if it is down."""
+        ...
+
+    def stored(self, master: NodeId) -> Stored | None:
+        """The log on a master's disk; None if it cannot be read."""
+        ...
+
+    def refusals(self) -> Mapping[NodeId, Sequence[Tally]]:
+        """Whom each node refused, where nodes are processes."""
+        ...
+
+    def heartbeat_ages(self) -> dict[NodeId, float]:
+        """Seconds since the leader last heard from each worker."""
+        ...
+
+    def names_of(self, run: RunId) -> Mapping[TaskId, str]:
+        """The names of a run's tasks whose names are not their ids."""
+        ...
+
+    def lock_rows(self) -> list[LockInfo]:
+        """The locks that are held now; reads them from a database."""
+        ...
+
+
+def refused_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `refused`."""
+    for node, tallies in source.refusals().items():
+        for each in tallies:
+            last_s = each.time - source.began
+            yield (
+                each.reason,
+                each.count,
+                ", ".join(each.peers),
+                node,
+                each.detail,
+                each.address,
+                last_s,
+                last_s,
+            )
+
+
+# --- rows of the control plane ----------------------------------------------------------------------------
+
+
+def _runs(plane: Plane, only: RunId | None) -> list[RunState]:
+    if only is None:
+        return list(plane.runs.values())
+    return [plane.runs[only]] if only in plane.runs else []
+
+
+def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `tasks`."""
+    plane = source.plane()
+    live = {(each.run.id, each.task): each for each in plane.live.values()}
+    for run in _runs(plane, only):
+        last = {row.task: row for row in run.history}
+        names = source.names_of(run.id)
+        for task, name in enumerate(run.ids):
+            options, row, now = run.option(task), last.get(task), live.get((run.id, task))
+            started = None if row is None or now else row.started
+            finished = None if row is None or now else row.finished
+            ready = run.ready_at[task] if run.ready_at[task] >= 0 else None
+            error = run.errors.get(task)
+            yield (
+                name,
+                StateCode(run.state[task]).name,
+                now.worker.id if now else row.worker if row else None,
+                None if started is None or finished is None else finished - started,
+                None if started is None or ready is None else max(0.0, started - ready),
+                run.tries[task],
+                f"{error.type}: {error.message}" if error else None,
+                run.id,
+                names.get(name, name),
+                schemas.PRIORITIES[options.priority - 1],
+                options.group,
+                run.submitted_at,
+                run.submitted_at,
+                ready,
+                now.assigned if now else started,
+                finished,
+                row.bytes if row is not None and row.state is AttemptState.COMPLETED else None,
+            )
+
+
+def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `attempts`: those that have ended, in that order, then those that run now."""
+    for run in _runs(plane, only):
+        for row in run.history:
+            yield (
+                run.ids[row.task],
+                row.number,
+                row.state.name,
+                row.worker,
+                row.finished - row.started,
+                f"{row.error.type}: {row.error.message}" if row.error else None,
+                row.stdout,
+                row.cpu,
+                row.started,
+                row.finished,
+                row.assigned,
+                row.bytes,
+                run.id,
+                row.attempt,
+            )
+        for attempt, live in plane.live.items():
+            if live.run is run:
+                yield (
+                    *(run.ids[live.task], live.number, "RUNNING", live.worker.id, None, None, None, None),
+                    *(None, None, live.assigned, None, run.id, attempt),
+                )
+
+
+def error_rows(run: RunState | None) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `errors`, the most frequent first."""
+    if run is None:
+        return
+    counts: Counter[tuple[str, str]] = Counter()
+    first: dict[tuple[str, str], str] = {}
+    for task, error in run.failed_with.items():
+        kind = (error.type, error.message)
+        counts[kind] += 1
+        first.setdefault(kind, run.ids[task])
+    for kind, count in counts.most_common():
+        yield (*kind, count, first[kind])
+
+
+def standing_of(worker: WorkerState) -> str:
+    """Return whether a worker takes tasks: `OFFLINE`, `DRAINING`, `BUSY` or `ACTIVE`."""
+    if not worker.alive:
+        return "OFFLINE"
+    if worker.draining:
+        return "DRAINING"
+    return "BUSY" if worker.active >= worker.slots else "ACTIVE"
+
+
+def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `workers`."""
+    ages = source.heartbeat_ages()
+    for worker in sorted(source.plane().workers.values(), key=lambda each: in_order(each.id)):
+        yield (
+            worker.id,
+            standing_of(worker),
+            worker.group,
+            worker.active,
+            worker.slots,
+            worker.load,
+            ages.get(worker.id) if worker.alive else None,
+            worker.reason or None,
+            None if worker.alive else worker.lost_at,
+            worker.registered_at,
+        )
+
+
+# --- rows of the masters ----------------------------------------------------------------------------------
+
+
+def node_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `nodes`: the masters, then the user's own nodes."""
+    for node_id, master in source.masters_up().items():
+        if master is None:
+            yield (node_id, False, None, None, None, None, None, None)
+        else:
+            raft = master.raft
+            yield (
+                node_id,
+                True,
+                str(raft.role),
+                raft.term,
+                raft.leader,
+                raft.commit,
+                raft.applied,
+                raft.last_index,
+            )
+    for node_id, is_alive in source.own_nodes().items():
+        yield (node_id, is_alive, None, None, None, None, None, None)
+
+
+def log_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `log`."""
+    for node_id, master in source.masters_up().items():
+        entries: Iterable[Entry] = ()
+        commit = applied = 0
+        if master is not None:
+            log = master.raft.log
+            entries, commit, applied = log.entries(log.first, log.last + 1), log.commit, log.applied
+        elif (stored := source.stored(node_id)) is not None:
+            entries, commit = stored.entries, stored.hard_state.commit
+        for entry in entries:
+            index, (kind, summary) = entry.index, describe(entry)
+            known = (index <= commit, index <= applied)
+            yield (node_id, index, entry.term, kind, summary, *known, master is not None)
+
+
+def describe(entry: Entry) -> tuple[str, str]:
+    """Return an entry's kind, and its contents in a few words."""
+    if entry.kind is not EntryKind.NORMAL:
+        return "configuration", "membership change"
+    if not entry.data:
+        return "no-op", "a term begins"
+    parts: Counter[str] = Counter()
+    for op in decode(entry.data).ops:
+        if isinstance(op, Report):
+            parts["completions"] += len(op.completions)
+        elif isinstance(op, ClientOp):
+            parts[in_words(op.command)] += 1
+        elif isinstance(op, RegisterWorker | WorkerLost):
+            parts[f"{op.__struct_config__.tag} {op.worker}"] += 1
+        elif isinstance(op, BeginEra | DiskSeen):
+            parts["an era begins" if isinstance(op, BeginEra) else f"disk of {op.master}"] += 1
+    return "batch", ", ".join(
+        f"{name} ×{count}" if count > 1 else name for name, count in parts.items()
+    ) or "time"
+
+
+# --- rows of the trace ------------------------------------------------------------------------------------
+
+
+def event_row(record: Record) -> tuple[Any, ...]:
+    """A row of the table `events`."""
+    return (
+        record.time,
+        record.node,
+        record.kind,
+        record.source or None,
+        record.destination or None,
+        record.type or None,
+        record.payload,
+        record.seq,
+        None if record.cause < 0 else record.cause,
+        record.lamport,
+        record.time,
+        None if record.message < 0 else record.message,
+    )
+
+
+def event_columns(records: Sequence[Record]) -> list[list[Any]]:
+    """The columns of the table `events`, which has more rows than all others."""
+    times = [record.time for record in records]
+    return [
+        times,
+        [record.node for record in records],
+        [record.kind for record in records],
+        [record.source or None for record in records],
+        [record.destination or None for record in records],
+        [record.type or None for record in records],
+        [record.payload for record in records],
+        [record.seq for record in records],
+        [None if record.cause < 0 else record.cause for record in records],
+        [record.lamport for record in records],
+        times,
+        [None if record.message < 0 else record.message for record in records],
+    ]
+
+
+def message_rows(records: Iterable[Record]) -> list[tuple[Any, ...]]:
+    """Rows of the table `messages`; if a message was duplicated, its first copy decides the outcome."""
+    sent: dict[int, Record] = {}
+    fate: dict[int, tuple[str, float, str | None]] = {}
+    for record in records:
+        if record.kind == "send":
+            sent[record.message] = record
+        elif record.kind == "deliver" and record.message in sent:
+            fate.setdefault(record.message, ("delivered", record.time, None))
+        elif record.kind == "drop" and record.message in sent:
+            fate.setdefault(record.message, ("dropped", record.time, str(record.payload)))
+    what = len(schemas.HAPPENED)
+    return [
+        (*row[:what], *fate.get(number, ("in flight", None, None)), *row[what:])
+        for number, row in ((number, event_row(record)) for number, record in sent.items())
+    ]
+
+
+def queue_rows(records: Iterable[Record]) -> Iterator[tuple[Any, ...]]:
+    """Rows of the table `queue`: the samples that leaders took."""
+    before: tuple[float, int, int] | None = None
+    for record in records:
+        sample = record.payload
+        if not isinstance(sample, QueueSample):
+            continue
+        depth = sample.low + sample.medium + sample.high + sample.urgent
+        left = sample.entered - depth
+        rate_in = rate_out = None
+        if before is not None and record.time > before[0]:
+            span = record.time - before[0]
+            rate_in, rate_out = (sample.entered - before[1]) / span, (left - before[2]) / span
+        before = (record.time, sample.entered, left)
+        oldest = None if sample.oldest_at is None else record.time - sample.oldest_at
+        yield (
+            *(record.time, depth, oldest, rate_in, rate_out),
+            *(sample.low, sample.medium, sample.high, sample.urgent, record.time),
+        )
+
+
+MEMORY_COLUMNS = {"run": "str", "name": "str", "values": "int64", "bytes": "int64", "released": "int64"}
+"""Columns of `cluster.memory()`, with their types."""
+
+
+def memory_rows(plane: Plane, is_gone: Callable[[RunId, AttemptId], bool]) -> Iterator[tuple[Any, ...]]:
+    """Yield one row for each run: how many values it keeps, their bytes, and how many were released."""
+    for run in plane.runs.values():
+        sizes = {row.attempt: row.bytes for row in run.history}
+        made = [
+            run.value[task]
+            for task, state in enumerate(run.state)
+            if state == StateCode.COMPLETED and task not in run.released
+        ]
+        kept = [attempt for attempt in made if not is_gone(run.id, attempt)]
+        held = sum(sizes.get(attempt, 0) for attempt in kept)
+        yield (run.id, run.name, len(kept), held, len(run.released) + len(made) - len(kept))

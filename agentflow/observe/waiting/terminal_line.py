@@ -1,0 +1,85 @@
+"""The line in a terminal: it is written over itself on stderr, and wiped away at the end.
+
+Law: only a person sees it: nothing is written to a file or a pipe, in CI or under pytest.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from typing import Final, TextIO
+
+from agentflow.core.control.runs import StateCode
+from agentflow.observe.waiting.wait_status import WaitStatus, said
+
+__all__ = ["TerminalLine", "terminal"]
+
+BAR: Final = 24
+NAME: Final = 24
+WIPE: Final = "\r\x1b[2K"
+PLAIN: Final = "\x1b[0m"
+COLOURS: Final = {
+    StateCode.COMPLETED: "\x1b[32m",
+    StateCode.RUNNING: "\x1b[34m",
+    StateCode.RETRYING: "\x1b[33m",
+    StateCode.FAILED: "\x1b[31m",
+}
+"""From the left; the other states are grey."""
+
+
+def terminal() -> TextIO | None:
+    """Return the terminal of a person who may be watching; None if there is none."""
+    stream = sys.stderr
+    unattended = "CI" in os.environ or "PYTEST_CURRENT_TEST" in os.environ or os.environ.get("TERM") == "dumb"
+    return None if unattended or stream is None or not stream.isatty() else stream
+
+
+class TerminalLine:
+    """Writes how far a run is to one line of a terminal."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def show(self, status: WaitStatus) -> None:
+        """Write it over what stood there."""
+        if status.over:
+            self._write(WIPE)
+        else:
+            self._write(WIPE + line(status, shutil.get_terminal_size().columns - 1))
+
+    def _write(self, text: str) -> None:
+        encoding = self._stream.encoding or "utf-8"
+        self._stream.write(text.encode(encoding, "replace").decode(encoding))
+        self._stream.flush()
+
+
+def line(status: WaitStatus, width: int) -> str:
+    """Write name, bar and words in at most `width` columns; if nothing moves, the reason needs all of them.
+
+    Examples
+    --------
+    >>> line(WaitStatus("etl", (2, 0, 0, 2, 0, 0, 0, 0), waited_s=3.0), 60).replace(chr(27), "")
+    'etl [32m━━━━━━━━━━━━[0m[90m━━━━━━━━━━━━[0m 2 of 4 tasks, 3 s so far'
+    """
+    if status.why:
+        return _fitted(status.why, width)
+    name = _fitted(status.title, NAME)
+    return f"{name} {_bar(status)} {_fitted(said(status), width - len(name) - BAR - 2)}"
+
+
+def _fitted(text: str, room: int) -> str:
+    """Cut a text to so many columns; what is not to be printed could end the line."""
+    text = "".join(each if each.isprintable() else "?" for each in text)
+    return text if len(text) <= room else f"{text[: max(0, room - 1)]}…"
+
+
+def _bar(status: WaitStatus) -> str:
+    """Draw the states as lengths; one that occurs has one column at least."""
+    parts, left = [], BAR
+    for state, colour in COLOURS.items():
+        if status.counts[state]:
+            long = min(left, max(1, BAR * status.counts[state] // max(1, status.total)))
+            parts.append(f"{colour}{'━' * long}{PLAIN}")
+            left -= long
+    return "".join([*parts, f"\x1b[90m{'━' * left}{PLAIN}"])

@@ -1,0 +1,181 @@
+"""Looks at a run now and then while somebody waits for it, and shows how far it is."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+
+from agentflow._util.views import find
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.execution.slot_lending import is_in_task
+from agentflow.observe.status.clusters import within
+from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
+from agentflow.observe.waiting.time_left import TimeLeft
+from agentflow.observe.waiting.wait_status import WaitStatus
+from agentflow.runtime.wait import Signal
+
+if TYPE_CHECKING:
+    from agentflow.cluster.run_progress import RunProgress
+
+__all__ = ["Line", "Watcher"]
+
+FIRST_LOOK_SECS: Final = 0.5
+"""A wait that is shorter shows nothing."""
+
+LOOK_SECS: Final = 0.25
+PATIENCE_SECS: Final = 0.1
+"""How long a look waits for the cluster's loop."""
+
+STUCK_SECS: Final = 3.0
+"""After this long without a task that runs or ends, the line says why."""
+
+
+ASK_SECS: Final = 1.0
+
+_log = logging.getLogger("agentflow")
+
+
+class Line(Protocol):
+    """A place where one line can be written over itself."""
+
+    def show(self, status: WaitStatus) -> None:
+        """Write how far the run is; once it is over, leave what may stay."""
+        ...
+
+
+class Watcher:
+    """Shows how far a run is, from half a second after its beginning until its end.
+
+    Parameters
+    ----------
+    run : RunProgress
+        The run that is waited for.
+    goal : str
+        The task that is waited for; empty for the whole run.
+    """
+
+    def __init__(self, run: RunProgress, goal: str = "") -> None:
+        self._run, self._goal = run, goal
+        self._began = self._moved = time.monotonic()
+        self._due = self._began + FIRST_LOOK_SECS
+        self._ended = len(run) - run._left
+        self._time_left = TimeLeft(self._began, self._ended)
+        self._line: Line | None = None
+        self._has_failed = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._why, self._asked = "", 0.0
+
+    # --- three ways to wait -----------------------------------------------------------------------------------
+
+    def wait(self, signal: Signal, done: Callable[[], bool], timeout: float | None) -> bool:
+        """Wait as the run's cluster does, and look at the run meanwhile."""
+        home = self._run._home
+        if home.moves_time:
+            return home.wait(signal, lambda: self._look_if_due() or done(), timeout)
+        end = None if timeout is None else self._began + timeout
+        pause = FIRST_LOOK_SECS
+        while not home.wait(signal, done, pause if end is None else min(pause, end - time.monotonic())):
+            if end is not None and time.monotonic() >= end:
+                return False
+            self._look()
+            pause = LOOK_SECS
+        return True
+
+    def follow(self) -> None:
+        """Look at the run from the event loop that runs here, until the end of the `with` block."""
+        self._timer = asyncio.get_running_loop().call_later(FIRST_LOOK_SECS, self._look_again)
+
+    def _look_again(self) -> None:
+        self._look()
+        self._timer = asyncio.get_running_loop().call_later(LOOK_SECS, self._look_again)
+
+    def _look_if_due(self) -> bool:
+        if time.monotonic() >= self._due:
+            self._look()
+            self._due = time.monotonic() + LOOK_SECS
+        return False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._line is not None:
+            self._look(over=True)
+
+    # --- one look ---------------------------------------------------------------------------------------------
+
+    def _look(self, *, over: bool = False) -> None:
+        """Show how far the run is. If that fails, as when the terminal is gone, the waiting goes on without it."""
+        if self._has_failed:
+            return
+        try:
+            self._line = self._line or line_for(self._run)
+            if self._line is not None:
+                self._line.show(self._status(over=over))
+        except Exception:
+            self._has_failed = True
+            _log.warning("the progress of %s cannot be shown", self._run.id, exc_info=True)
+
+    def _status(self, *, over: bool) -> WaitStatus:
+        run, now = self._run, time.monotonic()
+        counts, left = self._counts(ended=over), run._left
+        ended = len(run) - left
+        if ended != self._ended or counts[StateCode.RUNNING]:
+            self._ended, self._moved, self._why = ended, now, ""
+        elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run._home.moves_time:
+            self._why = within(PATIENCE_SECS, lambda: str(run._home.why_left(run.id))) or ""
+            self._asked = now
+        self._time_left.note(now, ended)
+        return WaitStatus(
+            name=run.flow.name,
+            counts=counts,
+            waited_s=now - self._began,
+            left_s=None if self._goal else self._time_left.guess(now, left),
+            goal=self._goal,
+            why=self._why,
+            over=over,
+        )
+
+    def _counts(self, *, ended: bool) -> tuple[int, ...]:
+        """Count the tasks by state: how they ended as the run was told, and what the others do as the masters know."""
+        run, home = self._run, self._run._home
+        known: Sequence[int] | None = None
+        if home.moves_time:
+            known = home.counts_of(run.id)
+        elif not ended:
+            known = within(PATIENCE_SECS, lambda: home.counts_of(run.id))
+        told = run.counts
+        counts, left = [0] * len(StateCode), told["unsettled"]
+        for state in StateCode:
+            if state in SETTLED:
+                counts[state] = told[state.name]
+            elif known is not None and state is not StateCode.PENDING:
+                counts[state] = min(left, known[state])
+                left -= counts[state]
+        counts[StateCode.PENDING] = left
+        return tuple(counts)
+
+
+def line_for(run: Any) -> Line | None:
+    """Return the line where a person sees this wait; None if nobody does, or not yet."""
+    if threading.current_thread() is not threading.main_thread() or is_in_task():
+        return None
+    module = sys.modules.get("IPython")
+    shell = None if module is None else module.get_ipython()
+    if getattr(shell, "kernel", None) is None:
+        stream = terminal()
+        return None if stream is None else TerminalLine(stream)
+    # The first call imports the notebook package, which may take longer than the wait.
+    make = within(PATIENCE_SECS, lambda: find("waiting", type(run)))
+    line: Line | None = None if make is None else make(run)
+    return line

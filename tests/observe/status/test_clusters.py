@@ -1,0 +1,53 @@
+"""A status says what is true of each node at that instant."""
+
+import pytest
+
+import agentflow as af
+from agentflow.observe.status import cluster_status
+
+
+@pytest.fixture
+def sim():
+    sim = af.Simulation(masters=3, workers=2, seed=1, config=af.RaftConfig.fast())
+    assert sim.run_until(lambda s: s.leader and len(s.plane().workers) == 2)
+    return sim
+
+
+def workers_of(sim):
+    return {worker.id: worker.status for worker in cluster_status(sim).workers}
+
+
+def test_a_killed_worker_is_down_also_when_the_masters_have_missed_it(sim):
+    sim.kill("worker-1")
+    assert workers_of(sim) == {"worker-1": "DOWN", "worker-2": "ACTIVE"}
+    sim.run_until(lambda s: not s.plane().workers["worker-1"].alive)
+    assert workers_of(sim) == {"worker-1": "DOWN", "worker-2": "ACTIVE"}
+    sim.restart("worker-1")
+    sim.run_for(5)
+    assert workers_of(sim) == {"worker-1": "ACTIVE", "worker-2": "ACTIVE"}
+
+
+def test_a_worker_that_the_masters_do_not_know_yet_is_listed():
+    sim = af.Simulation(masters=1, workers=2, seed=1)
+    sim.kill("worker-2")
+    assert workers_of(sim) == {"worker-1": "STARTING", "worker-2": "DOWN"}
+
+
+def test_what_only_a_master_could_tell_of_a_worker_is_unknown_while_all_are_down():
+    sim = af.Simulation(masters=1, workers=1, seed=1)
+    sim.run_until(lambda s: s.plane().workers)
+    sim.kill("master-1")
+    assert [worker.status for worker in cluster_status(sim).workers] == ["UNKNOWN"]
+
+
+def test_who_cannot_reach_most_of_the_others_is_cut_off(sim):
+    (other, *_) = [master for master in sim.masters if master != sim.leader]
+    assert cluster_status(sim).cut_off == ()
+    sim.network.isolate(other)
+    assert cluster_status(sim).cut_off == (other,)
+    sim.heal()
+    old = sim.leader
+    sim.network.isolate(old)
+    assert cluster_status(sim).cut_off == (old,), "a leader too"
+    sim.kill(old)
+    assert cluster_status(sim).cut_off == (), "what is down is not cut off"

@@ -1,0 +1,149 @@
+"""What a cluster at a home is made with: settings that cannot work leave no folder, and some can be changed later."""
+
+import datetime
+import math
+import os
+from contextlib import ExitStack
+
+import msgspec
+import pytest
+
+import agentflow as af
+from agentflow.remote import node_lock
+from agentflow.remote.founding import changed_settings, founding_settings
+from agentflow.remote.home import Home
+
+USUAL = {
+    "masters": 3,
+    "workers": 4,
+    "max_tasks": 4,
+    "config": None,
+    "health": None,
+    "seed": 0,
+    "linger_secs": None,
+    "executor": "threads",
+    "max_result_bytes": None,
+    "locks": None,
+    "lock_ttl_secs": 10.0,
+}
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("masters", 0),
+        ("workers", -1),
+        ("workers", {"gpu": "many"}),
+        ("max_tasks", 0),
+        ("config", {}),
+        ("health", 3),
+        ("network", "slow"),
+        ("name", ""),
+        ("seed", "x"),
+        ("linger_secs", 0),
+        ("linger_secs", math.inf),
+        ("executor", "inline"),
+        ("max_result_bytes", -1),
+        ("lock_ttl_secs", 0),
+        ("objects", "/tmp"),
+        ("codec_check", True),
+        ("speed", 0.5),
+    ],
+)
+def test_a_setting_that_cannot_work_is_refused_before_the_folder_is_made(tmp_path, field, value):
+    home = tmp_path / "home"
+    with pytest.raises(af.InvalidConfig) as caught:
+        af.Cluster(home=home, **{field: value})
+    assert field in str(caught.value)
+    assert not home.exists()
+
+
+@pytest.mark.parametrize("home", ["", b"home", 3])
+def test_a_home_is_a_folder(home):
+    with pytest.raises(af.InvalidConfig, match="home must be a folder"):
+        af.Cluster(home=home)
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("masters", 5),
+        ("workers", {"gpu": 4}),
+        ("max_tasks", 1),
+        ("seed", 1),
+        ("locks", "sqlite:///other.db"),
+    ],
+)
+def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, value):
+    Home(tmp_path).found(lambda: founding_settings(**USUAL))
+    with pytest.raises(af.InvalidConfig, match=f"made with {field}=.* Leave {field}= out to open it"):
+        af.Cluster(home=tmp_path, **{field: value})
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("health", af.HealthCheckConfig(offline_after_secs=60)),
+        ("config", af.RaftConfig.fast()),
+        ("executor", "processes"),
+        ("linger_secs", 60),
+        ("max_result_bytes", 1000),
+        ("lock_ttl_secs", datetime.timedelta(minutes=1)),
+    ],
+)
+def test_a_changed_home_has_the_settings_of_one_that_was_made_so(tmp_path, field, value):
+    there, wanted = founding_settings(**USUAL), founding_settings(**{**USUAL, field: value})
+    changed, fields = changed_settings(tmp_path, there, wanted, {field: value})
+    assert fields == (field,)
+    assert changed == msgspec.structs.replace(wanted, cluster=there.cluster, began=there.began)
+    assert changed_settings(tmp_path, changed, there, {}) == (changed, ())
+
+
+def test_settings_of_a_running_home_change_unless_a_run_would_be_interrupted(tmp_path):
+    health = af.HealthCheckConfig(heartbeat_interval_secs=0.5, suspect_after_secs=1.5, offline_after_secs=77)
+    with af.Cluster(masters=1, workers=1, home=tmp_path, executor="processes") as first, ExitStack() as stack:
+        stack.callback(first.shutdown)
+        waiting = first.submit(int, group="nobody")
+        with pytest.raises(af.InvalidConfig, match=r"changing health= restarts .* still work on 'run-1'"):
+            af.Cluster(home=tmp_path, health=health)
+        assert first.home.settings().health["offline_after_secs"] == 10
+        waiting.cancel()
+        with af.Cluster(home=tmp_path, health=health, executor="threads") as second:
+            pid = second.submit(os.getpid).result(timeout=90)
+            assert pid == node_lock.holder(second.home.lock_file("worker-1"))
+            assert second.home.node("master-1").life == 2
+            assert first.read(lambda: first._deployment.health) == health
+            assert first.submit(abs, -1).result(timeout=90) == 1
+
+
+def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
+    made = {
+        **USUAL,
+        "workers": {"gpu": 2},
+        "executor": "processes",
+        "lock_ttl_secs": datetime.timedelta(seconds=5),
+    }
+    there, _ = Home(tmp_path).found(lambda: founding_settings(**made))
+    assert changed_settings(tmp_path, there, founding_settings(**made), made) == (there, ())
+    with pytest.raises(af.InvalidConfig, match=r"workers=.*gpu"):
+        changed_settings(tmp_path, there, founding_settings(**USUAL), USUAL)
+
+
+def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_was_made_with(tmp_path):
+    config = af.RaftConfig(election_timeout_ms=700, heartbeat_interval_ms=70)
+    made = {**USUAL, "config": config}
+
+    def of_an_older_release():
+        settings = founding_settings(**made)
+        return msgspec.structs.replace(
+            settings, raft={name: value for name, value in settings.raft.items() if name != "thrifty"}
+        )
+
+    home = Home(tmp_path)
+    home.found(of_an_older_release)
+    assert changed_settings(tmp_path, home.settings(), founding_settings(**made), {"config": config})[1] == ()
+
+
+def test_masters_draw_time_outs_of_which_two_fit_into_twice_the_greatest(tmp_path):
+    raft = af.RaftConfig(**founding_settings(**USUAL).raft)
+    assert 2 * raft.election_spread[1] * raft.election_timeout <= 2 * raft.election_timeout - 0.2
