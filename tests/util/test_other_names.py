@@ -138,7 +138,8 @@ def test_who_moves_here_is_told_of_nothing_that_is_not_there(kind, names):
         first = re.match(r"(\w+)(?=\(|,|$)", advice)
         assert first is None or hasattr(kind, first[1]) or first[1] in ("tasks", "agents"), advice
         assert all(hasattr(OWNERS[owner], name) for owner, name in owned(advice)), advice
-    assert [name for name in names if hasattr(kind, name)] == []
+    # A subpackage becomes an attribute once it is imported: `agentflow.remote` gives advice only before that.
+    assert [name for name in names if hasattr(kind, name) and not inspect.ismodule(getattr(kind, name))] == []
 
 
 def test_an_option_of_another_tool_is_answered_with_options_that_are_there():
