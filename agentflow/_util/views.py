@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final, TypeVar
 
-from agentflow._util.control_characters import visible_lines
+from agentflow._util.text import visible_lines
 from agentflow.errors import InvalidConfig
 
 PROVIDER: Final = "agentflow.notebook"

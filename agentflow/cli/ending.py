@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.text import Text
 
-from agentflow._util.control_characters import visible_lines
+from agentflow._util.text import visible_lines
 from agentflow.cli import INTERRUPTED, leave
 from agentflow.errors import AgentflowError
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from agentflow._util.control_characters import visible
+from agentflow._util.text import visible
 from agentflow.cli.ending import Screen, complain, ending
 from agentflow.cli.tables import table_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentflow._util.control_characters import visible_lines
+from agentflow._util.text import visible_lines
 from agentflow.cli.ending import Screen
 from agentflow.cli.operate import with_cluster
 from agentflow.cli.told_to_end import ToldToEnd

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from agentflow._util.control_characters import visible
+from agentflow._util.text import visible
 from agentflow.cli.ending import Screen
 from agentflow.cli.stop import alive_at, home_at, idle
 from agentflow.cli.tables import table_of

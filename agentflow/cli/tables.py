@@ -8,7 +8,7 @@ from rich.box import SIMPLE_HEAD
 from rich.table import Table
 from rich.text import Text
 
-from agentflow._util.control_characters import visible
+from agentflow._util.text import visible
 
 __all__ = ["table_of"]
 

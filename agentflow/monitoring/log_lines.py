@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.control_characters import visible, visible_lines
+from agentflow._util.text import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
 from agentflow.execution.log_stamps import STAMP
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from agentflow._util.control_characters import visible
+from agentflow._util.text import visible
 from agentflow.core.control.commands import ErrorReport
 
 __all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "plural", "some", "stopped"]

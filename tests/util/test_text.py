@@ -7,7 +7,7 @@ import unicodedata
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentflow._util.control_characters import visible, visible_lines
+from agentflow._util.text import visible, visible_lines
 from agentflow.cli.ending import Screen
 from agentflow.cli.tables import table_of
 from agentflow.monitoring.logs import LineHandler
