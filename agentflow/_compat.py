@@ -31,7 +31,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.cluster.explaining.nodes": "agentflow.observe.explaining.cluster_health",
     "agentflow.cluster.explaining.ready": "agentflow.observe.explaining.ready_tasks",
     "agentflow.cluster.explaining.scene": {
-        "Scene": "agentflow.observe.explaining.situation.Situation",
+        "Scene": "agentflow.observe.explaining.snapshot.ClusterSnapshot",
         "Reign": "agentflow.observe.tables.elections.Reign",
     },
     "agentflow.cluster.explaining.words": "agentflow.observe.explaining.findings",

@@ -11,8 +11,8 @@ from agentflow.cluster.base import ClusterBase
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.ids import RunId, TaskId
 from agentflow.observe.explaining import (
+    ClusterSnapshot,
     Explanation,
-    Situation,
     diagnose,
     explain_message,
     explain_task,
@@ -50,11 +50,13 @@ class Diagnosis(ClusterBase):
         """Say who holds these locks."""
         return {}
 
-    def _scene(self) -> Situation:
+    def _scene(self) -> ClusterSnapshot:
         """Give the cluster as it is, to be explained."""
         again = f"{self._reopening} opens it again" if self._reopening else "af.Cluster(...) makes a new one"
         closed = f"{self.called} is closed. {again}." if self._closed else ""
-        return Situation(self._deployment, self.plane(), self.now, closed=closed[:1].upper() + closed[1:])
+        return ClusterSnapshot(
+            self._deployment, self.plane(), self.now, closed=closed[:1].upper() + closed[1:]
+        )
 
     def diagnose(self, message: AgentMessage | str | None = None) -> Explanation:
         """Say in words what is wrong with the cluster, or that nothing is; or where a message went.

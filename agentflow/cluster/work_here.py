@@ -25,7 +25,7 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.executors import Runner, runner_for
 from agentflow.ids import NodeId, RunId
 from agentflow.objects import DividedStore
-from agentflow.observe.explaining import Situation
+from agentflow.observe.explaining import ClusterSnapshot
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock, LockInfo
@@ -59,7 +59,7 @@ class WorkHere(Remembering):
     def _retire(self, node_id: NodeId) -> None:
         self._launcher.retire(node_id)
 
-    def _scene(self) -> Situation:
+    def _scene(self) -> ClusterSnapshot:
         scene = super()._scene()
         if self._closed:
             return scene

@@ -29,7 +29,7 @@ from agentflow.deploy.checks import checked_timeout, checked_type
 from agentflow.errors import NoQuorum, Refused, TimedOut
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.ids import NodeId
-from agentflow.observe.explaining import Situation
+from agentflow.observe.explaining import ClusterSnapshot
 from agentflow.observe.explaining.findings import plural
 from agentflow.remote.announced_values import AnnouncedValues
 from agentflow.remote.connected_fleet import REACH_SECS, ConnectedDeployment, ConnectedFleet, until
@@ -258,7 +258,7 @@ class ConnectedCluster(ProcessCluster):
             if each.alive and OBJECTS in each.attributes
         }
 
-    def _scene(self) -> Situation:
+    def _scene(self) -> ClusterSnapshot:
         """Add the workers that disagree on the place of the values: the first ones of a cluster cannot be checked."""
         scene, places = super()._scene(), {} if self._knows_place else self._places()
         first = next(iter(places), "")

@@ -27,7 +27,7 @@ from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.run_code import CodeRecorder
-from agentflow.observe.explaining import Machines, Situation
+from agentflow.observe.explaining import ClusterSnapshot, Machines
 from agentflow.observe.explaining.findings import some
 from agentflow.remote.agent_bus import ProcessBus
 from agentflow.remote.agent_registry import AgentRegistry
@@ -218,7 +218,7 @@ class HomeCluster(ProcessCluster):
         if self._fleet.is_gone:
             raise Closed(self._gone())
 
-    def _scene(self) -> Situation:
+    def _scene(self) -> ClusterSnapshot:
         scene = super()._scene()
         if self._fleet.is_gone:
             return msgspec.structs.replace(scene, closed=f"{self._gone()}.")

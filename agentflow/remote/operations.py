@@ -123,7 +123,7 @@ class MasterSight(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorkerSight(msgspec.Struct, frozen=True, array_like=True):
-    """What a worker's tasks wait for; see `Situation`."""
+    """What a worker's tasks wait for; see `ClusterSnapshot`."""
 
     running: tuple[Order, ...] = ()
     asking: dict[AttemptId, tuple[str, ...]] = {}

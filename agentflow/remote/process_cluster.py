@@ -33,7 +33,7 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.pickling import can_travel, has_bytecode
 from agentflow.ids import NodeId, RunId
 from agentflow.objects import ObjectStore
-from agentflow.observe.explaining import Machines, Situation
+from agentflow.observe.explaining import ClusterSnapshot, Machines
 from agentflow.remote.agent_bus import ProcessBus
 from agentflow.remote.fleet import ProcessFleet
 from agentflow.remote.followed_history import FollowedHistory
@@ -260,7 +260,7 @@ class ProcessCluster(SharedRuns):
         asking = self._fleet.measures()
         return asyncio.run_coroutine_threadsafe(asking, self._loops.loop).result()
 
-    def _scene(self) -> Situation:
+    def _scene(self) -> ClusterSnapshot:
         scene = super(WorkHere, self)._scene()
         sights = {
             node: sight.worker

@@ -9,15 +9,15 @@ is produced by a test, and no other is ever given.
 from agentflow.observe.explaining.cluster_health import diagnose
 from agentflow.observe.explaining.findings import CAUSES, Explanation, Finding
 from agentflow.observe.explaining.messages import arrivals, explain_message
-from agentflow.observe.explaining.situation import Machines, Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot, Machines
 from agentflow.observe.explaining.tasks import explain_task, first_left, locks_of
 
 __all__ = [
     "CAUSES",
+    "ClusterSnapshot",
     "Explanation",
     "Finding",
     "Machines",
-    "Situation",
     "arrivals",
     "diagnose",
     "explain_message",

@@ -17,7 +17,7 @@ from agentflow.observe.explaining.messages import dead_letters
 from agentflow.observe.explaining.nested_runs import keepers, slots_kept
 from agentflow.observe.explaining.processes import no_answer, silent_nodes
 from agentflow.observe.explaining.ready_tasks import why_ready
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["diagnose"]
 
@@ -31,47 +31,47 @@ WAITS_LONG_SECS: Final = 5.0
 """A task that waits longer than this for a worker is reported."""
 
 
-def diagnose(situation: Situation) -> Explanation:
+def diagnose(snapshot: ClusterSnapshot) -> Explanation:
     """Say what is wrong with the cluster, or that all is well."""
-    return Explanation(trouble(situation) if situation.closed else _findings(situation), "\n")
+    return Explanation(trouble(snapshot) if snapshot.closed else _findings(snapshot), "\n")
 
 
-def _findings(situation: Situation) -> list[Finding]:
-    leader = situation.deployment.leader()
-    found = excluded(situation.objections)
+def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
+    leader = snapshot.deployment.leader()
+    found = excluded(snapshot.objections)
     # Masters that take no part are up, but they are the reason why elections fail.
-    found += [each for each in trouble(situation) if not found or each.cause != "no_winner"]
+    found += [each for each in trouble(snapshot) if not found or each.cause != "no_winner"]
     if not any(each.cause == "lost_quorum" for each in found):  # which names them
-        found += missed(situation, leader)
+        found += missed(snapshot, leader)
     if leader is not None:
-        found += wires(situation)
-    found += changing(situation)
-    found += silent_nodes(situation)
+        found += wires(snapshot)
+    found += changing(snapshot)
+    found += silent_nodes(snapshot)
     # Without a master that is up, it is not known which workers had registered.
-    known = any(situation.deployment.master(master) is not None for master in situation.deployment.master_ids)
-    for worker_id in situation.deployment.worker_specs:
-        found += _worker(situation, worker_id, leader) if known or situation.state(worker_id) != "up" else []
-    found += _others(situation)
-    found += _waiting(situation)
-    found += _stalled(situation)
-    found += dead_letters(situation, LATELY_SECS)
-    for worker_id, why in situation.troubles.items():
+    known = any(snapshot.deployment.master(master) is not None for master in snapshot.deployment.master_ids)
+    for worker_id in snapshot.deployment.worker_specs:
+        found += _worker(snapshot, worker_id, leader) if known or snapshot.state(worker_id) != "up" else []
+    found += _others(snapshot)
+    found += _waiting(snapshot)
+    found += _stalled(snapshot)
+    found += dead_letters(snapshot, LATELY_SECS)
+    for worker_id, why in snapshot.troubles.items():
         said = f"{worker_id} cannot work: {why}. cluster.add_worker(executor=...) adds one with another executor."
         found.append(Finding("executor", said, {"worker": worker_id}))
-    if situation.expiring:
-        found.append(_expiring(situation.expiring))
-    if situation.overdue:
-        left = tuple(situation.overdue.values())
+    if snapshot.expiring:
+        found.append(_expiring(snapshot.expiring))
+    if snapshot.overdue:
+        left = tuple(snapshot.overdue.values())
         said = f"Given up, but still running in threads that cannot be stopped: {', '.join(left)}."
-        found.append(Finding("leaked", said, {"leaked": tuple(sorted(situation.overdue))}))
-    return found or [_with_scope(situation, _calm(situation) if leader is None else _led(situation, leader))]
+        found.append(Finding("leaked", said, {"leaked": tuple(sorted(snapshot.overdue))}))
+    return found or [_with_scope(snapshot, _calm(snapshot) if leader is None else _led(snapshot, leader))]
 
 
-def _led(situation: Situation, leader: NodeId) -> Finding:
+def _led(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
     """Say that all is well in a cluster with a leader."""
-    count = sum(worker.alive for worker in situation.plane.workers.values())
-    waiting = sum(situation.plane.queue.depth)
-    retrying = sum(run.counts[StateCode.RETRYING] for run in situation.plane.runs.values())
+    count = sum(worker.alive for worker in snapshot.plane.workers.values())
+    waiting = sum(snapshot.plane.queue.depth)
+    retrying = sum(run.counts[StateCode.RETRYING] for run in snapshot.plane.runs.values())
     later = f", {plural(retrying, 'task')} will be tried again" if retrying else ""
     return Finding(
         "well",
@@ -81,13 +81,13 @@ def _led(situation: Situation, leader: NodeId) -> Finding:
     )
 
 
-def _with_scope(situation: Situation, well: Finding) -> Finding:
+def _with_scope(snapshot: ClusterSnapshot, well: Finding) -> Finding:
     """Add to "All is well" what else was checked, and what was not."""
     unreached = (
         f"{each} (the leader hears it, but this client has no connection to it)"
-        for each in situation.machines.unreached
+        for each in snapshot.machines.unreached
     )
-    checked, unchecked = situation.checked, (*unreached, *situation.unchecked)
+    checked, unchecked = snapshot.checked, (*unreached, *snapshot.unchecked)
     said = well.said
     if checked:
         said += f" Also checked: {listed(checked)}."
@@ -111,9 +111,9 @@ def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
     return Finding("certificate", said, {"nodes": nodes, "expires": expiring[first]})
 
 
-def _calm(situation: Situation) -> Finding:
+def _calm(snapshot: ClusterSnapshot) -> Finding:
     """Say that all is well in a cluster without masters: it has agents, clients and the user's own nodes."""
-    deployment = situation.deployment
+    deployment = snapshot.deployment
     host = deployment.host
     count = len(host.nodes)
     up = sum(host.state(node_id) == "up" for node_id in host.nodes)
@@ -126,9 +126,9 @@ def _calm(situation: Situation) -> Finding:
     return Finding("well", said, {"up": up})
 
 
-def _others(situation: Situation) -> list[Finding]:
+def _others(snapshot: ClusterSnapshot) -> list[Finding]:
     """Say which agents, clients and nodes of the user's own are down or paused, and why."""
-    host, deployment = situation.deployment.host, situation.deployment
+    host, deployment = snapshot.deployment.host, snapshot.deployment
     found = []
     for node_id in host.nodes:
         state = host.state(node_id)
@@ -146,33 +146,33 @@ def _others(situation: Situation) -> list[Finding]:
     return found
 
 
-def _worker(situation: Situation, worker_id: NodeId, leader: NodeId | None) -> list[Finding]:
+def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None) -> list[Finding]:
     """Say why a worker does not take tasks."""
-    state, worker = situation.state(worker_id), situation.plane.workers.get(worker_id)
+    state, worker = snapshot.state(worker_id), snapshot.plane.workers.get(worker_id)
     facts = {"worker": worker_id, "state": state}
-    if worker_id in situation.machines.unanswered:
+    if worker_id in snapshot.machines.unanswered:
         return []  # `silent_nodes` names it
-    if _is_out_of_reach(situation, worker_id, worker):
-        return [no_answer(situation, worker_id)]
+    if _is_out_of_reach(snapshot, worker_id, worker):
+        return [no_answer(snapshot, worker_id)]
     if state != "up":
         paused = state == "paused"
-        way = f"cluster.resume({worker_id!r})" if paused else situation.way_back(worker_id)
+        way = f"cluster.resume({worker_id!r})" if paused else snapshot.way_back(worker_id)
         said = f"{worker_id} is {state}{'' if state == 'starting' else f'; {way} brings it back'}."
-        if state == "down" and not situation.deployment.starts_nodes and _went_silent(worker):
+        if state == "down" and not snapshot.deployment.starts_nodes and _went_silent(worker):
             said += (
                 " It went silent with its connection open, so its process may still run: if a task holds the "
                 "interpreter lock (GIL), it returns by itself, and `--executor processes` prevents that."
             )
         return [Finding("worker_paused" if paused else "worker_down", said, facts)]
-    cut = leader is not None and situation.is_cut(worker_id, leader)
+    cut = leader is not None and snapshot.is_cut(worker_id, leader)
     mend = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
     if worker is None or not worker.alive:
-        return [_absent(situation, worker_id, worker, mend, leader)]
+        return [_absent(snapshot, worker_id, worker, mend, leader)]
     if cut:
-        if leader is not None and heirs(situation, leader):
+        if leader is not None and heirs(snapshot, leader):
             return []  # it is the leader that is cut off, and the workers turn to the next one
-        silence = situation.silence(worker_id)
-        limit = situation.deployment.health.offline_after_secs
+        silence = snapshot.silence(worker_id)
+        limit = snapshot.deployment.health.offline_after_secs
         heard = "" if silence is None else f" for {silence:.1f} s"
         said = f"{worker_id} has been silent{heard} and will be declared dead after {limit:g} s: {mend}"
         return [Finding("worker_cut", said, {**facts, "silence_s": silence, "leader": leader})]
@@ -188,16 +188,20 @@ def _went_silent(worker: WorkerState | None) -> bool:
     return worker is not None and not worker.alive and (worker.reason or "").endswith(STILL_CONNECTED)
 
 
-def _is_out_of_reach(situation: Situation, worker_id: NodeId, worker: WorkerState | None) -> bool:
+def _is_out_of_reach(snapshot: ClusterSnapshot, worker_id: NodeId, worker: WorkerState | None) -> bool:
     """Whether this client cannot connect to a worker, and the leader does not hear it either."""
-    if worker_id not in situation.machines.unreached or worker is None:
+    if worker_id not in snapshot.machines.unreached or worker is None:
         return False
-    silence = situation.silence(worker_id) or 0.0
-    return _went_silent(worker) or (worker.alive and silence > situation.deployment.health.suspect_after_secs)
+    silence = snapshot.silence(worker_id) or 0.0
+    return _went_silent(worker) or (worker.alive and silence > snapshot.deployment.health.suspect_after_secs)
 
 
 def _absent(
-    situation: Situation, worker_id: NodeId, worker: WorkerState | None, mend: str, leader: NodeId | None
+    snapshot: ClusterSnapshot,
+    worker_id: NodeId,
+    worker: WorkerState | None,
+    mend: str,
+    leader: NodeId | None,
 ) -> Finding:
     """Say why a worker that is up is not registered."""
     without = "that needs a leader."
@@ -212,10 +216,10 @@ def _absent(
     )
 
 
-def _stalled(situation: Situation) -> list[Finding]:
-    at, seconds = situation.deployment.host.stalled
-    ago = situation.now - at
-    if not situation.deployment.holds_nodes or seconds < STALL_SECS or not 0 <= ago <= LATELY_SECS:
+def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
+    at, seconds = snapshot.deployment.host.stalled
+    ago = snapshot.now - at
+    if not snapshot.deployment.holds_nodes or seconds < STALL_SECS or not 0 <= ago <= LATELY_SECS:
         return []
     when = f", {ago:.1f} s ago" if ago >= 0.1 else " just now"
     return [
@@ -228,15 +232,15 @@ def _stalled(situation: Situation) -> list[Finding]:
     ]
 
 
-def _waiting(situation: Situation) -> list[Finding]:
+def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     """Explain the task that has waited longest, if it has waited long or no worker is alive."""
-    kept = keepers(situation, [each for each in situation.plane.workers.values() if each.alive])
+    kept = keepers(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
     if kept:
-        return [slots_kept(situation, kept)]
-    eldest = situation.plane.queue.eldest()
+        return [slots_kept(snapshot, kept)]
+    eldest = snapshot.plane.queue.eldest()
     if eldest is None:
         return []
-    is_long = eldest.at < situation.now - WAITS_LONG_SECS
-    if not is_long and any(worker.alive for worker in situation.plane.workers.values()):
+    is_long = eldest.at < snapshot.now - WAITS_LONG_SECS
+    if not is_long and any(worker.alive for worker in snapshot.plane.workers.values()):
         return []
-    return [why_ready(situation, eldest.run, eldest.task, placed=False)]
+    return [why_ready(snapshot, eldest.run, eldest.task, placed=False)]

@@ -13,7 +13,7 @@ from agentflow.ids import NodeId
 from agentflow.observe.explaining.electability import Voter, missing_half, remedy, voter_of
 from agentflow.observe.explaining.findings import Finding, listed, plural, some
 from agentflow.observe.explaining.processes import last_errors, shortages
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.runtime.virtual import VirtualDriver
 
 __all__ = ["changing", "heirs", "missed", "trouble", "wires"]
@@ -26,37 +26,37 @@ NO_ROOM: Final = ("no space left", "disk is full")
 """How the system and SQLite report a full disk."""
 
 
-def trouble(situation: Situation) -> list[Finding]:
+def trouble(snapshot: ClusterSnapshot) -> list[Finding]:
     """Say why commands are not decided, or only slowly; nothing if a leader serves."""
-    if situation.closed:
-        return [Finding("closed", situation.closed)]
-    found = [*_pace(situation), *shortages(situation), *last_errors(situation)]
-    if situation.deployment.master_ids and situation.deployment.leader() is None:
-        found += [_leaderless(situation), *wires(situation)]
+    if snapshot.closed:
+        return [Finding("closed", snapshot.closed)]
+    found = [*_pace(snapshot), *shortages(snapshot), *last_errors(snapshot)]
+    if snapshot.deployment.master_ids and snapshot.deployment.leader() is None:
+        found += [_leaderless(snapshot), *wires(snapshot)]
     return found
 
 
-def _pace(situation: Situation) -> list[Finding]:
-    if situation.speed == 0:
+def _pace(snapshot: ClusterSnapshot) -> list[Finding]:
+    if snapshot.speed == 0:
         said = "The cluster's clock is stopped, so nothing happens: set cluster.speed above 0."
         return [Finding("stopped", said, {"speed": 0.0})]
-    if situation.speed < 1:
+    if snapshot.speed < 1:
         return [
             Finding(
                 "slowed",
-                f"The cluster is slowed down: {situation.speed:g} of its seconds pass in a real second. "
+                f"The cluster is slowed down: {snapshot.speed:g} of its seconds pass in a real second. "
                 "cluster.speed = 1 ends that.",
-                {"speed": situation.speed},
+                {"speed": snapshot.speed},
             )
         ]
     return []
 
 
-def _leaderless(situation: Situation) -> Finding:
+def _leaderless(snapshot: ClusterSnapshot) -> Finding:
     """Say which masters are missing and the least that helps, or that an election is under way."""
-    there, away = _muster(situation)
-    needed = remedy(there, away, lambda one, other: not situation.is_cut(one, other))
-    founding = ConfState(voters=situation.deployment.voters)
+    there, away = _muster(snapshot)
+    needed = remedy(there, away, lambda one, other: not snapshot.is_cut(one, other))
+    founding = ConfState(voters=snapshot.deployment.voters)
     conf = max(there or away, key=lambda each: each.since).conf if there or away else founding
     half = missing_half(conf, [each.id for each in there])
     up = tuple(each.id for each in there if each.id in half)
@@ -64,83 +64,81 @@ def _leaderless(situation: Situation) -> Finding:
     facts = {"up": up, "need": need, "masters": len(half)}
     if needed is not None and not needed.back:
         if not needed.heal:
-            return _electing(situation, facts)
-        reach = max(sum(other == each or not situation.is_cut(each, other) for other in up) for each in up)
+            return _electing(snapshot, facts)
+        reach = max(sum(other == each or not snapshot.is_cut(each, other) for other in up) for each in up)
         return Finding(
             "cut",
             f"There is no leader: the network is cut so that no {need} masters can reach one another. cluster.heal() reconnects them.",
             {**facts, "reach": reach},
         )
     down = tuple(node_id for node_id in half if node_id not in up)
-    ways = [_way_back(situation, node_id) for node_id in (down if needed is None else needed.back)]
+    ways = [_way_back(snapshot, node_id) for node_id in (down if needed is None else needed.back)]
     if needed is not None and needed.heal:
         ways.append("cluster.heal()")
     return Finding(
         "lost_quorum",
         f"There is no leader: {len(up)} of {len(half)} masters {'is' if len(up) == 1 else 'are'} up, and a "
-        f"majority needs {need}. {_missing(situation, down)} To get a leader: {' and '.join(ways)}.",
+        f"majority needs {need}. {_missing(snapshot, down)} To get a leader: {' and '.join(ways)}.",
         {**facts, "down": down, "back": () if needed is None else needed.back},
     )
 
 
-def _missing(situation: Situation, masters: tuple[NodeId, ...]) -> str:
+def _missing(snapshot: ClusterSnapshot, masters: tuple[NodeId, ...]) -> str:
     """Say which masters take no part, and how each is."""
     found: dict[str, list[NodeId]] = {}
     for each in masters:
-        state = situation.state(each)
-        if failure := _disk_failure(situation, each):
+        state = snapshot.state(each)
+        if failure := _disk_failure(snapshot, each):
             # In one process the only faults of disks are injected ones, which their author knows.
-            state = "silent with a failed disk" + (
-                "" if situation.deployment.holds_nodes else f" ({failure})"
-            )
+            state = "silent with a failed disk" + ("" if snapshot.deployment.holds_nodes else f" ({failure})")
         found.setdefault(state, []).append(each)
     return " ".join(
         f"{listed(names)} {'is' if len(names) == 1 else 'are'} {state}." for state, names in found.items()
     )
 
 
-def _muster(situation: Situation) -> tuple[list[Voter], list[Voter]]:
+def _muster(snapshot: ClusterSnapshot) -> tuple[list[Voter], list[Voter]]:
     """Read what an election needs to know of the masters: those that take part, and those that do not."""
-    deployment = situation.deployment
+    deployment = snapshot.deployment
     there, away = list[Voter](), list[Voter]()
     for node_id in deployment.master_ids:
         raft = deployment.raft_of(node_id)
         if raft is not None:
-            takes_part = deployment.is_up(node_id) or situation.state(node_id) == "starting"
+            takes_part = deployment.is_up(node_id) or snapshot.state(node_id) == "starting"
             (there if takes_part else away).append(voter_of(raft))
     return there, away
 
 
-def _way_back(situation: Situation, node_id: NodeId) -> str:
+def _way_back(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
     """Write the call or the step that brings a master back."""
-    failure = _disk_failure(situation, node_id)
-    if situation.state(node_id) == "paused" and not failure:
+    failure = _disk_failure(snapshot, node_id)
+    if snapshot.state(node_id) == "paused" and not failure:
         return f"cluster.resume({node_id!r})"
     is_full = any(words in failure for words in NO_ROOM)
     if (
-        failure and not situation.deployment.holds_nodes
+        failure and not snapshot.deployment.holds_nodes
     ):  # such a master opens its disk again every few seconds
         repair = "" if is_full else ", or repairing it"
         return f"making room on the disk of {node_id}{repair} (it retries by itself)"
     room = " (once its disk has room)" if is_full else ""
-    return f"{situation.way_back(node_id)}{room}"
+    return f"{snapshot.way_back(node_id)}{room}"
 
 
-def _electing(situation: Situation, facts: dict[str, Any]) -> Finding:
+def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
     """Say how the election goes: enough masters are up and connected, so it fails only if votes come too late."""
-    deployment = situation.deployment
+    deployment = snapshot.deployment
     machines = [machine for each in facts["up"] if (machine := deployment.master(each)) is not None]
     term = max((machine.raft.term for machine in machines), default=0)
     round_s = deployment.raft.election_timeout
     facts = {**facts, "term": term, "round_s": round_s}
-    without_s = situation.leaderless()
+    without_s = snapshot.leaderless()
     won = next((each for each in machines if (each.raft.role, each.raft.term) == (Role.LEADER, term)), None)
     if won is not None and without_s <= ROUNDS * round_s:
         said = f"{won.id} has won term {term}, and serves as soon as a majority of the masters has its first entry."
         return Finding("election", said, facts)
     if without_s <= ROUNDS * round_s:
         return Finding(
-            "election", f"There is no leader yet: {_next_election(situation, machines, round_s)}", facts
+            "election", f"There is no leader yet: {_next_election(snapshot, machines, round_s)}", facts
         )
     patience_ms = 1000 * deployment.raft.shortest_election_timeout
     wires_ms = deployment.host.network.describe()
@@ -160,30 +158,28 @@ def _electing(situation: Situation, facts: dict[str, Any]) -> Finding:
     )
 
 
-def _next_election(situation: Situation, masters: list[Master], round_s: float) -> str:
+def _next_election(snapshot: ClusterSnapshot, masters: list[Master], round_s: float) -> str:
     """Say that an election is under way, or when the next one begins."""
     rafts = [each.raft for each in masters]
     terms = [each.term + (each.role is Role.PRE_CANDIDATE) for each in rafts if each.role in STANDING]
     if terms:
         return f"an election for term {max(terms)} is under way. A round takes up to {round_s:g} s."
-    due = (
-        min((each.election_base + each.election_timeout for each in rafts), default=math.inf) - situation.now
-    )
+    due = min((each.election_base + each.election_timeout for each in rafts), default=math.inf) - snapshot.now
     if not 0 < due < math.inf:
         return "an election is about to begin."
     return f"the masters hold an election in {due:.1f} s."
 
 
-def _disk_failure(situation: Situation, node_id: NodeId) -> str:
+def _disk_failure(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
     """Return why the disk of a master failed, which silences the master; empty if the disk works."""
-    machine = situation.deployment.master(node_id)
+    machine = snapshot.deployment.master(node_id)
     failure = "" if machine is None else machine.raft.failure or ""
     return failure.rpartition("; ")[0] or failure  # without the error's general advice
 
 
-def wires(situation: Situation) -> list[Finding]:
+def wires(snapshot: ClusterSnapshot) -> list[Finding]:
     """Say what is wrong with the network as a whole."""
-    facts = situation.deployment.host.network.describe()
+    facts = snapshot.deployment.host.network.describe()
     found = []
     if loss := facts.get("loss"):
         said = f"The network loses {loss:.0%} of all messages; cluster.network.loss = 0 ends that."
@@ -205,7 +201,7 @@ def wires(situation: Situation) -> list[Finding]:
                 {"node": source, "to": destination, "ms": ms},
             )
         )
-    driver = situation.deployment.host.driver
+    driver = snapshot.deployment.host.driver
     held = (
         [sent for at, sent in driver.pending() if at == math.inf] if isinstance(driver, VirtualDriver) else []
     )
@@ -216,16 +212,16 @@ def wires(situation: Situation) -> list[Finding]:
     return found
 
 
-def missed(situation: Situation, leader: NodeId | None) -> list[Finding]:
+def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
     """Name the masters that are missing; while there is a leader, say how many more may fail."""
-    deployment = situation.deployment
+    deployment = snapshot.deployment
     masters = deployment.voters
-    cut = {each for each in masters if leader not in (None, each) and situation.is_cut(each, leader)}
+    cut = {each for each in masters if leader not in (None, each) and snapshot.is_cut(each, leader)}
     there = {node_id for node_id in masters if deployment.is_up(node_id) and node_id not in cut}
     conf = deployment.membership() or ConfState(voters=masters)
     halves = [half for half in (conf.voters, conf.voters_outgoing) if half]
     spare = min((len(there.intersection(half)) - majority(half) for half in halves), default=0)
-    if leader is not None and (others := heirs(situation, leader)):
+    if leader is not None and (others := heirs(snapshot, leader)):
         said = (
             f"The leader {leader} is cut off from {listed(others)}, so nothing is decided until they have elected "
             "another. cluster.heal() reconnects them."
@@ -237,12 +233,12 @@ def missed(situation: Situation, leader: NodeId | None) -> list[Finding]:
     for node_id in masters:
         if node_id in there:
             continue
-        state, reason = situation.state(node_id), _disk_failure(situation, node_id)
+        state, reason = snapshot.state(node_id), _disk_failure(snapshot, node_id)
         facts = {"master": node_id, "there": len(there), "masters": len(masters), "spare": max(0, spare)}
         # The first of them says how many are left; for the others that is the same.
         connected = f"{len(there)} of {len(masters)} masters {'is' if len(there) == 1 else 'are'} connected"
         count = "" if found or leader is None else f"; {connected}, {left}"
-        back = f"{_way_back(situation, node_id)} brings it back"
+        back = f"{_way_back(snapshot, node_id)} brings it back"
         if state != "up":
             cause = "master_paused" if state == "paused" else "master_down"
             mend = "" if state == "starting" else f" {back}."
@@ -256,11 +252,11 @@ def missed(situation: Situation, leader: NodeId | None) -> list[Finding]:
     return found
 
 
-def heirs(situation: Situation, leader: NodeId) -> list[NodeId]:
+def heirs(snapshot: ClusterSnapshot, leader: NodeId) -> list[NodeId]:
     """Return the masters that a leader is cut off from, if they can elect another; else none."""
-    deployment = situation.deployment
-    away = [each for each in deployment.voters if deployment.is_up(each) and situation.is_cut(each, leader)]
-    near = max((sum(not situation.is_cut(one, other) for other in away) for one in away), default=0)
+    deployment = snapshot.deployment
+    away = [each for each in deployment.voters if deployment.is_up(each) and snapshot.is_cut(each, leader)]
+    near = max((sum(not snapshot.is_cut(one, other) for other in away) for one in away), default=0)
     return away if near >= majority(deployment.voters) else []
 
 
@@ -273,14 +269,14 @@ def _left(spare: int) -> str:
     return "too few for a majority, so nothing is decided"
 
 
-def changing(situation: Situation) -> list[Finding]:
+def changing(snapshot: ClusterSnapshot) -> list[Finding]:
     """Name the masters that are joining or leaving, and what they wait for."""
-    deployment = situation.deployment
+    deployment = snapshot.deployment
     changes, conf = deployment.changes, deployment.membership()
     found = []
     for node_id in changes.joining:
         if not deployment.is_up(node_id):
-            waits = f"it is {situation.state(node_id)}, and {_way_back(situation, node_id)} lets it continue"
+            waits = f"it is {snapshot.state(node_id)}, and {_way_back(snapshot, node_id)} lets it continue"
         elif conf is None:
             waits = "it needs a leader to add it"
         elif node_id in conf.learners:

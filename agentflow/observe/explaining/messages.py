@@ -13,7 +13,7 @@ from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, RequestTimeout
 from agentflow.observe.explaining.findings import Explanation, Finding, plural
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["arrivals", "dead_letters", "explain_message"]
 
@@ -218,14 +218,14 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
     )
 
 
-def dead_letters(situation: Situation, lately_secs: float) -> list[Finding]:
+def dead_letters(snapshot: ClusterSnapshot, lately_secs: float) -> list[Finding]:
     """Say which agents have dropped messages lately."""
-    host, found = situation.deployment.host, []
+    host, found = snapshot.deployment.host, []
     for node_id in host.nodes:
         machine = host.machine(node_id)
         if not isinstance(machine, AgentMachine):
             continue
-        letters = [letter for letter in machine.letters.kept if letter.time >= situation.now - lately_secs]
+        letters = [letter for letter in machine.letters.kept if letter.time >= snapshot.now - lately_secs]
         if letters:
             reasons = tuple(sorted({str(letter.reason) for letter in letters}))
             found.append(

@@ -8,7 +8,7 @@ from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId, RunId
 from agentflow.observe.explaining.findings import Finding
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["first_of", "keepers", "slots_kept", "waits_inside"]
 
@@ -27,57 +27,59 @@ def first_of(run: RunState) -> int | None:
 
 
 def waits_inside(
-    situation: Situation, attempt: AttemptId, say: Callable[[RunState, int], Finding]
+    snapshot: ClusterSnapshot, attempt: AttemptId, say: Callable[[RunState, int], Finding]
 ) -> list[Finding]:
     """Say which run an attempt waits for, and what holds up that run; `say` explains one task."""
-    if attempt not in situation.waits:
+    if attempt not in snapshot.waits:
         return []
-    run_id, lends = situation.waits[attempt]
+    run_id, lends = snapshot.waits[attempt]
     facts = {"waits_for": run_id, "lends": lends}
     said = f"Its function waits for {run_id} and lends its slot to other tasks meanwhile."
     if not lends:
         said = f"Its function waits for {run_id} and keeps its slot, which that run may need. {WAY_OUT}."
-    last, circle = _down(situation, attempt)
+    last, circle = _down(snapshot, attempt)
     if circle:
         said += f" But {last} waits for one of these tasks, so none of them can end: cancel one."
-    elif (run := situation.plane.runs.get(last)) is not None and (task := first_of(run)) is not None:
+    elif (run := snapshot.plane.runs.get(last)) is not None and (task := first_of(run)) is not None:
         why = say(run, task)
         said += f" There, {why.said}" if last == run_id else f" {last} holds it up: {why.said}"
         facts["comes_down_to"] = last
     return [Finding("waits_for_run", said, facts)]
 
 
-def _down(situation: Situation, attempt: AttemptId) -> tuple[RunId, bool]:
+def _down(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
     """Follow a chain of tasks that wait for runs; return its last run, and whether the chain is a circle."""
-    plane = situation.plane
+    plane = snapshot.plane
     seen: set[AttemptId] = set()
     while True:
-        run_id, _ = situation.waits[attempt]
+        run_id, _ = snapshot.waits[attempt]
         seen.add(attempt)
         inside = [each for each, live in plane.live.items() if live.run.id == run_id]
-        if not inside or any(each not in situation.waits for each in inside):
+        if not inside or any(each not in snapshot.waits for each in inside):
             return run_id, False
         if seen.intersection(inside):
             return run_id, True
         attempt = inside[0]
 
 
-def keepers(situation: Situation, workers: Iterable[WorkerState]) -> dict[AttemptId, RunId]:
+def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[AttemptId, RunId]:
     """Find the attempts that wait for runs and keep every slot of these workers; none if another task runs there."""
     found: dict[AttemptId, RunId] = {}
     for worker in workers:
-        begun = [each for each in worker.running if each not in situation.queued]
+        begun = [each for each in worker.running if each not in snapshot.queued]
         if worker.open_slots > 0 and len(begun) == len(worker.running):
             return {}
-        if any(each not in situation.waits or situation.waits[each][1] for each in begun):
+        if any(each not in snapshot.waits or snapshot.waits[each][1] for each in begun):
             return {}
-        found.update((each, situation.waits[each][0]) for each in begun)
+        found.update((each, snapshot.waits[each][0]) for each in begun)
     return found
 
 
-def slots_kept(situation: Situation, kept: dict[AttemptId, RunId], waited: str = "Nothing moves") -> Finding:
+def slots_kept(
+    snapshot: ClusterSnapshot, kept: dict[AttemptId, RunId], waited: str = "Nothing moves"
+) -> Finding:
     """Say that every slot belongs to a task that waits for a run, so that these runs find none."""
-    live = situation.plane.live
+    live = snapshot.plane.live
     names = ", ".join(
         f"{live[each].run.ids[live[each].task]!r} for {run}" for each, run in [*kept.items()][:4]
     )

@@ -7,7 +7,7 @@ from typing import Final
 
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.findings import Finding, listed, stopped
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["last_errors", "no_answer", "shortages", "silent_nodes"]
 
@@ -15,9 +15,9 @@ LEAST_FREE_BYTES: Final = 256 << 10
 """A disk with less free space counts as full: it cannot take the next few writes."""
 
 
-def shortages(situation: Situation) -> list[Finding]:
+def shortages(snapshot: ClusterSnapshot) -> list[Finding]:
     """Name the disks that are full or cannot be written to, and the processes that cannot open a file."""
-    machines = situation.machines
+    machines = snapshot.machines
     found = [_unwritable(folder, error) for folder, error in machines.unwritable.items()]
     full = tuple(node for node, free in machines.free_bytes.items() if free < LEAST_FREE_BYTES)
     if full and not any(each.cause == "disk_full" for each in found):
@@ -44,7 +44,7 @@ def _unwritable(folder: str, error: OSError) -> Finding:
     return Finding("unwritable", said, facts)
 
 
-def last_errors(situation: Situation) -> list[Finding]:
+def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
     """Quote the errors with which processes have ended."""
     return [
         Finding(
@@ -52,27 +52,27 @@ def last_errors(situation: Situation) -> list[Finding]:
             f"{node} ended with an error: {stopped(error.rstrip('.'))}",
             {"node": node, "error": error},
         )
-        for node, error in situation.machines.last_errors.items()
+        for node, error in snapshot.machines.last_errors.items()
     ]
 
 
-def silent_nodes(situation: Situation) -> list[Finding]:
+def silent_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
     """Name the nodes whose process exists and does not answer."""
-    return [no_answer(situation, node) for node in situation.machines.unanswered]
+    return [no_answer(snapshot, node) for node in snapshot.machines.unanswered]
 
 
-def no_answer(situation: Situation, node: NodeId) -> Finding:
+def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
     """Say that a node is silent rather than dead, and what can cause that."""
     said = f"{node} does not answer, but is not known to have ended"
-    if node not in situation.deployment.worker_specs:
+    if node not in snapshot.deployment.worker_specs:
         why = "its process is busy, stopped or unreachable, so its state could not be checked"
         return Finding("no_answer", f"{said}: {why}.", {"node": node})
-    worker, limit = situation.plane.workers.get(node), situation.deployment.health.offline_after_secs
+    worker, limit = snapshot.plane.workers.get(node), snapshot.deployment.health.offline_after_secs
     if worker is not None and not worker.alive:
         fate = "The masters have given up its tasks, and it registers again when it answers"
     else:
         fate = f"After {limit:g} s of silence its tasks start again"
-    if situation.deployment.starts_nodes:
+    if snapshot.deployment.starts_nodes:
         remedy = (
             "Open the home with executor='processes', or with a longer "
             "health=af.HealthCheckConfig(offline_after_secs=...)"

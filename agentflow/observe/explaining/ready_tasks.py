@@ -11,23 +11,23 @@ from agentflow.core.control.runs import RunState
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.observe.explaining.findings import Finding, plural, some
 from agentflow.observe.explaining.nested_runs import keepers, slots_kept
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["lock_held", "why_ready"]
 
 
-def why_ready(situation: Situation, run: RunState, task: int, *, placed: bool = True) -> Finding:
+def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bool = True) -> Finding:
     """Say what keeps a ready task from running; with `placed`, also its place in the queue."""
-    plane = situation.plane
+    plane = snapshot.plane
     name, options = run.ids[task], run.option(task)
-    waited_s = max(0.0, situation.now - run.ready_at[task])
+    waited_s = max(0.0, snapshot.now - run.ready_at[task])
     facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
     if options.locks and not plane.gate.is_open(options.locks, plane.at):
-        return lock_held(situation, run, task, f"{name!r} has waited {waited_s:.1f} s")
+        return lock_held(snapshot, run, task, f"{name!r} has waited {waited_s:.1f} s")
     waited = f"{name!r} has waited {waited_s:.1f} s for a worker"
     workers = [worker for worker in plane.workers.values() if worker.alive]
     if not workers:
-        said = f"{waited}: none is registered and alive. {_adding(situation)} adds one."
+        said = f"{waited}: none is registered and alive. {_adding(snapshot)} adds one."
         return Finding("no_worker", said, facts)
     in_group = [worker for worker in workers if options.group in (None, worker.group)]
     if not in_group:
@@ -35,30 +35,30 @@ def why_ready(situation: Situation, run: RunState, task: int, *, placed: bool = 
         return Finding(
             "no_group",
             f"{waited}: no worker of group {options.group!r} is alive (existing groups: {', '.join(groups)}). "
-            f"{_adding(situation, TaskOptions(group=options.group))} adds one.",
+            f"{_adding(snapshot, TaskOptions(group=options.group))} adds one.",
             {**facts, "group": options.group, "groups": groups},
         )
     fitting = [worker for worker in in_group if worker.meets(demand_of(options))]
     if not fitting:
-        return _lacking(situation, waited, facts, in_group, options)
+        return _lacking(snapshot, waited, facts, in_group, options)
     if all(worker.draining for worker in fitting):
         names = tuple(sorted(worker.id for worker in fitting))
         return Finding(
             "draining",
-            f"{waited}: every worker that could take it is draining ({some(names)}). {_adding(situation)} adds one.",
+            f"{waited}: every worker that could take it is draining ({some(names)}). {_adding(snapshot)} adds one.",
             {**facts, "workers": names},
         )
     return _occupied(
-        situation, run, task, waited, facts, [each for each in fitting if not each.draining], placed
+        snapshot, run, task, waited, facts, [each for each in fitting if not each.draining], placed
     )
 
 
-def lock_held(situation: Situation, run: RunState, task: int, waits: str) -> Finding:
+def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -> Finding:
     """Say who holds the lock that a task waits for, and until when."""
-    plane, locks = situation.plane, run.option(task).locks
+    plane, locks = snapshot.plane, run.option(task).locks
     waits += f" for {'its locks' if len(locks) > 1 else 'the lock'} {some(locks)}"
     facts: dict[str, Any] = {"task": run.ids[task], "locks": locks}
-    lease = next((situation.leases[key] for key in locks if key in situation.leases), None)
+    lease = next((snapshot.leases[key] for key in locks if key in snapshot.leases), None)
     until = ""
     if lease is not None:
         facts |= {"owner": lease.owner, "token": lease.token, "expires_at": lease.expires_at}
@@ -78,7 +78,7 @@ def lock_held(situation: Situation, run: RunState, task: int, waits: str) -> Fin
     held = plane.gate.held_up.get(locks)
     if held is None:
         return Finding("lock_asked", f"{waits}: its worker is asking for it.", facts)
-    said = f"{waits}: {held.reason}, for {max(0.0, situation.now - held.since):.1f} s now.{until}"
+    said = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
     return Finding("lock", said, {**facts, "reason": held.reason})
 
 
@@ -89,7 +89,11 @@ _PLAIN = TaskOptions()
 
 
 def _lacking(
-    situation: Situation, waited: str, facts: dict[str, Any], workers: list[WorkerState], options: TaskOptions
+    snapshot: ClusterSnapshot,
+    waited: str,
+    facts: dict[str, Any],
+    workers: list[WorkerState],
+    options: TaskOptions,
 ) -> Finding:
     """Say what no worker offers, and which worker comes closest."""
     missing: dict[str, Any] = {}
@@ -115,7 +119,7 @@ def _lacking(
     near = f" {closest.id} comes closest but lacks {' and '.join(lacks)}." if len(lacks) != len(wants) else ""
     return Finding(
         "lacking",
-        f"{waited}: no worker offers what it asks for: {what}.{near} {_adding(situation, options)} adds one that fits.",
+        f"{waited}: no worker offers what it asks for: {what}.{near} {_adding(snapshot, options)} adds one that fits.",
         {**facts, "missing": missing, "closest": closest.id, "closest_lacks": lacks},
     )
 
@@ -139,9 +143,9 @@ def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
     return len(_short_of(worker, options)), sum(shares)
 
 
-def _adding(situation: Situation, options: TaskOptions = _PLAIN) -> str:
+def _adding(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
     """Write the call that adds a worker which can take the task; on several machines, the command."""
-    if not situation.deployment.starts_nodes:
+    if not snapshot.deployment.starts_nodes:
         group = "" if options.group is None else f" --group {options.group}"
         return f"`agentflow worker ...{group}` on another machine"
     wanted = dict(options.resources)
@@ -161,7 +165,7 @@ def _adding(situation: Situation, options: TaskOptions = _PLAIN) -> str:
 
 
 def _occupied(
-    situation: Situation,
+    snapshot: ClusterSnapshot,
     run: RunState,
     task: int,
     waited: str,
@@ -174,28 +178,28 @@ def _occupied(
     facts |= {"workers": tuple(worker.id for worker in able)}
     place = ""
     if placed:
-        ahead = _ahead(situation, run, task)
-        facts |= {"place": ahead + 1, "queue": sum(situation.plane.queue.depth)}
+        ahead = _ahead(snapshot, run, task)
+        facts |= {"place": ahead + 1, "queue": sum(snapshot.plane.queue.depth)}
         tasks = "no task is" if not ahead else "1 task is" if ahead == 1 else f"{ahead} tasks are"
         place = f"; {tasks} served before it (place {ahead + 1} of {facts['queue']} in the queue)"
     with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
-    probe = situation.plane.probe
-    reserved = None if probe is None else situation.plane.kept_for(probe)
+    probe = snapshot.plane.probe
+    reserved = None if probe is None else snapshot.plane.kept_for(probe)
     if probe is not None and with_slot == [reserved]:
         suspect = probe.run.ids[probe.task]
         return Finding(
             "kept",
             f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is tried alone because workers died while "
-            f"they ran it{place}. {_adding(situation)} adds slots.",
+            f"they ran it{place}. {_adding(snapshot)} adds slots.",
             {**facts, "kept_for": suspect},
         )
     with_slot = [worker for worker in with_slot if worker is not reserved]
     if not with_slot:
-        kept = keepers(situation, able)
+        kept = keepers(snapshot, able)
         if kept:
-            return slots_kept(situation, kept, waited)
+            return slots_kept(snapshot, kept, waited)
         # The masters count on a worker until they have missed it; people can see that it is down.
-        able = [worker for worker in able if situation.state(worker.id) == "up"] or able
+        able = [worker for worker in able if snapshot.state(worker.id) == "up"] or able
         slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
         waits = f" ({plural(lent, 'task')} there waiting for other runs)" if lent else ""
         busy = (
@@ -208,12 +212,12 @@ def _occupied(
         first = " Tasks with a higher priority= go first." if facts.get("place", 1) > 1 else ""
         return Finding(
             "full",
-            f"{waited}: {busy}{waits}{place}. {_adding(situation)} adds slots.{first}",
+            f"{waited}: {busy}{waits}{place}. {_adding(snapshot)} adds slots.{first}",
             {**facts, "slots": slots},
         )
     if not any(worker.has_room(demand) for worker in with_slot):
-        return _in_use(situation, waited, place, facts, with_slot, demand[1])
-    larger = _larger(situation, run, task, {name for name, _ in demand[1]})
+        return _in_use(snapshot, waited, place, facts, with_slot, demand[1])
+    larger = _larger(snapshot, run, task, {name for name, _ in demand[1]})
     if larger:
         return Finding(
             "reserved",
@@ -223,10 +227,10 @@ def _occupied(
     return Finding("next", f"{waited}: one is free, and the task is about to start there{place}.", facts)
 
 
-def _ahead(situation: Situation, run: RunState, task: int) -> int:
+def _ahead(snapshot: ClusterSnapshot, run: RunState, task: int) -> int:
     """Count the waiting tasks that are served before this one."""
     ranks = {}
-    for entry, priority, retries in situation.plane.queue.waiting():
+    for entry, priority, retries in snapshot.plane.queue.waiting():
         score = entry_score(priority, retries) - AGEING_PER_SECOND * entry.at
         ranks[entry.run.id, entry.task] = (-score, -entry.rank, entry.order)
     mine = ranks.get((run.id, task))
@@ -234,7 +238,7 @@ def _ahead(situation: Situation, run: RunState, task: int) -> int:
 
 
 def _in_use(
-    situation: Situation,
+    snapshot: ClusterSnapshot,
     waited: str,
     place: str,
     facts: dict[str, Any],
@@ -245,7 +249,7 @@ def _in_use(
     name, amount = closest.short_of(resources)[0]
     holders = []
     for attempt in closest.running:
-        live = situation.plane.live[attempt]
+        live = snapshot.plane.live[attempt]
         if name in dict(live.run.option(live.task).resources):
             holders.append(live.run.ids[live.task])
     free = round(closest.free[name], 6)
@@ -257,9 +261,9 @@ def _in_use(
     )
 
 
-def _larger(situation: Situation, run: RunState, task: int, names: set[str]) -> str:
+def _larger(snapshot: ClusterSnapshot, run: RunState, task: int, names: set[str]) -> str:
     """Name a task that asks for more of the same resources and has waited so long that they are reserved for it."""
-    plane, mine = situation.plane, dict(run.option(task).resources)
+    plane, mine = snapshot.plane, dict(run.option(task).resources)
     able = [worker for worker in plane.workers.values() if worker.alive and not worker.draining]
 
     def is_kept_for(entry: Waiting) -> bool:

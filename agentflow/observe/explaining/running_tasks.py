@@ -14,7 +14,7 @@ from agentflow.observe.explaining.findings import Finding, plural
 from agentflow.observe.explaining.nested_runs import waits_inside
 from agentflow.observe.explaining.processes import no_answer
 from agentflow.observe.explaining.ready_tasks import lock_held
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["beside", "leaked", "running"]
 
@@ -23,53 +23,56 @@ def _attempt_of(plane: Plane, run: RunState, task: int) -> tuple[AttemptId, Live
     return next(each for each in plane.live.items() if each[1].run is run and each[1].task == task)
 
 
-def running(situation: Situation, run: RunState, task: int) -> Finding:
+def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     """Say where a task runs, or which lock it waits for there."""
     name = run.ids[task]
-    attempt, live = _attempt_of(situation.plane, run, task)
-    if attempt in situation.asking:
+    attempt, live = _attempt_of(snapshot.plane, run, task)
+    if attempt in snapshot.asking:
         asking = f"{name!r} is on {live.worker.id} and waits"
-        return lock_held(situation, run, task, asking)
-    run_s = max(0.0, situation.now - live.assigned)
+        return lock_held(snapshot, run, task, asking)
+    run_s = max(0.0, snapshot.now - live.assigned)
     ago = f"{run_s:.1f} s ago (try {live.number})"
     return Finding(
         "running",
         f"{name!r} started on {live.worker.id} {ago}."
-        if _is_silent(situation, live.worker.id)
+        if _is_silent(snapshot, live.worker.id)
         else f"{name!r} runs on {live.worker.id} and started {ago}.",
         {"task": name, "worker": live.worker.id, "run_s": run_s, "attempt": attempt, "number": live.number},
     )
 
 
 def beside(
-    situation: Situation, run: RunState, task: int, explain: Callable[[Situation, RunState, int], Finding]
+    snapshot: ClusterSnapshot,
+    run: RunState,
+    task: int,
+    explain: Callable[[ClusterSnapshot, RunState, int], Finding],
 ) -> list[Finding]:
     """Say what slows a running task down; `explain` tells of the tasks that it waits for."""
     name = run.ids[task]
-    attempt, live = _attempt_of(situation.plane, run, task)
-    silent = _silent(situation, name, live)
-    inside = waits_inside(situation, attempt, lambda run, task: explain(situation, run, task))
-    return (silent or inside or _crowded(situation, live)) + _taken_on(situation, name, live)
+    attempt, live = _attempt_of(snapshot.plane, run, task)
+    silent = _silent(snapshot, name, live)
+    inside = waits_inside(snapshot, attempt, lambda run, task: explain(snapshot, run, task))
+    return (silent or inside or _crowded(snapshot, live)) + _taken_on(snapshot, name, live)
 
 
-def _is_silent(situation: Situation, worker: NodeId) -> bool:
+def _is_silent(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
     """Whether the leader cannot hear a worker."""
-    leader = situation.deployment.leader()
-    return situation.state(worker) != "up" or (leader is not None and situation.is_cut(worker, leader))
+    leader = snapshot.deployment.leader()
+    return snapshot.state(worker) != "up" or (leader is not None and snapshot.is_cut(worker, leader))
 
 
-def _silent(situation: Situation, name: TaskId, live: Live) -> list[Finding]:
+def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
     """Say that the worker is gone and has not been declared dead yet."""
     worker = live.worker.id
-    if worker in situation.machines.unanswered:
-        return [no_answer(situation, worker)]
-    if not _is_silent(situation, worker):
+    if worker in snapshot.machines.unanswered:
+        return [no_answer(snapshot, worker)]
+    if not _is_silent(snapshot, worker):
         return []
-    state, offline = situation.state(worker), situation.deployment.health.offline_after_secs
-    silence = situation.silence(worker)
+    state, offline = snapshot.state(worker), snapshot.deployment.health.offline_after_secs
+    silence = snapshot.silence(worker)
     how = "cut off from the leader" if state == "up" else state
     mend = {"up": "cluster.heal()", "paused": f"cluster.resume({worker!r})"}.get(
-        state, situation.way_back(worker)
+        state, snapshot.way_back(worker)
     )
     unheard = "" if silence is None else f" and was last heard {silence:.1f} s ago"
     return [
@@ -82,12 +85,12 @@ def _silent(situation: Situation, name: TaskId, live: Live) -> list[Finding]:
     ]
 
 
-def _crowded(situation: Situation, live: Live) -> list[Finding]:
+def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
     """Say that tasks in threads of one process share one core for pure Python code."""
     has_lock = getattr(sys, "_is_gil_enabled", lambda: True)
-    if live.worker.id not in situation.threads or not has_lock():
+    if live.worker.id not in snapshot.threads or not has_lock():
         return []
-    beside = [each for each in situation.plane.attempts_in_slots() if each.worker.id in situation.threads]
+    beside = [each for each in snapshot.plane.attempts_in_slots() if each.worker.id in snapshot.threads]
     workers = {each.worker.id for each in beside}
     if len(beside) < 2:
         return []
@@ -102,15 +105,15 @@ def _crowded(situation: Situation, live: Live) -> list[Finding]:
     ]
 
 
-def _taken_on(situation: Situation, name: TaskId, live: Live) -> list[Finding]:
+def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
     """Say that the task was started under an earlier leader."""
-    change = situation.change_of_leader()
+    change = snapshot.change_of_leader()
     if change is None:
         return []
     before, now = change
     if before.leader == now.leader or live.assigned >= now.started:
         return []
-    state = situation.state(before.leader)
+    state = snapshot.state(before.leader)
     return [
         Finding(
             "new_leader",
@@ -121,9 +124,9 @@ def _taken_on(situation: Situation, name: TaskId, live: Live) -> list[Finding]:
     ]
 
 
-def leaked(situation: Situation, run: RunState, task: int) -> list[Finding]:
+def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]:
     """Say which attempts were given up and still run in a thread."""
-    rows = {row.attempt: row for row in run.history if row.task == task and row.attempt in situation.overdue}
+    rows = {row.attempt: row for row in run.history if row.task == task and row.attempt in snapshot.overdue}
     if not rows:
         return []
     row = rows[max(rows)]

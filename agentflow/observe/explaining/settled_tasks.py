@@ -7,7 +7,7 @@ from agentflow.core.control.poison import POISON_DEATHS, STILL_CONNECTED
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.ids import AttemptId
 from agentflow.observe.explaining.findings import Finding, error_words, plural, stopped
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["cancelled", "completed", "failed", "last_attempt", "skipped"]
 
@@ -32,7 +32,7 @@ def completed(run: RunState, task: int) -> Finding:
     )
 
 
-def failed(situation: Situation, run: RunState, task: int) -> Finding:
+def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     """Say why a task failed for good, and what could help."""
     name, error, last = run.ids[task], run.errors.get(task), last_attempt(run, task)
     tries = sum(row.task == task and row.state is not AttemptState.CANCELLED for row in run.history)
@@ -48,7 +48,7 @@ def failed(situation: Situation, run: RunState, task: int) -> Finding:
     }
     if task in run.borrowed:
         source_id, source_task = run.borrowed[task]
-        source = situation.plane.runs.get(source_id)
+        source = snapshot.plane.runs.get(source_id)
         was_let_go = source is not None and source.ids.index(source_task) in source.released
         which = f"tasks=[{source_task!r}]" if was_let_go else ""
         return Finding(

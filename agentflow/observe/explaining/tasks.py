@@ -18,7 +18,7 @@ from agentflow.observe.explaining.processes import silent_nodes
 from agentflow.observe.explaining.ready_tasks import why_ready
 from agentflow.observe.explaining.running_tasks import beside, leaked, running
 from agentflow.observe.explaining.settled_tasks import cancelled, completed, failed, last_attempt, skipped
-from agentflow.observe.explaining.situation import Situation
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["explain_task", "first_left", "locks_of"]
 
@@ -31,9 +31,9 @@ NOW: Final = {
 """What a task that has not ended is doing."""
 
 
-def first_left(situation: Situation, run_id: RunId) -> TaskId | None:
+def first_left(snapshot: ClusterSnapshot, run_id: RunId) -> TaskId | None:
     """Return the task that holds up a run; None if all have ended."""
-    run = situation.plane.runs.get(run_id)
+    run = snapshot.plane.runs.get(run_id)
     task = None if run is None else first_of(run)
     return None if run is None or task is None else run.ids[task]
 
@@ -47,13 +47,13 @@ def locks_of(plane: Plane, run_id: RunId, task_id: TaskId) -> tuple[str, ...]:
     return () if run.state[task] in SETTLED else run.option(task).locks
 
 
-def explain_task(situation: Situation, run_id: RunId, task_id: TaskId) -> Explanation:
+def explain_task(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> Explanation:
     """Explain why a task is in its state, and what would change that."""
-    run = situation.plane.runs.get(run_id)
-    found = _findings(situation, run_id, task_id)
+    run = snapshot.plane.runs.get(run_id)
+    found = _findings(snapshot, run_id, task_id)
     if run is not None and task_id in run.ids and run.state[run.ids.index(task_id)] in SETTLED:
         return Explanation(found)
-    wrong, knows = trouble(situation), situation.follower()
+    wrong, knows = trouble(snapshot), snapshot.follower()
     if knows is None:
         return Explanation([*found, *wrong])
     # A follower's tables may be behind. Why there is no leader matters more, so it comes first.
@@ -61,8 +61,8 @@ def explain_task(situation: Situation, run_id: RunId, task_id: TaskId) -> Explan
     return Explanation([*wrong, first, *found[1:]])
 
 
-def _findings(situation: Situation, run_id: RunId, task_id: TaskId) -> list[Finding]:
-    run = situation.plane.runs.get(run_id)
+def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list[Finding]:
+    run = snapshot.plane.runs.get(run_id)
     if run is None or task_id not in run.ids:
         # Who waits for a whole run names no task.
         what = f"{task_id!r} of {run_id}" if task_id else run_id
@@ -75,28 +75,28 @@ def _findings(situation: Situation, run_id: RunId, task_id: TaskId) -> list[Find
             )
         ]
     task = run.ids.index(task_id)
-    first = _finding(situation, run, task)
-    more = beside(situation, run, task, _finding) if first.cause == "running" else []
+    first = _finding(snapshot, run, task)
+    more = beside(snapshot, run, task, _finding) if first.cause == "running" else []
     if first.cause in ("no_worker", "no_group", "suspect", "alone"):
-        more = silent_nodes(situation)
-    return [first, *more, *leaked(situation, run, task)]
+        more = silent_nodes(snapshot)
+    return [first, *more, *leaked(snapshot, run, task)]
 
 
-def _finding(situation: Situation, run: RunState, task: int) -> Finding:
+def _finding(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     """Say the most important thing about a task."""
     match StateCode(run.state[task]):
         case StateCode.PENDING:
-            return _pending(situation, run, task)
+            return _pending(snapshot, run, task)
         case StateCode.READY:
-            return why_ready(situation, run, task)
+            return why_ready(snapshot, run, task)
         case StateCode.RETRYING:
-            return _retrying(situation, run, task)
+            return _retrying(snapshot, run, task)
         case StateCode.RUNNING:
-            return running(situation, run, task)
+            return running(snapshot, run, task)
         case StateCode.COMPLETED:
             return completed(run, task)
         case StateCode.FAILED:
-            return failed(situation, run, task)
+            return failed(snapshot, run, task)
         case StateCode.CANCELLED:
             return cancelled(run, task)
         case StateCode.SKIPPED:
@@ -106,10 +106,10 @@ def _finding(situation: Situation, run: RunState, task: int) -> Finding:
 # --- not yet running --------------------------------------------------------------------------------------------
 
 
-def _pending(situation: Situation, run: RunState, task: int) -> Finding:
+def _pending(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
     if task in run.borrowed:
-        return _borrowing(situation, run, task)
+        return _borrowing(snapshot, run, task)
     before = [each for each in run.dependencies[task] if run.state[each] not in SETTLED]
     first = _frontier(run, before)
     facts = {
@@ -154,9 +154,9 @@ def _frontier(run: RunState, tasks: list[int]) -> list[int]:
     return found
 
 
-def _borrowing(situation: Situation, run: RunState, task: int) -> Finding:
+def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     source_id, name = run.borrowed[task]
-    source = situation.plane.runs.get(source_id)
+    source = snapshot.plane.runs.get(source_id)
     doing = ""
     if source is not None:
         doing = f": it {NOW.get(StateCode(source.state[source.ids.index(name)]), 'has just ended')}"
@@ -168,16 +168,16 @@ def _borrowing(situation: Situation, run: RunState, task: int) -> Finding:
     )
 
 
-def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
+def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
     due = min(
-        (entry[0] for entry in situation.plane.delayed if entry[2] is run and entry[3] == task),
-        default=situation.now,
+        (entry[0] for entry in snapshot.plane.delayed if entry[2] is run and entry[3] == task),
+        default=snapshot.now,
     )
     last = last_attempt(run, task)
     deaths = run.deaths.get(task, 0)
     if deaths >= SUSPECT_DEATHS and last is not None and last.state is AttemptState.LOST:
-        return _suspected(situation, run, task, deaths)
+        return _suspected(snapshot, run, task, deaths)
     error = None if last is None else last.error
     if last is not None and _is_postponed(run, task):
         why = f": {stopped(error.message)}" if error is not None and error.message else "."
@@ -185,7 +185,7 @@ def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
         fact = "waits for the store of values" if is_outage else "says that it is too early"
         return Finding(
             "not_yet",
-            f"{name!r} {fact}{why} It is called again in {max(0.0, due - situation.now):.1f} s, "
+            f"{name!r} {fact}{why} It is called again in {max(0.0, due - snapshot.now):.1f} s, "
             f"at t={due:.1f} s; so far it was called {plural(last.number, 'time')}.",
             {"task": name, "until": due, "calls": last.number},
         )
@@ -193,7 +193,7 @@ def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
     tries, most = run.failures.get(task, 1), run.option(task).retries + 1
     return Finding(
         "backoff",
-        f"{name!r} failed (try {tries} of {most}){said}; the next try is in {max(0.0, due - situation.now):.1f} s, "
+        f"{name!r} failed (try {tries} of {most}){said}; the next try is in {max(0.0, due - snapshot.now):.1f} s, "
         f"at t={due:.1f} s.",
         {
             "task": name,
@@ -205,9 +205,9 @@ def _retrying(situation: Situation, run: RunState, task: int) -> Finding:
     )
 
 
-def _suspected(situation: Situation, run: RunState, task: int, deaths: int) -> Finding:
-    plane, name = situation.plane, run.ids[task]
-    how = "died" if situation.deployment.holds_nodes else "died or went silent"
+def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int) -> Finding:
+    plane, name = snapshot.plane, run.ids[task]
+    how = "died" if snapshot.deployment.holds_nodes else "died or went silent"
     died = f"{plural(deaths, 'worker')} {how} while they ran {name!r}"
     facts: dict[str, Any] = {"task": name, "deaths": deaths}
     probe = plane.probe

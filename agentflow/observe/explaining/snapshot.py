@@ -1,4 +1,4 @@
-"""`Situation`: the state of the cluster that explanations are read from, taken between two turns of its loop."""
+"""`ClusterSnapshot`: the state of the cluster that explanations are read from, taken between two turns of its loop."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from agentflow.observe.tables.elections import Reign, reigns_of
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
 
-__all__ = ["Machines", "Situation"]
+__all__ = ["ClusterSnapshot", "Machines"]
 
 _STIRS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
 """Changes to nodes and the network; after one of them, elections have a new chance."""
@@ -53,7 +53,7 @@ class Machines(msgspec.Struct, frozen=True):
     last_errors: Mapping[NodeId, str] = {}
 
 
-class Situation(msgspec.Struct, frozen=True):
+class ClusterSnapshot(msgspec.Struct, frozen=True):
     """The state of a cluster at one moment.
 
     Attributes
