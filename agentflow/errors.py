@@ -1,11 +1,11 @@
-"""What can go wrong, sorted by whose fault it is and whether it happened.
+"""The exceptions of agentflow, grouped by whether the operation may have taken effect.
 
 ::
 
     AgentflowError
-    ├── Refused          definite: nothing took place
-    ├── Unknown          it may have happened, or may yet
-    ├── RemoteError      the other side's handler raised; its report is attached
+    ├── Refused          the operation had no effect
+    ├── Unknown          the operation may have taken effect
+    ├── RemoteError      a remote handler raised an exception
     ├── TaskFailed       the user's function raised; its exception is __cause__
     ├── TaskCancelled, UpstreamFailed
     ├── NotYet, TaskSkipped, CommandFailed     raised by tasks
@@ -14,11 +14,11 @@
     ├── StorageFailed    a disk failed, or its contents cannot be trusted
     ├── ObjectLost       a value has left the object store
     ├── ResultTooLarge   a task returned more than `max_result_bytes`
-    ├── Closed           you closed it
-    └── MissingExtra     names the pip line
-    InvariantViolated    our bug
+    ├── Closed           the object has been closed
+    └── MissingExtra     an optional dependency is not installed
+    InvariantViolated    an invariant does not hold
 
-In doubt an operation raises `Unknown`: retrying with the same key is then always safe.
+When the outcome is not certain, an operation raises `Unknown`. Retrying it with the same key is safe.
 """
 
 from __future__ import annotations
@@ -74,14 +74,14 @@ __all__ = [
 
 
 class AgentflowError(Exception):
-    """Base class of everything agentflow raises on purpose.
+    """Base class of agentflow's exceptions.
 
     Parameters
     ----------
     message : str
-        Subject, fact and next step, in one or two sentences.
+        What happened and what to do next, in one or two sentences.
     **facts
-        The same facts as attributes, for programs.
+        Details, which become attributes of the exception.
 
     Examples
     --------
@@ -98,22 +98,22 @@ class AgentflowError(Exception):
     """Whether the error is shown with the notes and the chain of its cause."""
 
     def _render_traceback_(self) -> list[str]:
-        """Return what IPython shows: the user's lines and the message, in the shell's own style."""
+        """Return the traceback for IPython, limited to the user's frames."""
         return for_ipython(self)
 
 
 class Refused(AgentflowError):
-    """Nothing took place; make the same request again once the reason is gone."""
+    """The operation had no effect. It can be retried once the cause is removed."""
 
 
 class NotLeader(Refused):
-    """The node is not the leader; `leader` names the one it follows, if it knows one."""
+    """The node is not the leader. `leader` is the leader that it follows, if it knows one."""
 
     leader: str | None = None
 
 
 class NoQuorum(Refused):
-    """No majority of masters can be reached, and nothing was appended anywhere."""
+    """No majority of masters can be reached. Nothing was appended to the log."""
 
 
 class QueueFull(Refused):
@@ -123,7 +123,7 @@ class QueueFull(Refused):
 
 
 class LockHeld(Refused):
-    """Another holder has the lock until `expires_at`."""
+    """Another owner holds the lock until `expires_at`."""
 
     key: str | None = None
     owner: str | None = None
@@ -138,7 +138,7 @@ class StaleToken(Refused):
 
 
 class CycleInWorkflow(Refused):
-    """Tasks depend on one another in a cycle; `cycle` names them in order."""
+    """Tasks depend on each other in a cycle. `cycle` lists them in order."""
 
     cycle: tuple[str, ...] = ()
 
@@ -169,7 +169,7 @@ class NoSuchNode(Refused):
 
 
 class NoResponders(Refused):
-    """Nobody is there to answer the request."""
+    """No agent is available to answer the request."""
 
 
 class MailboxFull(Refused):
@@ -179,27 +179,27 @@ class MailboxFull(Refused):
 
 
 class Expired(Refused):
-    """The message's time to live ended before it was handled."""
+    """The message's time to live passed before it was handled."""
 
 
 class InvalidConfig(Refused, ValueError):
-    """An argument or setting cannot work; nothing was changed."""
+    """An argument or setting is invalid. Nothing was changed."""
 
 
 class InvalidTransition(Refused):
-    """A state machine was asked for a step that its table does not contain."""
+    """The requested state transition is not allowed."""
 
 
 class Unknown(AgentflowError):
-    """It may have happened, or may yet; asking again with the same key settles it."""
+    """The operation may have taken effect, or still may. Retrying it with the same key is safe."""
 
 
 class TimedOut(Unknown, TimeoutError):
-    """No answer within the time allowed."""
+    """No reply arrived before the timeout."""
 
 
 class RequestTimeout(Unknown, TimeoutError):
-    """The agent did not answer within the time allowed."""
+    """The agent did not reply before the timeout."""
 
     agent: str = ""
     request: str = ""
@@ -216,15 +216,15 @@ class PeerDown(Unknown):
 
 
 class RemoteError(AgentflowError):
-    """The handler on the other side raised; `report` says what."""
+    """The remote handler raised an exception, which `report` describes."""
 
     report: Any = None
 
 
 class TaskFailed(AgentflowError):
-    """The user's function raised; its exception is `__cause__`.
+    """The task's function raised an exception, which is `__cause__`.
 
-    The traceback shown ends at the user's own line; `traceback` is the full text, with the frames of libraries.
+    The displayed traceback ends at the user's last frame. `traceback` is the full text, including library frames.
     """
 
     task: str | None = None
@@ -241,7 +241,7 @@ class TaskCancelled(AgentflowError):
 
 
 class UpstreamFailed(AgentflowError):
-    """The task never ran because a task before it failed; `root` names the first one."""
+    """The task did not run because a dependency failed. `root` is the task that failed first."""
 
     task: str | None = None
     root: str | None = None
@@ -249,21 +249,21 @@ class UpstreamFailed(AgentflowError):
 
 
 class TaskSkipped(UpstreamFailed):
-    """A task raises it when there is nothing to do: it is skipped, and so are those after it that need its result.
+    """Raised by a task to skip itself and the tasks that need its result.
 
-    Reading the result of a task that was skipped, though nothing failed, raises it too; `task` then names the task.
+    Reading the result of a skipped task also raises it, with `task` set to the task's id.
     """
 
 
 class NotYet(AgentflowError):
-    """A task raises it when it is too early: it is called again after a pause, which costs no worker and no retry.
+    """Raised by a task to be called again later. The wait occupies no worker and does not count as a retry.
 
     Parameters
     ----------
     message : str
-        What it waits for; `run.explain(task)` tells it.
+        What the task is waiting for. It is shown by `run.explain(task)`.
     wait_secs : float
-        Seconds until it is called again.
+        Seconds until the next call.
 
     Examples
     --------
@@ -285,7 +285,7 @@ class NotYet(AgentflowError):
 
 
 class CommandFailed(AgentflowError):
-    """A command of `shell` ended with another status than 0; `output` is what it wrote until then."""
+    """A `shell` command exited with a non-zero status. `output` is what it wrote."""
 
     command: str = ""
     status: int = 0
@@ -293,13 +293,13 @@ class CommandFailed(AgentflowError):
 
 
 class Unpicklable(AgentflowError, TypeError):
-    """A function, an argument or a result cannot travel between processes; `culprit` is the part that fails."""
+    """A function, argument or result cannot be sent to another process. `culprit` is the part that failed."""
 
     culprit: str = ""
 
 
 class LockLost(AgentflowError):
-    """The lock could not be renewed in time; the work under it must stop."""
+    """The lock could not be renewed in time. The work that it protects must stop."""
 
     key: str | None = None
     token: int | None = None
@@ -331,18 +331,18 @@ class ResultTooLarge(AgentflowError):
 
 
 class Closed(AgentflowError):
-    """The object was closed by its owner."""
+    """The object has been closed."""
 
 
 class MissingExtra(AgentflowError, ImportError):
-    """An optional package is not installed; the message names the pip line."""
+    """An optional dependency is not installed. The message gives the pip command."""
 
     extra: str | None = None
     package: str | None = None
 
     @classmethod
     def of(cls, package: str, extra: str, purpose: str) -> MissingExtra:
-        """Name the pip line that installs `package`, and what needs it.
+        """Create the error for a missing package, with the pip command that installs it.
 
         Parameters
         ----------
@@ -367,7 +367,7 @@ class MissingExtra(AgentflowError, ImportError):
 
 
 def required_by(extra: str) -> list[str]:
-    """List the requirements of an extra, as pip takes them; empty if agentflow itself is not installed.
+    """Return the requirements of an extra, or an empty list if agentflow is not installed.
 
     Examples
     --------
@@ -385,14 +385,14 @@ def required_by(extra: str) -> list[str]:
 
 
 class InvariantViolated(AssertionError):
-    """agentflow broke one of its own promises: a bug of ours, with the facts that reproduce it.
+    """An invariant does not hold.
 
     Parameters
     ----------
     message : str
-        Which promise was broken, where, and what happened instead.
+        Which invariant was violated, where, and how.
     **facts
-        `seed`, `trace` and other facts that reproduce it.
+        `seed`, `trace` and other details that reproduce the violation. They become attributes.
     """
 
     seed: int | None = None

@@ -1,7 +1,7 @@
-"""The names of things on the wire and in the log.
+"""Types of the identifiers in messages and in the log.
 
-Ids come from counters and from users, never from uuid, `hash` or the order of a set: two runs of one
-seed must name everything alike.
+Ids come from counters or from users, never from `uuid`, `hash` or set order, so two runs with the same
+seed produce the same ids.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ NodeId: TypeAlias = str
 """A node on the network: `master-1`, `worker-3`, `agent-a`."""
 
 Term: TypeAlias = int
-"""A Raft term; terms number elections and never go back."""
+"""A Raft term. Terms number the elections and only increase."""
 
 Index: TypeAlias = int
 """A position in the Raft log; the first entry has index 1."""
@@ -25,13 +25,15 @@ TaskId: TypeAlias = str
 """A task's name within its workflow."""
 
 AttemptId: TypeAlias = int
-"""One try at a task, numbered across the whole cluster; it fences late completions."""
+"""One attempt at a task. Attempts are numbered across the cluster, so a late result of an old attempt can be
+rejected.
+"""
 
 _DIGITS: Final = re.compile("([0-9]+)")
 
 
 def in_order(name: str) -> tuple[str | tuple[int, str], ...]:
-    """Return the key that sorts names as people count: `worker-2` before `worker-10`.
+    """Return a key for natural sorting, with `worker-2` before `worker-10`.
 
     Examples
     --------
@@ -39,7 +41,7 @@ def in_order(name: str) -> tuple[str | tuple[int, str], ...]:
     ['gpu-1', 'worker-2', 'worker-10']
     """
     parts = _DIGITS.split(name)
-    # By length and then digit by digit: `int` refuses a number of thousands of digits.
+    # Compare by length and then by digits, because `int` rejects numbers with thousands of digits.
     return tuple(
         (len(part.lstrip("0")), part.lstrip("0")) if at % 2 else part for at, part in enumerate(parts)
     )

@@ -1,4 +1,4 @@
-"""The notebook cell that is running: an object that is made again in the same cell replaces the earlier one."""
+"""Identifies the running notebook cell, so that running a cell again can replace the objects that it created."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["current_cell"]
 
 
 def current_cell() -> tuple[str, int] | None:
-    """Return the id of the running notebook cell and its execution count; None if the front end gives no id."""
+    """Return the id and execution count of the running cell, or None if the front end sends no id."""
     module = sys.modules.get("IPython")
     shell = module.get_ipython() if module is not None else None
     if shell is None or getattr(shell, "kernel", None) is None:

@@ -1,4 +1,4 @@
-"""Durations counted by size: what a histogram needs, and as small however many there are."""
+"""A histogram of durations in constant memory."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ __all__ = ["Durations"]
 
 
 class Durations:
-    """Counts durations by the least bound that they do not exceed.
+    """A histogram of durations.
 
     Parameters
     ----------
     bounds : tuple of float
-        Seconds, growing; what exceeds the last one is counted too.
+        The inclusive upper bounds of the buckets in seconds, ascending. A last bucket counts longer durations.
 
     Examples
     --------
@@ -32,13 +32,13 @@ class Durations:
         self.sum = 0.0
 
     def add(self, seconds: float) -> None:
-        """Count one; less than nothing, as clocks of two threads may say, is nothing."""
+        """Count a duration. A negative one, which the clocks of two threads can produce, counts as zero."""
         if seconds > 0.0:
             self.sum += seconds
         self.counts[bisect_left(self.bounds, seconds)] += 1
 
     def merge(self, other: Durations) -> None:
-        """Count all that another one has counted by the same bounds."""
+        """Add the counts of a histogram with the same bounds."""
         assert self.bounds == other.bounds, "the same bounds"
         self.counts = [mine + theirs for mine, theirs in zip(self.counts, other.counts, strict=True)]
         self.sum += other.sum

@@ -1,11 +1,12 @@
-"""Objects with threads, in a child process that was forked from theirs.
+"""Protects objects that own threads from use in a forked child.
 
-`os.fork`, `multiprocessing` with "fork" and `gunicorn --preload` copy the memory of a process, but only one of its
-threads. In the child a loop, a pool or a connection has lost its thread: waiting for it never ends, and closing it may
-close the parent's.
+`os.fork`, `multiprocessing` with "fork" and `gunicorn --preload` copy a process's memory but only one of
+its threads. In the child, waiting for a loop, pool or connection never ends, and closing one may close
+the parent's.
 
-Law: an object with threads checks its `Birthplace` before it uses them; a lock that another thread may hold during a
-fork goes through `free_in_children`; a list of things to close at exit is emptied `in_children`.
+An object that owns threads therefore checks its `Birthplace` before it uses them. A lock that another
+thread may hold during a fork is registered with `free_in_children`, and a list of objects to close at
+exit is cleared with `in_children`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _L = TypeVar("_L")
 
 
 class _Process:
-    """One object per process: unlike a pid, it is never used again for another process."""
+    """Identifies a process. Unlike a pid, it is never reused."""
 
     __slots__ = ("pid",)
 
@@ -36,14 +37,14 @@ _locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 class Birthplace:
-    """The process in which an object was made that works only there.
+    """Remembers the process that created an object, to reject its use in a forked child.
 
     Parameters
     ----------
     subject : str
-        The object, as the first words of a sentence.
+        The object, as the subject of the error message.
     way_out : str
-        What to do in a child instead.
+        What to do in the child instead.
 
     Examples
     --------
@@ -60,21 +61,21 @@ class Birthplace:
 
     @property
     def is_here(self) -> bool:
-        """Whether this is that process, and not a child that was forked from it."""
+        """Whether the current process created the object."""
         return self._process is _now
 
     @property
     def pid(self) -> int:
-        """The number of that process."""
+        """The id of the process that created the object."""
         return self._process.pid
 
     def check(self) -> None:
-        """Refuse to go on in a child.
+        """Raise `Refused` in a forked child. Its `pid` is the process that owns the object.
 
         Raises
         ------
         Refused
-            Its `pid` is the process to which the subject belongs.
+            If this process is a forked child.
         """
         if self._process is not _now:
             raise Refused(
@@ -85,12 +86,12 @@ class Birthplace:
 
 
 def free_in_children(lock: _L) -> _L:
-    """Register a lock and return it: in a forked child it is free, even if a thread of the parent held it.
+    """Register a lock to be released in forked children, and return it.
 
     Parameters
     ----------
     lock : Lock, RLock or Condition
-        It protects something that a child may still read.
+        A lock around data that a child may still read.
 
     Examples
     --------
@@ -103,12 +104,12 @@ def free_in_children(lock: _L) -> _L:
 
 
 def in_children(fn: Callable[[], None]) -> None:
-    """Call `fn` in every forked child before other code runs there, in the order of registration."""
-    if hasattr(os, "register_at_fork"):  # where nothing forks, there is nothing to call
+    """Call `fn` in every forked child right after the fork, in the order of registration."""
+    if hasattr(os, "register_at_fork"):  # not on Windows
         os.register_at_fork(after_in_child=fn)
 
 
-def _begin_anew() -> None:
+def _reset_after_fork() -> None:
     global _now
     _now = _Process()
     for lock in list(_locks):
@@ -116,4 +117,4 @@ def _begin_anew() -> None:
             lock._at_fork_reinit()  # as `threading` and `logging` do with theirs
 
 
-in_children(_begin_anew)
+in_children(_reset_after_fork)

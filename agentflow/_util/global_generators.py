@@ -1,7 +1,7 @@
-"""The global random generators of `random` and NumPy.
+"""Recognizes the global random generators of `random` and NumPy, which must never be copied.
 
-Law: they are never copied. `np.random.normal`, `random.random` and the distributions of SciPy refer to them, and with a
-copy every task would draw the same numbers. A task in another process uses that process's generator.
+`np.random.normal`, `random.random` and SciPy's distributions refer to them, and with a copy every task
+would draw the same numbers. A task in another process uses that process's generator.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, Final
 __all__ = ["global_generator", "module_of_generator"]
 
 _MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
-"""By the name of a generator's class, the module whose functions are its methods."""
+"""The module that owns a global generator, by the generator's class name."""
 
 
 def module_of_generator(value: Any) -> str | None:

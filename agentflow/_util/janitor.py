@@ -1,17 +1,16 @@
-"""Removes what a program leaves behind when it is killed: the processes of its tasks, and its temporary folders.
+"""Cleans up after a killed program: kills the processes of its tasks and deletes its temporary folders.
 
-Law: the janitor process runs only while something is registered with it.
-Law: a process is killed for the mark that it carries, never for its id or its group, which may be somebody else's.
+A process that runs tasks carries a mark, a large number that all its descendants inherit. Processes are
+killed by their mark, never by their id or group, which may have been reused. On Linux the mark is the
+soft limit `RLIMIT_LOCKS`, which the kernel has ignored since 2.4.25: it survives `fork`, `exec`,
+`setsid`, an empty environment and the death of the parent. Elsewhere it is an environment variable.
 
-A process that runs tasks carries a mark, a large number that all its descendants inherit. On Linux the mark is the soft
-limit `RLIMIT_LOCKS`, which the kernel has ignored since 2.4.25: it survives `fork`, `exec`, `setsid`, an empty environment
-and the death of the parent. Elsewhere it is an environment variable.
+The janitor is a separate process that runs while anything is registered. It reads registrations from a
+pipe, which closes however the program ends, and then kills and deletes what is still registered. A worker
+cannot do that itself while its task holds the GIL.
 
-The janitor reads registrations from a pipe. The pipe closes when the program ends, however it ends, and the janitor then
-kills and deletes what is still registered. A worker cannot do that for itself while its task holds the GIL.
-
-This file is also the janitor's program, so at its top it imports only the standard library. That is why the
-functions that start and kill programs on every platform are here.
+This file is also the janitor's program, so it imports only the standard library at the top. That is why
+the portable functions that start and kill programs are here.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ __all__ = [
 ]
 
 Item: TypeAlias = int | str
-"""Processes by their mark, or a folder by its path."""
+"""A process mark or the path of a folder."""
 
 KILL_SECS: Final = 5.0
-"""How long `kill_marked` waits for killed processes to end; one that waits for a device may never do so."""
+"""How long `kill_marked` waits for killed processes to exit. A process blocked on a device may never exit."""
 
 _VARIABLE: Final = "AGENTFLOW_PROCESS_MARK"
 _RLIMIT_LOCKS: Final = 10
@@ -60,18 +59,18 @@ class _Janitor:
     def register(self, item: Item) -> None:
         with self._lock:
             self._items.add(item)
-            self._tell()
+            self._send()
 
     def unregister(self, item: Item) -> None:
         with self._lock:
             if item in self._items:
                 self._items.remove(item)
-                self._tell()
+                self._send()
 
-    def _tell(self) -> None:
-        """Send the janitor all that is registered; start it or end it as needed."""
+    def _send(self) -> None:
+        """Send all registrations to the janitor process, starting or stopping it as needed."""
         line = json.dumps(list(self._items)).encode() + b"\n"
-        if self._process is not None and self._process.poll() is not None:  # somebody killed it
+        if self._process is not None and self._process.poll() is not None:  # it was killed
             self._process.communicate()
             self._process = None
         if not self._items:
@@ -96,7 +95,7 @@ class _Janitor:
             self._process.stdin.write(line)
 
     def forget(self) -> None:
-        """In a forked child, close the pipe: otherwise the janitor would wait for the child too."""
+        """Close the pipe in a forked child, so that the janitor does not wait for the child too."""
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.close()
             self._process.returncode = 0  # it is not this process's child
@@ -110,17 +109,17 @@ if hasattr(os, "register_at_fork"):
 
 
 def register(item: Item) -> None:
-    """Have the processes with a mark killed, or a folder deleted, if this program ends before `unregister`."""
+    """Register a mark or folder to be cleaned up if this program exits before calling `unregister`."""
     _janitor.register(item)
 
 
 def unregister(item: Item) -> None:
-    """Take back a registration."""
+    """Remove a registration."""
     _janitor.unregister(item)
 
 
 def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """Start a program that neither Ctrl-C nor the end of this terminal reaches; `options` are those of `Popen`."""
+    """Start a program that survives Ctrl-C and the closing of the terminal. `options` are passed to `Popen`."""
     if sys.platform == "win32":
         # A hidden console: without any, each program that it starts would open a window.
         flags = subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
@@ -159,12 +158,12 @@ def kill_tree(pid: int) -> None:
 
 
 def new_mark(seed: bytes = b"") -> int:
-    """Return a mark: a random one, or the one that belongs to `seed`, a hash of at least 7 bytes."""
+    """Return a random mark, or the mark derived from `seed`, a hash of at least 7 bytes."""
     return 1 << 56 | int.from_bytes(seed[:7] or os.urandom(7))
 
 
 def carry_mark(mark: int | None) -> None:
-    """Mark this process and all that it starts from here on; None removes an inherited mark."""
+    """Mark this process and its future children. None removes an inherited mark."""
     if sys.platform == "linux":
         import resource
 
@@ -212,7 +211,7 @@ def _mark_of(pid: int) -> int | None:
 
 
 def _needs_killing(process: Any) -> bool:
-    """Spare what has ended, and resource trackers: they end by themselves after freeing their clients' shared memory."""
+    """Return False for zombies and for resource trackers, which exit after freeing their clients' shared memory."""
     if process.status() == "zombie":
         return bool(process.num_threads() > 1)  # only its main thread has ended
     return not any(".resource_tracker import main" in word for word in process.cmdline()[1:])

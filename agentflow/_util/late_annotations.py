@@ -1,9 +1,8 @@
-"""Reading and pickling functions and classes whose annotations cannot be evaluated.
+"""Inspects and pickles functions and classes whose annotations cannot be evaluated.
 
-From Python 3.14 on, annotations are evaluated when somebody first reads them (PEP 649), so they may name what is
-imported only under `TYPE_CHECKING`. `inspect.signature` and cloudpickle read them.
-
-Law: whatever Python can call can be inspected and sent to another process, whatever its annotations name.
+From Python 3.14 on, annotations are evaluated on first access (PEP 649), so they may use names that are
+imported only under `TYPE_CHECKING`. `inspect.signature` and cloudpickle access them and would fail. The
+replacements here work for any callable.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ __all__ = ["cloud_pickler", "signature_of"]
 
 
 def signature_of(fn: Any, *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Return `inspect.signature(fn)` without evaluating annotations; late ones are strings in it.
+    """Return `inspect.signature(fn)`, with deferred annotations as strings instead of evaluating them.
 
     Examples
     --------
@@ -68,12 +67,12 @@ def cloud_pickler() -> Any:
 
 
 def _has_state(reduced: Any) -> bool:
-    """Whether cloudpickle sends a class with its attributes, and not by its name."""
+    """Return whether cloudpickle pickles a class by value rather than by reference."""
     return reduced is not NotImplemented and len(reduced) > 2
 
 
 def _annotated(function: FunctionType, annotations: dict[str, Any]) -> FunctionType:
-    """Return a copy of a function with other annotations; the user's own stays as it is."""
+    """Return a copy of a function with different annotations."""
     copy = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
     for name in (
         "__name__",

@@ -1,7 +1,7 @@
-"""Numbers as users pass them: Python's own, and those of numpy, pandas and databases.
+"""Converts the numbers of NumPy, pandas and database drivers to plain `int` and `float`.
 
-Law: the result is a plain `int` or `float`, fit for a log and for JSON. Booleans and text are not numbers. None of
-these libraries is imported: the value's own attributes tell its type.
+The results can be written to the log and to JSON. Booleans and strings are not numbers. Types are
+recognized by their attributes, so none of these libraries is imported.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, Final
 
 _OWN: Final = frozenset({int, float, bool, str, type(None)})
 _MISSING: Final = frozenset({"NAType", "NaTType"})
-"""What pandas puts into an empty cell, besides NaN."""
+"""The types of pandas' missing values other than NaN."""
 
 
 def number(value: Any) -> int | float | None:
@@ -66,7 +66,7 @@ def seconds(value: Any) -> int | float | None:
 
 
 def is_blank(value: Any) -> bool:
-    """Whether a value stands for an empty cell: None, NaN, NA, NaT or blank text.
+    """Return whether a value is missing: None, NaN, NA, NaT or a blank string.
 
     Examples
     --------
@@ -82,7 +82,7 @@ def is_blank(value: Any) -> bool:
 
 
 def own(value: Any) -> Any:
-    """Return numbers and booleans of other libraries as Python's own, and anything else unchanged."""
+    """Convert another library's number or boolean to the built-in type. Return any other value unchanged."""
     if type(value) in _OWN:
         return value
     if isinstance(value, Decimal | Fraction):

@@ -1,7 +1,7 @@
-"""What people call things elsewhere, and what it is called here.
+"""Suggests agentflow's name for an attribute or argument that other libraries call differently.
 
-Law: only a name with one clear answer has one, and it still is an `AttributeError`: code that asks whether something is
-there is told that it is not.
+A name gets a suggestion only if it has one clear equivalent. The error remains an `AttributeError` or
+`TypeError`, so `hasattr` works as usual.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _P = ParamSpec("_P")
 
 
 def by_other_name(meant: Mapping[str, str]) -> dict[str, str]:
-    """Turn what is there, with its other names in a line, into a table to look a name up.
+    """Invert a mapping from each suggestion to its space-separated foreign names.
 
     Examples
     --------
@@ -27,7 +27,7 @@ def by_other_name(meant: Mapping[str, str]) -> dict[str, str]:
 
 
 class Advising:
-    """Says what to write in place of a name that it does not have.
+    """Adds a suggestion to the `AttributeError` for a known foreign name.
 
     Examples
     --------
@@ -44,15 +44,15 @@ class Advising:
     _other_names: ClassVar[Mapping[str, str]] = {}
 
     def _meant(self, name: str) -> str:
-        """Return what to write in place of a name; nothing if that is not clear."""
+        """Return the suggestion for a name, or an empty string."""
         return self._other_names.get(name, "")
 
-    if not TYPE_CHECKING:  # to a type checker every name would be there
+    if not TYPE_CHECKING:  # a type checker would accept every attribute
 
         def __getattr__(self, name: str) -> Any:
             kind = type(self)
             if name[:1] != "_" and hasattr(kind, name):
-                # It is there, and its own code has failed for want of an attribute: let that be told.
+                # The attribute exists, but its getter raised AttributeError. Report that error instead.
                 return object.__getattribute__(self, name)
             said = f"{kind.__name__!r} object has no attribute {name!r}"
             if name[:1] != "_" and (meant := self._meant(name)):
@@ -61,13 +61,13 @@ class Advising:
 
 
 def unexpected(called: str, name: str, meant: Mapping[str, str]) -> TypeError:
-    """Say that there is no such argument, and what to write in place of it if that is clear."""
+    """Return the `TypeError` for an unknown keyword argument, with a suggestion if there is one."""
     advice = f"; use {meant[name]}" if name in meant else ""
     return TypeError(f"{called}() got an unexpected keyword argument {name!r}{advice}")
 
 
 def advising_arguments(meant: Mapping[str, str]) -> Callable[[Callable[_P, None]], Callable[_P, None]]:
-    """Have an `__init__` say what to write in place of an argument that it does not have.
+    """Decorate an `__init__` to suggest a replacement for a known foreign keyword argument.
 
     Examples
     --------
@@ -120,4 +120,4 @@ OF_PACKAGE: Final = by_other_name(
         "a class of your own with callbacks; it needs no base class": "Node Process Protocol",
     }
 )
-"""Other names of what `import agentflow` gives."""
+"""Suggestions for attributes of the `agentflow` package."""

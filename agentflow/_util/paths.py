@@ -1,7 +1,4 @@
-"""Paths as users pass them: text or a `PathLike`, in which `~` is the home directory.
-
-Law: every path that a user passes to agentflow goes through `path_of`.
-"""
+"""Validates and expands the paths and URLs that users pass. Every such path goes through `path_of`."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ __all__ = ["path_of", "sqlite_url", "url_of"]
 
 
 def sqlite_url(path: Path) -> str:
-    """Return the URL of a SQLite file, whatever its path holds: '?' would begin options, and '%' an escape.
+    """Return the SQLAlchemy URL of a SQLite file, escaping `?` and `%` in its path.
 
     Examples
     --------

@@ -1,9 +1,9 @@
 """File operations that differ between POSIX and Windows.
 
-On Windows descriptors translate line ends unless they are told not to, there is no `pread`, and a file cannot be
-replaced or deleted while somebody reads it. A lock there covers the file's first byte, which nobody else can read meanwhile.
+On Windows, descriptors translate line endings by default, there is no `pread`, and an open file cannot be
+replaced or deleted. A lock there covers the file's first byte, which other processes then cannot read.
 
-Law: a lock is held until its descriptor is closed or its process dies. On POSIX it is `flock`, in every release.
+A lock is held until its descriptor is closed or its process dies. On POSIX it is `flock`, as in earlier releases.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def write_at(descriptor: int, data: bytes | memoryview, position: int) -> int:
 
 
 def sync_file(descriptor: int) -> None:
-    """Make what was written to a file durable."""
+    """Flush a file to disk."""
     if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
         import fcntl
 
@@ -113,7 +113,7 @@ def retry_in_use(operation: Callable[Given, Returned], *args: Given.args, **kwar
 
 @contextlib.contextmanager
 def locked(path: str | os.PathLike[str], mode: int = 0o600) -> Iterator[int]:
-    """Open or create a file, wait for its lock, and give its descriptor.
+    """Open or create a file, wait for its exclusive lock, and yield its descriptor.
 
     Examples
     --------

@@ -1,6 +1,6 @@
-"""Tables as plain rows, which become a pandas DataFrame on request.
+"""Tables as plain rows that convert to a pandas DataFrame on request.
 
-Law: a table has the same columns and dtypes whether it has rows or not.
+A table has the same columns and dtypes whether or not it has rows.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ANY: Final = "any"
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A column: its name, what kind of values it has, and what they mean.
+    """The name, kind and description of a column.
 
     Kinds: `seconds` and `number` are float64 (missing: NaN), `count` is Int64, `instant` is
     datetime64[us, UTC], `text` is string, `flag` is boolean, `any` is object. `categories` makes it a
@@ -38,7 +38,7 @@ class Column(msgspec.Struct, frozen=True):
 
 
 class Schema(msgspec.Struct, frozen=True):
-    """A table's name, what a row is, and its columns."""
+    """The name, description and columns of a table."""
 
     name: str
     doc: str

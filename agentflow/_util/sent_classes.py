@@ -1,12 +1,12 @@
-"""Classes of a notebook or script, which travel by value in pickles.
+"""Pickles classes that are defined in a notebook or script, which are sent by value.
 
-Law: unpickling never changes a class that was defined in this process.
-Law: a task's inputs are instances of the classes that came with its call, whichever run made them.
+cloudpickle keeps one class per definition in a process, and every pickle that contains the class
+overwrites its attributes and methods. This module keeps one copy per definition and version instead. The
+version is a digest of the class when the run was submitted, so two runs in one worker do not share a
+class that changed between them.
 
-cloudpickle keeps one class for each definition in a process, and every pickle that contains the class overwrites its
-attributes and methods. Here a process keeps one copy for each definition and version. A run that is stored for other
-processes names the version, a digest of the class as it was submitted; so two runs in one worker do not share a class
-that changed between them.
+Invariant: unpickling never modifies a class that was defined in this process.
+Invariant: a task's inputs are instances of the classes sent with its call, whichever run produced them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _lock: Final = free_in_children(threading.RLock())
 _originals: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 _copies: Final[weakref.WeakValueDictionary[_Identity, type]] = weakref.WeakValueDictionary()
 _identities: Final[weakref.WeakKeyDictionary[type, _Identity]] = weakref.WeakKeyDictionary()
-"""Of the copies."""
+"""The identity of each copy."""
 _empty: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 """Copies that have no attributes yet."""
 _scope: Final[ContextVar[_Scope | None]] = ContextVar("agentflow_classes", default=None)
@@ -48,14 +48,16 @@ _scope: Final[ContextVar[_Scope | None]] = ContextVar("agentflow_classes", defau
 
 @contextmanager
 def reading_calls() -> Iterator[Classes]:
-    """Unpickle calls: their classes get the attributes in the pickle, and are collected in the mapping that is yielded."""
+    """Enter a scope for unpickling calls. Their classes are updated from the pickle and collected in the
+    yielded mapping.
+    """
     with _entered(_Scope({}, is_calls=True)) as classes:
         yield classes
 
 
 @contextmanager
 def reading_inputs(classes: Classes) -> Iterator[None]:
-    """Unpickle values for a call that came with these classes."""
+    """Enter a scope for unpickling the inputs of a call that was sent with `classes`."""
     with _entered(_Scope(dict(classes), is_calls=False)):
         yield
 
@@ -76,7 +78,7 @@ def _entered(scope: _Scope) -> Iterator[Classes]:
 
 
 def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type], bytes]) -> tuple[Any, ...]:
-    """Replace cloudpickle's tracking in what it has reduced a class to.
+    """Rewrite cloudpickle's reduction of a class to use this module's tracking.
 
     Parameters
     ----------
@@ -85,7 +87,7 @@ def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type
     reduced : tuple
         cloudpickle's result. The last but one argument of its constructor is the id of the definition.
     version_of : callable
-        Gives the version of a class that was defined in this process.
+        Returns the version of a class that was defined in this process.
     """
     make, (*args, definition, extra), state, _, _, set_state = reduced
     state[0].pop("__slotnames__", None)  # a cache that pickling an instance adds
@@ -120,7 +122,7 @@ def _find_class(make: Callable[..., type], args: tuple[Any, ...], definition: st
 
 
 def _fill_class(cls: type, sent: tuple[Callable[[type, Any], Any], Any, str, bool]) -> None:
-    """Set the attributes of a copy if it is new, or if the pickle has the last word: calls, or the defining process's."""
+    """Set the attributes of a copy if it is new, or if the pickle contains calls or comes from the defining process."""
     set_state, state, definition, is_original = sent
     if cls not in _identities:
         return

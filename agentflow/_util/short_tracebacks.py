@@ -1,7 +1,7 @@
-"""Public methods whose errors point at the caller's own line.
+"""Decorators that hide agentflow's frames in the errors of public methods.
 
-Law: an error of agentflow's, or the user's interrupt, leaves a public method without the frames inside agentflow, and so
-does Python's when a call does not fit the signature. `python -X dev` keeps them, to find a bug in agentflow itself.
+They apply to agentflow's own errors, to `KeyboardInterrupt` and to the `TypeError` of a call that does
+not match the signature. `python -X dev` keeps all frames, for debugging agentflow itself.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def ends_at_caller(function: Callable[Given, Returned]) -> Callable[Given, Retur
 
 
 def _iterates_to_caller(function: Callable[Given, Generator[Any, Any, Any]]) -> Callable[Given, Any]:
-    """The same for a generator, whose errors come at the line that asks for the next item."""
+    """Like `ends_at_caller`, for a generator function."""
 
     @functools.wraps(function)
     def called(*args: Given.args, **kwargs: Given.kwargs) -> Generator[Any, Any, Any]:
@@ -55,13 +55,13 @@ def _iterates_to_caller(function: Callable[Given, Generator[Any, Any, Any]]) -> 
 
 
 def _shorten(error: BaseException) -> None:
-    """Take agentflow's frames out. The bare `raise` that follows adds none of its own."""
+    """Remove agentflow's frames. The caller's bare `raise` adds no frame."""
     shorter = up_to_user if isinstance(error, KeyboardInterrupt) else without_ours
     error.__traceback__ = shorter(error.__traceback__)
 
 
 def _fits(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-    """Whether the signature has a place for these arguments."""
+    """Return whether the arguments match the signature."""
     try:
         signature_of(function).bind(*args, **kwargs)
     except TypeError:
@@ -96,7 +96,7 @@ def _shortened(found: Any) -> Any:
 
 
 def _is_ours(function: Any) -> bool:
-    """Whether it is a function of agentflow's that does its work for its caller, not for who awaits it."""
+    """Return whether an object is a synchronous function of agentflow."""
     return (
         isinstance(function, FunctionType)
         and function.__module__.startswith("agentflow.")

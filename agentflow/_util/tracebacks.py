@@ -1,6 +1,6 @@
-"""Tracebacks that show the user's own lines and keep no data alive.
+"""Builds tracebacks that show only the user's frames.
 
-Law: a frame made here names a place in the source; it holds no variable of the code that failed.
+The frames created here point at source lines but hold no local variables, so they keep no data alive.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import Final, NamedTuple
 
 _OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
-"""Files in this folder are agentflow's; their frames do not help a user."""
+"""The package's folder. Frames in it are hidden from users."""
 
 
 class Place(NamedTuple):
-    """One frame of a traceback, as a position in a file that can be pickled."""
+    """The source position of one traceback frame, in a form that can be pickled."""
 
     file: str
     module: str
@@ -101,7 +101,7 @@ def is_library(file: str) -> bool:
 
 
 def users(places: Iterable[Place]) -> tuple[Place, ...]:
-    """Keep the places from the user's first to the user's last; if there is none, all but agentflow's.
+    """Return the frames from the user's first to the user's last, or all but agentflow's if none is the user's.
 
     Examples
     --------
@@ -116,7 +116,7 @@ def users(places: Iterable[Place]) -> tuple[Place, ...]:
 
 
 def traceback_of(places: Iterable[Place]) -> TracebackType | None:
-    """Make a traceback that leads through these places."""
+    """Build a traceback from source positions."""
     trace: TracebackType | None = None
     for place in reversed(tuple(places)):
         link = _link_at(place)
@@ -126,7 +126,7 @@ def traceback_of(places: Iterable[Place]) -> TracebackType | None:
 
 @lru_cache(maxsize=1024)
 def _link_at(place: Place) -> TracebackType:
-    """Make a function fail at exactly this place, so that a traceback shows this line of the source."""
+    """Create a traceback entry for a source position by running a function that raises there."""
     function = FunctionType(_code_at(place), {"__name__": place.module, "__file__": place.file})
     (link,) = _failing(function)
     assert link is not None, "the code raises"
@@ -134,7 +134,9 @@ def _link_at(place: Place) -> TracebackType:
 
 
 def _failing(function: FunctionType) -> Iterator[TracebackType | None]:
-    """Yield where a function raises. A frame keeps its callers alive, with their variables, but not beyond a generator."""
+    """Yield the traceback of a function that raises. Being a generator, it stops the frame from keeping its
+    callers alive.
+    """
     try:
         function()
     except ZeroDivisionError as error:
@@ -170,9 +172,9 @@ def without_ours(trace: TracebackType | None) -> TracebackType | None:
 
 
 def up_to_user(trace: TracebackType | None) -> TracebackType | None:
-    """Return the traceback of an interrupt up to the user's own last line; under `python -X dev`, unchanged.
+    """Trim the traceback of an interrupt after the user's last frame, unless Python runs with `-X dev`.
 
-    Where agentflow or a library waited at that moment tells the user nothing.
+    Where agentflow or a library was waiting at that moment is of no use to the user.
     """
     if sys.flags.dev_mode:
         return trace
@@ -203,10 +205,10 @@ def text_of(error: BaseException) -> str:
 
 
 def for_ipython(error: BaseException) -> list[str]:
-    """Return what IPython shows of one of our errors: the user's lines and the message, in the shell's own style."""
+    """Format an agentflow error for IPython: the user's frames and the message, in the shell's style."""
     kind = type(error)
     # An OSError, which TimedOut is too, has a `__new__` of its own and refuses that of BaseException.
-    shown, last = kind.__new__(kind), _last_told(error)
+    shown, last = kind.__new__(kind), _displayed_cause(error)
     shown.args = error.args
     shown.__dict__.update(error.__dict__)
     for note in _notes_of(last) if last is not error else ():
@@ -219,8 +221,8 @@ def for_ipython(error: BaseException) -> list[str]:
     return lines
 
 
-def _last_told(error: BaseException) -> BaseException:
-    """Return the exception that an error is about: for a failed task, the one that its function raised."""
+def _displayed_cause(error: BaseException) -> BaseException:
+    """Return the exception whose notes and chain are displayed: for a failed task, the one that its function raised."""
     while getattr(error, "_tells_cause", False) and error.__cause__ is not None:
         error = error.__cause__
     return error

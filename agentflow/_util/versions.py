@@ -1,6 +1,6 @@
-"""The versions that processes must share to read each other's pickles.
+"""The versions of Python and libraries that processes must share to read each other's pickles.
 
-Law: bytecode of another Python release is never run. It would crash the interpreter, or compute something else.
+Bytecode of another Python release is never run: it could crash the interpreter or give a wrong result.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LIBRARIES: Final = (
 
 @functools.cache
 def python_here() -> str:
-    """Name this Python as exactly as its bytecode requires: `3.12`, `3.15.0alpha2` or `3.11 (pypy)`."""
+    """Return the Python version as precisely as bytecode depends on it: `3.12`, `3.15.0alpha2` or `3.11 (pypy)`."""
     major, minor, micro, level, serial = sys.version_info
     name = f"{major}.{minor}" + (f".{micro}{level}{serial}" if level in ("alpha", "beta") else "")
     return name if sys.implementation.name == "cpython" else f"{name} ({sys.implementation.name})"
@@ -56,7 +56,7 @@ def versions_here() -> dict[str, str]:
 
 
 def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> dict[str, str]:
-    """Return their versions of what both have in different versions.
+    """Return the entries of `theirs` whose version differs from the one in `ours`.
 
     Examples
     --------

@@ -1,10 +1,7 @@
-"""How an object finds its notebook views without importing the notebook package.
+"""A registry of notebook views, which lets objects display themselves without importing the notebook package.
 
-Law: a display never raises and never imports more than it needs. If a view fails, the text is shown, with a line that
-says why.
-
-`PROVIDER` is the one upward reference of the package. It is a name, imported on the first display, so
-that a cluster in a script never loads the notebook.
+`PROVIDER` is imported on the first display, so a script never loads it. A display never raises: if a view
+fails, the object's text is shown with the reason.
 """
 
 from __future__ import annotations
@@ -25,10 +22,10 @@ PROVIDER: Final = "agentflow.notebook"
 View = Callable[[Any], Any]
 _V = TypeVar("_V", bound=View)
 _registry: dict[tuple[str, type], View] = {}
-_unshown: dict[int, str] = {}
-"""Why an object's live view failed, kept until the other forms of the same display report it."""
+_live_view_errors: dict[int, str] = {}
+"""Why an object's live view failed, kept until the static display reports it."""
 
-_farewells: weakref.WeakKeyDictionary[Any, list[Callable[[], None]]] = weakref.WeakKeyDictionary()
+_end_callbacks: weakref.WeakKeyDictionary[Any, list[Callable[[], None]]] = weakref.WeakKeyDictionary()
 
 
 def view(kind: str, subject: type) -> Callable[[_V], _V]:
@@ -37,10 +34,10 @@ def view(kind: str, subject: type) -> Callable[[_V], _V]:
     Parameters
     ----------
     kind : str
-        `text` and `html` are what every display carries; `display` shows the live view itself and says whether
-        it did; `widget` gives it to be put into a layout. Others are asked for by name.
+        `text` and `html` are part of every display; `display` shows the live view and returns whether it did;
+        `widget` returns the live view for a layout. Other kinds are looked up by name.
     subject : type
-        What it shows.
+        The type that the view displays.
 
     Examples
     --------
@@ -69,25 +66,25 @@ def find(kind: str, subject: type) -> View | None:
 
 
 def at_end(subject: Any, fn: Callable[[], None]) -> None:
-    """Call `fn` when the object has ended."""
-    _farewells.setdefault(subject, []).append(fn)
+    """Register a callback for when an object is closed or finishes."""
+    _end_callbacks.setdefault(subject, []).append(fn)
 
 
 def ended(subject: Any) -> None:
-    """Tell the views of an object that it will not change any more."""
-    for fn in _farewells.pop(subject, ()):
-        # A view's failure is not the object's.
+    """Notify the views of an object that it will not change again."""
+    for fn in _end_callbacks.pop(subject, ()):
+        # A failing view must not prevent the object from closing.
         with contextlib.suppress(Exception):
             fn()
 
 
 class Viewable:
-    """Mixin for objects that a notebook cell can display. It costs nothing until then."""
+    """Base class of objects that a notebook cell can display."""
 
     __slots__ = ()
 
     _aside: ClassVar[frozenset[str]] = frozenset()
-    """Names for use within the package: Tab and `dir` leave them out."""
+    """Attributes for use within the package, which `dir` and tab completion omit."""
 
     def __dir__(self) -> list[str]:
         aside = {name for each in type(self).__mro__ for name in vars(each).get("_aside", ())}
@@ -95,7 +92,7 @@ class Viewable:
         return [name for name in super().__dir__() if name not in aside and not is_private(name)]
 
     def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> Mapping[str, Any]:
-        """Return every form in which a front end may show the object."""
+        """Return the text and HTML representations."""
         bundle: dict[str, Any] = {}
         failures = []
         for kind, mime in (("text", "text/plain"), ("html", "text/html")):
@@ -104,9 +101,9 @@ class Viewable:
                 if draw is not None:
                     bundle[mime] = draw(self)
             except Exception as error:
-                # A picture must never break the experiment: the text says what failed.
+                # A failing view must not break the cell, so the text reports the error.
                 failures.append(f"({kind} view failed: {type(error).__name__}: {error})")
-        if (why := _unshown.pop(id(self), "")) and "text/html" in bundle:
+        if (why := _live_view_errors.pop(id(self), "")) and "text/html" in bundle:
             bundle["text/html"] = f"<p>{html.escape(why)}</p>{bundle['text/html']}"
         failures += [why] if why else []
         text = bundle.get("text/plain") or repr(self)
@@ -114,28 +111,28 @@ class Viewable:
         return bundle
 
     def __rich__(self) -> Any:
-        """Return what rich prints in a terminal: the object's rich view, or its text."""
+        """Return the renderable for rich: the object's terminal view, or its text."""
         with contextlib.suppress(Exception):
             draw = find("rich", type(self))
             if draw is not None:
                 return draw(self)
-        # A name in brackets is a name and not rich's markup, so the text is wrapped.
+        # Wrapped in Text, so that rich does not read brackets in a name as markup.
         return importlib.import_module("rich.text").Text(self._repr_mimebundle_()["text/plain"])
 
     def _ipython_display_(self) -> None:
-        """Show the live view where a notebook can hold one; raising sends IPython on to the other forms."""
+        """Display the live view if the front end supports it. Raising makes IPython use the static forms."""
         shown = False
         try:
             show = find("display", type(self))
             shown = show is not None and show(self)
         except Exception as error:
-            _unshown[id(self)] = f"(live view failed: {type(error).__name__}: {error})"
+            _live_view_errors[id(self)] = f"(live view failed: {type(error).__name__}: {error})"
         if not shown:
             raise NotImplementedError
 
 
 class Watchable(Viewable):
-    """Mixin for objects that have a live view."""
+    """Base class of objects that have a live view."""
 
     __slots__ = ()
 

@@ -1,6 +1,6 @@
 """Turns each kind of table into a grid of cells, with the headings as its first row.
 
-Law: no cell is dropped, changed or moved. Which row is the real header is decided in `tables`.
+No cell is dropped, changed or moved. Which row is the real header is decided in `tables`.
 """
 
 from __future__ import annotations

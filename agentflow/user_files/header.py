@@ -1,6 +1,6 @@
 """Finds the header of a table: below a title, inside the index, or in one column with its separators.
 
-Law: only rows above the header are dropped. If the cells cannot be restored exactly, the table is refused with the
+Only rows above the header are dropped. If the cells cannot be restored exactly, the table is refused with the
 arguments that read it correctly.
 """
 

@@ -1,6 +1,6 @@
 """Reads numbers that a spreadsheet wrote as text, with the decimal mark and digit groups of any country.
 
-Law: `1,200` is read only if other cells of the table show which mark is the decimal one.
+`1,200` is read only if other cells of the table show which mark is the decimal one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads a user's table into named columns.
 
-Law: titles, empty rows and columns, repeated headers and spaces around headings or values do not change the result.
+Titles, empty rows and columns, repeated headers and spaces around headings or values do not change the result.
 Unknown columns with a heading are kept, for the caller to refuse or ignore.
 """
 

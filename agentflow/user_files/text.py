@@ -1,6 +1,6 @@
 """Decodes the text files that users write.
 
-Law: UTF-8, UTF-16 and UTF-32 are read, with or without a byte order mark, in any locale. A Windows code page cannot be
+UTF-8, UTF-16 and UTF-32 are read, with or without a byte order mark, in any locale. A Windows code page cannot be
 identified from the bytes, so such a file is refused. Errors never quote the file: it may hold a secret.
 """
 
