@@ -52,7 +52,7 @@ class LiveBus(Bus):
     @property
     def here(self) -> bool:
         """Whether the caller is on agentflow's loop."""
-        return self._loops.here
+        return self._loops.is_on_loop
 
     @property
     def is_parents(self) -> bool:
@@ -69,7 +69,7 @@ class LiveBus(Bus):
 
     def soon(self, fn: Callable[[], Any]) -> None:
         """Run `fn` on the loop, soon; from any thread."""
-        if self._loops.here:
+        if self._loops.is_on_loop:
             self.loop.call_soon(fn)
         else:
             with contextlib.suppress(RuntimeError):  # the loop has ended
@@ -77,7 +77,7 @@ class LiveBus(Bus):
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
         """Block until a call has ended; return whether it has."""
-        if self._loops.here:
+        if self._loops.is_on_loop:
             raise refuse_here()
         self.check_process()
         ended = threading.Event()

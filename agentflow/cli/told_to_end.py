@@ -9,7 +9,7 @@ import signal
 from typing import Any
 
 from agentflow.cli import INTERRUPTED
-from agentflow.runtime.wait import SLICE_SECS, Notice
+from agentflow.runtime.wait import SLICE_SECS, SignalSafeEvent
 
 __all__ = ["ToldToEnd"]
 
@@ -18,7 +18,7 @@ class ToldToEnd:
     """Listens from the moment it is made: make it before anybody learns where the command serves."""
 
     def __init__(self) -> None:
-        self._told = Notice()
+        self._told = SignalSafeEvent()
         self._status = 0
         signal.signal(signal.SIGTERM, self._tell)
         if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:

@@ -23,7 +23,7 @@ from agentflow.deploy.deployment import Deployment
 from agentflow.errors import Closed, InvalidConfig, NoSuchNode, TimedOut
 from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import AttemptId, NodeId, RunId
-from agentflow.runtime.wait import OneTimeGate, Signal
+from agentflow.runtime.wait import OneTimeGate, Waitable
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run
@@ -71,7 +71,7 @@ class ClusterBase(Watchable):
         """Put a request to a node; `callback(answer, is last)` gets what it answers."""
         raise NotImplementedError
 
-    def wait(self, signal: Signal | None, done: Callable[[], bool], timeout: float | None) -> bool:
+    def wait(self, signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
         """Wait until `done()`; give whether it came true in time."""
         raise NotImplementedError
 

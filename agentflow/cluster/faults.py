@@ -81,7 +81,7 @@ class Faults(ClusterBase):
 
         def rewire() -> None:
             change()
-            self._deployment.host.note_wires()
+            self._deployment.host.record_network()
 
         self.read(rewire)
 

@@ -15,7 +15,7 @@ from agentflow.errors import Refused
 from agentflow.execution.slot_lending import is_in_task
 from agentflow.ids import NodeId
 from agentflow.runtime.realtime import RealtimeDriver
-from agentflow.runtime.wait import Signal, wait_until
+from agentflow.runtime.wait import Waitable, wait_until
 
 _T = TypeVar("_T")
 
@@ -83,19 +83,19 @@ class OnLoop(Facade):
                 "a coroutine of an agent runs on the cluster's own loop, which would wait for itself forever; write "
                 "await asyncio.to_thread(...) around this call, or make the handler a plain function"
             )
-        if self._driver.here and not self._closed:
+        if self._driver.is_on_loop and not self._closed:
             raise Refused(
                 "this code runs on the cluster's own loop, which would wait for itself forever; a task of "
                 "executor='inline' does. Let the task return a Workflow, or use executor='threads'"
             )
 
     def _can_only_await(self) -> bool:
-        return self._driver.here and not self._closed and is_in_coroutine() and not is_in_task()
+        return self._driver.is_on_loop and not self._closed and is_in_coroutine() and not is_in_task()
 
     def _ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> None:
         self._driver.ask(node_id, request, callback)
 
-    def wait(self, signal: Signal | None, done: Callable[[], bool], timeout: float | None) -> bool:
+    def wait(self, signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
         """Block until `done()`, for at most `timeout` seconds."""
         if not done():
             self._driver.birthplace.check()

@@ -20,7 +20,7 @@ from agentflow.core.record import Record
 from agentflow.deploy.makers import Maker, checked_maker
 from agentflow.errors import Refused, TimedOut
 from agentflow.ids import NodeId
-from agentflow.runtime.wait import OneTimeGate, Signal
+from agentflow.runtime.wait import OneTimeGate, Waitable
 
 __all__ = ["OwnNodes", "Request"]
 
@@ -37,7 +37,7 @@ class Request:
         Whether it was answered.
     """
 
-    _signal: Signal | None = None
+    _signal: Waitable | None = None
     """Where the answer is told, if it is."""
 
     def __init__(self, what: str) -> None:

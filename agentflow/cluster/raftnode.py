@@ -60,7 +60,7 @@ class Proposer:
     def propose(self, command: bytes, callback: Callable[[Any], None]) -> None:
         """Propose a command."""
         if not self._data:
-            self._driver.soon(self._send)
+            self._driver.call_soon(self._send)
         self._data.append(command)
         self._callbacks.append(callback)
 

@@ -44,7 +44,7 @@ class Remembering(Facade):
         if most_bytes is None or most_runs is None:
             field = "keep_bytes" if most_bytes is None else "keep_runs"
             raise InvalidConfig(f"{field}=None: give a number; a large one keeps everything", field=field)
-        self._runs = self._shelf = Shelf(lambda: self._driver.hand_over(self._sweep_soon))
+        self._runs = self._shelf = Shelf(lambda: self._driver.call_threadsafe(self._sweep_soon))
         self._keeper = Keeper(
             self._shelf,
             self._bench.objects,
@@ -55,7 +55,7 @@ class Remembering(Facade):
         )
 
     def _sweep_soon(self) -> None:
-        self._driver.later(TOGETHER_SECS, self._sweep)
+        self._driver.call_later(TOGETHER_SECS, self._sweep)
 
     def _sweep(self) -> None:
         if not self._closed:
@@ -80,7 +80,7 @@ class Remembering(Facade):
         # run takes the value of the one before would keep them all.
         for task, output in list(sources.items()):
             sources[task] = RunOutput(output.home, output.run, output.task)
-        run._join().add_done_callback(lambda _: self._driver.hand_over(self._sweep))
+        run._join().add_done_callback(lambda _: self._driver.call_threadsafe(self._sweep))
 
     def _release_calls(self, run: Run) -> None:
         """Drop the functions and arguments of a run that has ended, so that it cannot run again."""

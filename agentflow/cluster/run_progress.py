@@ -21,7 +21,7 @@ from agentflow.errors import (
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.explaining.findings import plural
-from agentflow.runtime.wait import Signal
+from agentflow.runtime.wait import Waitable
 
 if TYPE_CHECKING:
     from agentflow.execution.failures import Raised
@@ -112,7 +112,7 @@ class Home(Protocol):
         """Count a run's tasks by state, as the masters know them; None if they do not know it."""
         ...
 
-    def wait(self, signal: Signal | None, done: Any, timeout: float | None) -> bool:
+    def wait(self, signal: Waitable | None, done: Any, timeout: float | None) -> bool:
         """Wait until `done()`; in virtual time, move time instead."""
         ...
 

@@ -21,7 +21,7 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.worker_runner import WorkerRunner
 from agentflow.executors import Runner
 from agentflow.ids import AttemptId, NodeId, RunId
-from agentflow.runtime.ports import Report
+from agentflow.runtime.ports import ReportEnds
 
 _log = logging.getLogger("agentflow")
 
@@ -47,7 +47,7 @@ class Guests(Protocol):
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
         *,
         is_idle: Callable[[], bool],
     ) -> bool:
@@ -160,7 +160,7 @@ class RunnerLauncher:
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         """Start an order, or those of a batch, on its worker's runner."""
         if self._guests and self._guests.launch(
@@ -172,7 +172,7 @@ class RunnerLauncher:
             life = self._begin(node_id, incarnation, done)
         life.start(work)
 
-    def _ended(self, done: Report, ends: Sequence[tuple[AttemptId, Completion | LockHeld]]) -> None:
+    def _ended(self, done: ReportEnds, ends: Sequence[tuple[AttemptId, Completion | LockHeld]]) -> None:
         if self._overdue:
             for attempt, _ in ends:
                 self._overdue.pop(attempt, None)
@@ -199,7 +199,7 @@ class RunnerLauncher:
             level = logging.WARNING if len(self.overdue_of(order.run)) == 1 else logging.DEBUG
             _log.log(level, fact, order.id, order.run, left, extra={"node": node_id, "attempt": attempt})
 
-    def _begin(self, node_id: NodeId, incarnation: int, done: Report) -> WorkerRunner:
+    def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
         ended = functools.partial(self._ended, done)
         tell = None if self._tell is None else functools.partial(self._tell, node_id)

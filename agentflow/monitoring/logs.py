@@ -141,7 +141,7 @@ def write_with(handler: logging.Handler, names: Iterable[str] = ()) -> None:
         logger.setLevel(handler.level)
         logger.propagate = False  # handlers of the root would write each record a second time
     stamp_records()
-    Host.witness = MasterLog()
+    Host.observer = MasterLog()
 
 
 def _restore() -> None:
@@ -151,4 +151,4 @@ def _restore() -> None:
         logger.setLevel(level)
         logger.propagate = propagate
     _before.clear()
-    Host.witness = None
+    Host.observer = None

@@ -68,7 +68,7 @@ class MasterLog:
         """By machine: two clusters of a notebook have nodes of the same names."""
 
     def __call__(self, node_id: NodeId, machine: Machine, note: Note, now: float) -> None:
-        """Look at one note; see `agentflow.runtime.ports.Witness`."""
+        """Look at one note; see `agentflow.runtime.ports.NoteObserver`."""
         if note.kind not in _TOLD or type(machine) is not Master or not _log.isEnabledFor(logging.WARNING):
             return
         try:

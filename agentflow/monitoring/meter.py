@@ -104,14 +104,14 @@ class Meter:
             _log.exception("the metrics missed part of what happened")
 
     def _machines(self, kind: type[_M]) -> list[_M]:
-        return [seat.machine for seat in self._host.seats.values() if isinstance(seat.machine, kind)]
+        return [seat.machine for seat in self._host.hosted.values() if isinstance(seat.machine, kind)]
 
     def _of_nodes(self) -> Iterator[Sample]:
         for master in self._machines(Master):
             yield from master_samples(master)
         for worker in self._machines(Worker):
             yield from worker_samples(worker)
-        roles = {node: role for node, role in self._roles().items() if node in self._host.seats}
+        roles = {node: role for node, role in self._roles().items() if node in self._host.hosted}
         for node, role in roles.items():
             yield Sample("node_up", (node, role), float(self._host.state(node) == "up"))
         with self._guard:

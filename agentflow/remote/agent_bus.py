@@ -289,7 +289,7 @@ class ProcessBus(LiveBus):
             # It comes back: nobody listens there.
             host.bounce(msgspec.structs.replace(sent, source=to, destination=name))
             return
-        seat = host.seats.get(to)
+        seat = host.hosted.get(to)
         if seat is None or seat.machine is None or to not in self.agents:
             self._links.send(msgspec.structs.replace(sent, source=to, destination=sent.source))
             return
@@ -332,7 +332,7 @@ class ProcessBus(LiveBus):
 
     def _await(self, work: Coroutine[Any, Any, None]) -> None:
         """Wait for something; on the loop itself, let it go on meanwhile."""
-        if self._loops.here:
+        if self._loops.is_on_loop:
             self._others.soon(work)
         else:
             self._loops.run(work)

@@ -62,7 +62,7 @@ class AgentStories:
         first = max(look.seen, trace.next - NEWEST)
         news = trace.since(first)[:PAGE]
         # Clients have the same names in all processes, and the masters tell what was said to them.
-        clients = {seat.id for seat in host.seats.values() if isinstance(seat.machine, Client)} | {""}
+        clients = {seat.id for seat in host.hosted.values() if isinstance(seat.machine, Client)} | {""}
         told = [record for record in news if (record.node or record.source) not in clients]
         after = news[-1].seq + 1 if news else trace.next
         is_all = after >= trace.next

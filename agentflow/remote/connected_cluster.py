@@ -246,7 +246,7 @@ class ConnectedCluster(ProcessCluster):
 
     def _announced(self) -> dict[NodeId, str]:
         """Where each worker that is up keeps values; a cluster that begins gets a moment for its first worker."""
-        if not self._loops.here:
+        if not self._loops.is_on_loop:
             self.wait(None, lambda: bool(self.read(self._places)), FIRST_WORKER_SECS)
         return self.read(self._places)
 
@@ -272,7 +272,7 @@ class ConnectedCluster(ProcessCluster):
     def _standing(self) -> Standing:
         """Return what the masters say of their history, once they have one."""
         standings = self._history.standings
-        if not self._loops.here:
+        if not self._loops.is_on_loop:
             self.wait(None, lambda: standings.is_bound or standings.newest.has_runs, ELECTION_SECS)
         if standings.newest.identity is None and not standings.newest.has_runs:
             raise NoQuorum(

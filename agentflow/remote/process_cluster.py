@@ -191,7 +191,7 @@ class ProcessCluster(SharedRuns):
 
     def read(self, fn: Callable[[], _T]) -> _T:
         """Ask the nodes what they are, then call `fn` between two turns of the loop."""
-        if not self._closed and not self._loops.here:
+        if not self._closed and not self._loops.is_on_loop:
             self._driver.birthplace.check()
             asyncio.run_coroutine_threadsafe(self._refresh_all(), self._loops.loop).result()
         return self._driver.call(fn)
@@ -377,7 +377,7 @@ class ProcessCluster(SharedRuns):
             ]
             return self._links.versions().keys() >= set(workers)
 
-        if not self._has_submitted and not self._driver.here:
+        if not self._has_submitted and not self._driver.is_on_loop:
             wait_until(None, lambda: self._driver.call(has_heard_all), HELLO_SECS)
         self._has_submitted = True
         self._versions.check(self._links.versions(), lambda: can_travel(table) and has_bytecode(table))

@@ -73,7 +73,7 @@ class ProcessHost(Host):
     """To be set before it is used."""
 
     def _is_process(self, node_id: NodeId) -> bool:
-        return node_id not in self.seats and node_id in self.fleet.nodes
+        return node_id not in self.hosted and node_id in self.fleet.nodes
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
@@ -115,7 +115,7 @@ class ProcessHost(Host):
         if self._is_process(node_id):
             self._note(node_id, "remove")
             self.fleet.remove(node_id)
-        elif node_id in self.seats:
+        elif node_id in self.hosted:
             super().remove(node_id)
 
     def crash(self, node_id: NodeId, reason: str = "") -> None:

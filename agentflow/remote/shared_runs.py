@@ -68,7 +68,7 @@ class SharedRuns(Cluster):
         ObjectLost
             The run's functions and arguments are gone too.
         """
-        if self._closed or self._driver.here or run.id not in self._shelf:
+        if self._closed or self._driver.is_on_loop or run.id not in self._shelf:
             return ()
         objects = self._bench.objects
         lost = {
@@ -130,7 +130,7 @@ class SharedRuns(Cluster):
 
     def _await_news(self, runs: list[Run]) -> None:
         """Wait until runs that were just taken up know what the masters know: their news arrives a moment later."""
-        if self._closed or self._driver.here:
+        if self._closed or self._driver.is_on_loop:
             return
 
         def count_changes() -> list[tuple[Run, float]]:

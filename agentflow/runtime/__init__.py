@@ -1,6 +1,6 @@
 """What runs machines: one host that performs their effects, two drivers that move its time.
 
-The machines of `agentflow.core` only decide. `Host` holds a `Seat` for each node and does the rest, in turns:
+The machines of `agentflow.core` only decide. `Host` holds a `HostedNode` for each node and does the rest, in turns:
 
 1. Something arrives: `Host.ask`, `Host.deliver`, `Host.saved` and `Host.finished` put it into the queue.
 2. The driver calls `Host.turn`. `Dispatcher.turn` gives each event to its machine by `handle`, and then asks the machines

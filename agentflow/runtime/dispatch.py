@@ -25,7 +25,7 @@ from agentflow.core.machine import (
 )
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
-from agentflow.runtime.hosted_node import Alarms, Seat, down, no_such_node
+from agentflow.runtime.hosted_node import Alarms, HostedNode, down, no_such_node
 from agentflow.runtime.perform import Performer, Site, name_of
 from agentflow.runtime.standstill import Endless
 from agentflow.transport.base import Codec
@@ -47,10 +47,10 @@ class DispatchSite(Site, Protocol):
     """What the dispatcher needs of its host; see `Host`."""
 
     codec: Codec | None
-    seats: dict[NodeId, Seat]
+    hosted: dict[NodeId, HostedNode]
     alarms: Alarms
     performer: Performer
-    first_wires: dict[str, Any]
+    initial_network: dict[str, Any]
 
 
 class Dispatcher:
@@ -59,7 +59,7 @@ class Dispatcher:
     def __init__(self, host: DispatchSite) -> None:
         self._host = host
         self._wires_version = host.network.version
-        self._wires = host.first_wires
+        self._wires = host.initial_network
 
     def turn(self, now: float, most: int = sys.maxsize) -> bool:
         """Handle the events queued at this moment, `most` of them, then perform the effects of the nodes they reached.
@@ -70,16 +70,16 @@ class Dispatcher:
             Whether more is queued: the next wave, for the next turn.
         """
         host = self._host
-        queue, fresh, seats, network, performer = (
+        queue, fresh, hosted, network, performer = (
             host.queue,
             host.fresh,
-            host.seats,
+            host.hosted,
             host.network,
             host.performer,
         )
         if self._wires_version != network.version:
-            self.note_wires(now)
-        touched: dict[Seat, int] = {}
+            self.record_network(now)
+        touched: dict[HostedNode, int] = {}
         if fresh:
             touched.update(fresh)
             fresh.clear()
@@ -90,7 +90,7 @@ class Dispatcher:
             # The next lines run once a message: they are flat on purpose.
             if type(item) is Record:
                 to = item.destination
-                seat = seats.get(to)
+                seat = hosted.get(to)
                 if seat is None or seat.machine is None:
                     self.bounce(item, now, "no such node" if seat is None else "down")
                     continue
@@ -156,7 +156,7 @@ class Dispatcher:
         end, limit : float, int
             Until when, and up to which step.
         """
-        host, network, seats, alarms = self._host, self._host.network, self._host.seats, self._host.alarms
+        host, network, hosted, alarms = self._host, self._host.network, self._host.hosted, self._host.alarms
         if host.codec is not None:
             return
         queue, fresh, marks = host.queue, host.fresh, alarms.heap
@@ -168,7 +168,7 @@ class Dispatcher:
             heappop(wires)
             clock.now = now
             clock.steps += 1
-            seat = seats.get(sent.destination)
+            seat = hosted.get(sent.destination)
             if (
                 seat is None
                 or (machine := seat.machine) is None
@@ -195,7 +195,7 @@ class Dispatcher:
             if effects:
                 perform(seat, machine, effects, cause, now)
 
-    def note_wires(self, now: float) -> None:
+    def record_network(self, now: float) -> None:
         """Record what the wires are like if somebody has changed them."""
         network = self._host.network
         if self._wires_version != network.version:
@@ -211,7 +211,7 @@ class Dispatcher:
         cause = host.performer.drop(sent, now, reason)
         source, to = sent.source, sent.destination
         heard = not (host.network.blocked(source, to) or host.network.blocked(to, source))
-        if heard and sent.kind == "send" and source in host.seats:
+        if heard and sent.kind == "send" and source in host.hosted:
             host.queue.append((source, -1, Unreachable(to, sent.payload), cause))
 
     def _batch(self, item: tuple[NodeId, int, Finished, int], left: int) -> tuple[int, tuple[Any, ...]]:
@@ -232,17 +232,19 @@ class Dispatcher:
             left -= 1
         return left, (node_id, incarnation, Finished(tuple(ends)), cause)
 
-    def _accept(self, item: tuple[NodeId, int, Event, int], now: float) -> tuple[Seat, Event, int] | None:
+    def _accept(
+        self, item: tuple[NodeId, int, Event, int], now: float
+    ) -> tuple[HostedNode, Event, int] | None:
         """Record an event that is not a message and return the node it is for; None if it goes no further."""
         node_id, incarnation, event, cause = item
         host = self._host
-        performer, seat = host.performer, host.seats.get(node_id)
+        performer, seat = host.performer, host.hosted.get(node_id)
         if seat is None or seat.machine is None or incarnation not in (-1, seat.incarnation):
             if seat is not None and seat.starting and incarnation in (-1, seat.incarnation):
                 seat.inbox.append(item)
             elif type(event) is Local:
                 performer.answer(
-                    event.token, no_such_node(node_id, host.seats) if seat is None else down(seat)
+                    event.token, no_such_node(node_id, host.hosted) if seat is None else down(seat)
                 )
             elif type(event) is not Woken:
                 name = type(event).__name__

@@ -18,9 +18,9 @@ from agentflow.core.record import Record
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.dispatch import Dispatcher
-from agentflow.runtime.hosted_node import Alarms, Questions, Seat, down, no_such_node
+from agentflow.runtime.hosted_node import Alarms, HostedNode, Questions, down, no_such_node
 from agentflow.runtime.perform import Performer
-from agentflow.runtime.ports import Disk, Driver, Factory, Launcher, NoDriver, Witness, save
+from agentflow.runtime.ports import Disk, Driver, Factory, Launcher, NoDriver, NoteObserver, save
 from agentflow.runtime.standstill import Endless
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Codec, Wires
@@ -55,7 +55,7 @@ class Host:
         Called with a node's seat whenever the node has gone down.
     """
 
-    witness: ClassVar[Witness | None] = None
+    observer: ClassVar[NoteObserver | None] = None
     """Is told the notes of all machines of this process; set by who configures the log."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Host:
         launcher: Launcher | None = None,
         codec: Codec | None = None,
         strict: bool = False,
-        on_stop: Callable[[Seat], None] | None = None,
+        on_stop: Callable[[HostedNode], None] | None = None,
     ) -> None:
         self.trace = trace
         self.network = network
@@ -75,19 +75,19 @@ class Host:
         self.strict = strict
         self.on_stop = on_stop
         self.driver: Driver = NoDriver()
-        self.seats: dict[NodeId, Seat] = {}
+        self.hosted: dict[NodeId, HostedNode] = {}
         self.queue: deque[Any] = deque()
         """What the next turn handles: messages, as the records of their sending, and other events.
 
         Those are (node id, incarnation or -1 for any, event, number of the record that caused it).
         """
-        self.fresh: list[tuple[Seat, int]] = []
+        self.fresh: list[tuple[HostedNode, int]] = []
         """Nodes that the next turn asks for effects though no event is queued for them, each with its cause."""
         self.alarms = Alarms()
         self.questions = Questions()
         self.stalled: tuple[float, float] = (-math.inf, 0.0)
         """When the host last stood still, and for how many seconds: the longest stall of late."""
-        self.first_wires = network.describe()
+        self.initial_network = network.describe()
         """What the wires were like at the beginning; the trace tells every change since."""
         self.performer = Performer(self)
         self.dispatcher = Dispatcher(self)
@@ -105,16 +105,16 @@ class Host:
         """Handle what is queued and perform what the nodes then ask for; see `Dispatcher.turn`."""
         return self.dispatcher.turn(now)
 
-    def note_wires(self) -> None:
+    def record_network(self) -> None:
         """Record what the wires are like, after a change between two turns.
 
         A turn does so too; but then the trace tells the instant of the next event, not that of the change.
         """
-        self.dispatcher.note_wires(self.driver.now)
+        self.dispatcher.record_network(self.driver.now)
 
     def give_up(self, node_id: NodeId, why: str) -> None:
         """Take down a node that keeps time from going on."""
-        seat = self.seats.get(node_id)
+        seat = self.hosted.get(node_id)
         if seat is not None and seat.machine is not None:
             self.performer.fail(seat, Endless(why), -1)
 
@@ -123,7 +123,7 @@ class Host:
     @property
     def nodes(self) -> tuple[NodeId, ...]:
         """The ids of all nodes, alive or not, in the order they were added."""
-        return tuple(self.seats)
+        return tuple(self.hosted)
 
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the node's machine; None while it is down."""
@@ -174,19 +174,19 @@ class Host:
         """
         if type(node_id) is not str or not node_id:
             raise InvalidConfig(f"node_id must be a non-empty string, not {node_id!r}", field="node_id")
-        if node_id in self.seats:
+        if node_id in self.hosted:
             raise InvalidConfig(f"node {node_id!r} exists already; remove it first", field="node_id")
         if self._closed:
             raise Closed("the cluster is closed; make a new one")
-        self.seats[node_id] = Seat(node_id, factory, disk, self._order)
+        self.hosted[node_id] = HostedNode(node_id, factory, disk, self._order)
         self._order += 1
         if start:
-            self._start(self.seats[node_id], "start")
+            self._start(self.hosted[node_id], "start")
 
     def remove(self, node_id: NodeId) -> None:
         """Crash the node and forget it; its disk is no longer the host's."""
         self.performer.stop(self._seat(node_id), "remove")
-        del self.seats[node_id]
+        del self.hosted[node_id]
 
     def crash(self, node_id: NodeId, reason: str = "") -> None:
         """Take the node down: what was not durable is lost. A node that is down stays so."""
@@ -244,7 +244,7 @@ class Host:
         if seconds >= longest or now - at > STALL_REMEMBERED_SECS:
             self.stalled = (now, seconds)
         cause = self.trace.append(now, "", "stall", payload=seconds).seq
-        for seat in reversed(self.seats.values()):
+        for seat in reversed(self.hosted.values()):
             if seat.machine is not None and not seat.paused:
                 self.queue.appendleft((seat.id, seat.incarnation, Stalled(seconds * seat.rate), cause))
         self.driver.wake()
@@ -257,7 +257,7 @@ class Host:
         """Stop every node and answer what is still open with `Closed`."""
         self._closed = True
         self.performer.answer_all(None)
-        for seat in list(self.seats.values()):
+        for seat in list(self.hosted.values()):
             self.performer.stop(seat, "stop")
         self.queue.clear()
         self.fresh.clear()
@@ -306,11 +306,11 @@ class Host:
         """
         token = self.questions.token() if token is None else token
         self.questions.add(token, node_id, callback)
-        seat = self.seats.get(node_id)
+        seat = self.hosted.get(node_id)
         if self._closed:
             self.performer.answer(token, Closed("the cluster is closed; make a new one"))
         elif seat is None:
-            self.performer.answer(token, no_such_node(node_id, self.seats))
+            self.performer.answer(token, no_such_node(node_id, self.hosted))
         elif seat.state == "down":
             self.performer.answer(token, down(seat))
         else:
@@ -324,7 +324,7 @@ class Host:
 
     def loaded(self, node_id: NodeId, incarnation: int, stored: Any) -> None:
         """Start the machine from what its disk held; an exception is a disk that cannot be read."""
-        seat = self.seats.get(node_id)
+        seat = self.hosted.get(node_id)
         if seat is None or seat.incarnation != incarnation or not seat.starting:
             return
         now = self.driver.now
@@ -345,7 +345,7 @@ class Host:
 
         When a write has failed, the later ones of that incarnation fail too: they build on it.
         """
-        seat = self.seats.get(node_id)
+        seat = self.hosted.get(node_id)
         if seat is None or seat.machine is None or seat.incarnation != incarnation:
             return
         reason = "a write before it failed" if seat.broken == incarnation else save(disk, write)
@@ -385,21 +385,21 @@ class Host:
 
     # --- starting -------------------------------------------------------------------------------------
 
-    def _seat(self, node_id: NodeId) -> Seat:
-        seat = self.seats.get(node_id)
+    def _seat(self, node_id: NodeId) -> HostedNode:
+        seat = self.hosted.get(node_id)
         if seat is None:
             raise no_such_node(node_id, self.nodes)
         return seat
 
-    def _touch(self, seat: Seat, cause: int) -> None:
+    def _touch(self, seat: HostedNode, cause: int) -> None:
         self.fresh.append((seat, cause))
         self.driver.wake()
 
-    def _hand_over(self, seat: Seat) -> None:
+    def _hand_over(self, seat: HostedNode) -> None:
         waiting, seat.inbox = seat.inbox, []
         self.queue.extendleft(reversed(waiting))
 
-    def _start(self, seat: Seat, kind: str) -> None:
+    def _start(self, seat: HostedNode, kind: str) -> None:
         if self._closed:
             raise Closed("the cluster is closed; make a new one")
         seat.incarnation += 1

@@ -16,13 +16,13 @@ from agentflow.errors import Closed, NoSuchNode, PeerDown
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.ports import Disk, Factory
 
-__all__ = ["Alarms", "Questions", "Seat", "down", "no_such_node"]
+__all__ = ["Alarms", "HostedNode", "Questions", "down", "no_such_node"]
 
 INSTANT_SECS = 1e-6
 """Wake-ups that are no further apart than this fall on one instant."""
 
 
-class Seat:
+class HostedNode:
     """A node's place in the host, taken by one machine after another."""
 
     __slots__ = (
@@ -132,10 +132,10 @@ class Alarms:
     """
 
     def __init__(self) -> None:
-        self.heap: list[tuple[float, int, Seat]] = []
+        self.heap: list[tuple[float, int, HostedNode]] = []
         """Marks: for each deadline one that is no later than it."""
 
-    def set(self, seat: Seat) -> None:
+    def set(self, seat: HostedNode) -> None:
         """Take over the seat's deadline if it is earlier than what is set."""
         if seat.deadline < seat.alarm and not seat.paused:
             seat.alarm = seat.deadline
@@ -176,7 +176,7 @@ class Alarms:
             default=first,
         )
 
-    def take(self, now: float) -> Seat | None:
+    def take(self, now: float) -> HostedNode | None:
         """Remove the earliest deadline that has come and return whose it was."""
         heap = self.heap
         if not heap or heap[0][0] > now or self.next > now:  # the first mark is no later than any deadline
@@ -212,7 +212,7 @@ class Questions:
         if question is not None:
             question[1](result, final)
 
-    def end(self, seat: Seat | None = None) -> list[tuple[int, Exception]]:
+    def end(self, seat: HostedNode | None = None) -> list[tuple[int, Exception]]:
         """Return what to answer to all that wait for one node, or for any because all is closed."""
         questions = list(self._open.items())  # at one stroke: other threads may be asking
         if seat is None:
@@ -220,7 +220,7 @@ class Questions:
         return [(token, down(seat)) for token, (asked, _) in questions if asked == seat.id]
 
 
-def down(seat: Seat) -> PeerDown:
+def down(seat: HostedNode) -> PeerDown:
     """Say that a node is down, and why if it is its own fault."""
     why = f": it raised {seat.raised}. Correct that and" if seat.raised else ";"
     return PeerDown(f"{seat.id} is down{why} restart it, or ask another", node=seat.id)

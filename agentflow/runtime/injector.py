@@ -155,7 +155,7 @@ class Injector:
             self._usual.setdefault((fault.kind, node), host.rate(node))
             host.skew(node, rate=fault.amount)
         elif fault.kind == "slow_disk":
-            self._usual.setdefault((fault.kind, node), driver.slowness(node))
+            self._usual.setdefault((fault.kind, node), driver.disk_delay_ms(node))
             driver.slow_disk(node, fault.amount)
         elif fault.kind == "fail_disk":
             faulty(host, node, f"{self._seed}/{self._number}").inject(_DISK[int(fault.amount)])

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.errors import Refused
-from agentflow.runtime.wakeup import Bell
+from agentflow.runtime.wakeup import LoopWaker
 
 __all__ = ["LoopThread", "run_sync"]
 
@@ -81,7 +81,7 @@ class LoopThread:
             if cls._shared is self:
                 cls._shared = None
         self.loop.call_soon_threadsafe(self.loop.stop)
-        if not self.here:
+        if not self.is_on_loop:
             self._thread.join()
 
     @classmethod
@@ -92,18 +92,18 @@ class LoopThread:
             shared._is_parents = True
 
     @property
-    def here(self) -> bool:
+    def is_on_loop(self) -> bool:
         """Whether the caller runs on this loop's thread."""
         # The thread that forks keeps its number in the child, so the loop's own may seem to be there.
         return threading.get_ident() == self._thread.ident and not self._is_parents
 
-    def bell(self, fn: Callable[[], None]) -> Bell:
+    def waker(self, fn: Callable[[], None]) -> LoopWaker:
         """Return what has `fn` called on the loop when somebody rings it."""
-        return Bell(self.loop, fn)
+        return LoopWaker(self.loop, fn)
 
     def call(self, fn: Callable[[], T]) -> T:
         """Run `fn()` on the loop's thread and return its result."""
-        if self.here:
+        if self.is_on_loop:
             return fn()
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
 
@@ -199,7 +199,7 @@ def run_sync(awaitable: Awaitable[T]) -> T:
     if not inspect.isawaitable(awaitable):
         raise TypeError(f"run_sync takes a coroutine, not {awaitable!r}; call the async function first")
     shared = LoopThread._shared
-    if shared is not None and shared.here:
+    if shared is not None and shared.is_on_loop:
         close: Any = getattr(awaitable, "close", None)
         if close is not None:
             close()

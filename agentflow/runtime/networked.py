@@ -73,7 +73,9 @@ class NetworkedDriver(RealtimeDriver):
         writes = self._writes.get(node_id)
         if writes is None:
             # What is said in this turn leaves first: followers write at the same time as their leader (thesis, 10.2.1).
-            writes = self._writes[node_id] = OrderedWrites(self.last, self._thread_of(node_id).submit)
+            writes = self._writes[node_id] = OrderedWrites(
+                self.call_when_idle, self._thread_of(node_id).submit
+            )
         writes.add(functools.partial(self.host.write, node_id, incarnation, number, disk, write))
 
     def carry(self, message: Record, delay: float) -> None:
@@ -84,7 +86,7 @@ class NetworkedDriver(RealtimeDriver):
             super().carry(message, delay)
 
     def _arrive(self, message: Record) -> None:
-        if message.destination in self.host.seats:
+        if message.destination in self.host.hosted:
             self.host.queue.append(message)
         elif not self.gateway.send(message):
             self.host.bounce(message)

@@ -34,8 +34,8 @@ from agentflow.core.raft import Message
 from agentflow.core.record import Record, word_of
 from agentflow.errors import Refused
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.hosted_node import Questions, Seat
-from agentflow.runtime.ports import Disk, Driver, Launcher, Witness, save
+from agentflow.runtime.hosted_node import HostedNode, Questions
+from agentflow.runtime.ports import Disk, Driver, Launcher, NoteObserver, save
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Wires
 from agentflow.transport.codec import TYPES
@@ -55,10 +55,10 @@ class Site(Protocol):
     launcher: Launcher | None
     strict: bool
     queue: deque[Any]
-    fresh: list[tuple[Seat, int]]
+    fresh: list[tuple[HostedNode, int]]
     questions: Questions
-    on_stop: Callable[[Seat], None] | None
-    witness: ClassVar[Witness | None]
+    on_stop: Callable[[HostedNode], None] | None
+    observer: ClassVar[NoteObserver | None]
 
     def finished(self, node_id: NodeId, incarnation: int, ends: Sequence[tuple[AttemptId, Any]]) -> None: ...
 
@@ -73,7 +73,7 @@ class Performer:
         """The number of the next message."""
 
     def perform(
-        self, seat: Seat, machine: Machine, effects: Iterable[Effect], cause: int, now: float
+        self, seat: HostedNode, machine: Machine, effects: Iterable[Effect], cause: int, now: float
     ) -> None:
         """Perform what a machine asked for, up to an effect that takes its node down."""
         host, source = self._host, seat.id
@@ -113,8 +113,8 @@ class Performer:
                             extra={"node": source},
                         )
                     self.stop(seat, "crash", "error")
-                elif host.witness is not None:
-                    host.witness(source, machine, effect, now)
+                elif host.observer is not None:
+                    host.observer(source, machine, effect, now)
             elif type(effect) is Persist:
                 more = (*more, *self._persist(seat, effect, cause, now))
             elif type(effect) is Answer:
@@ -164,7 +164,7 @@ class Performer:
 
     # --- writes ---------------------------------------------------------------------------------------
 
-    def _persist(self, seat: Seat, effect: Persist, cause: int, now: float) -> Sequence[Effect]:
+    def _persist(self, seat: HostedNode, effect: Persist, cause: int, now: float) -> Sequence[Effect]:
         """Write, now or soon; return what the machine asks for if it has heard already that this is durable."""
         self._host.trace.append(now, seat.id, "persist", cause, type=str(effect.id), payload=effect.write)
         disk = seat.disk
@@ -178,7 +178,9 @@ class Performer:
             self._host.driver.save(seat.id, seat.incarnation, effect.id, disk, effect.write)
         return ()
 
-    def _write_now(self, seat: Seat, effect: Persist, disk: Disk, cause: int, now: float) -> Sequence[Effect]:
+    def _write_now(
+        self, seat: HostedNode, effect: Persist, disk: Disk, cause: int, now: float
+    ) -> Sequence[Effect]:
         """Write and tell the machine in this turn: what waits for the write need not wait for the next one."""
         reason = save(disk, effect.write)
         if reason:
@@ -196,7 +198,7 @@ class Performer:
             self.fail(seat, error, cause)
             return ()
 
-    def persisted(self, seat: Seat, write: int, cause: int, now: float) -> None:
+    def persisted(self, seat: HostedNode, write: int, cause: int, now: float) -> None:
         """Send what a node had to say after a write that is now durable."""
         if write > seat.durable:
             seat.durable = write
@@ -206,7 +208,7 @@ class Performer:
 
     # --- work -----------------------------------------------------------------------------------------
 
-    def _execute(self, seat: Seat, effect: Execute, cause: int, now: float) -> None:
+    def _execute(self, seat: HostedNode, effect: Execute, cause: int, now: float) -> None:
         attempts = (*[attempt for attempt, _ in effect.works], *effect.along)
         self._host.trace.append(now, seat.id, "execute", cause, payload=attempts)
         launcher, node_id, incarnation, running = self._host.launcher, seat.id, seat.incarnation, seat.running
@@ -235,14 +237,14 @@ class Performer:
                 raise
             _log.exception("the callback of request %s raised", token)
 
-    def answer_all(self, seat: Seat | None) -> None:
+    def answer_all(self, seat: HostedNode | None) -> None:
         """Answer with an error all that wait for a node, or for any node because the host is closed."""
         for token, error in self._host.questions.end(seat):
             self.answer(token, error)
 
     # --- the end of an incarnation --------------------------------------------------------------------
 
-    def stop(self, seat: Seat, kind: str, reason: str = "") -> None:
+    def stop(self, seat: HostedNode, kind: str, reason: str = "") -> None:
         """End a node's incarnation: nothing of it may have an effect any more."""
         machine, seat.machine = seat.machine, None
         if machine is not None or seat.starting or kind == "remove":
@@ -269,7 +271,7 @@ class Performer:
         if self._host.on_stop is not None:
             self._host.on_stop(seat)
 
-    def fail(self, seat: Seat, error: Exception, cause: int) -> None:
+    def fail(self, seat: HostedNode, error: Exception, cause: int) -> None:
         """Record what a machine raised, and crash its node and no other."""
         words = f"{type(error).__name__}: {error}"
         seat.raised = words

@@ -22,9 +22,9 @@ __all__ = [
     "Factory",
     "Launcher",
     "NoDriver",
-    "Report",
+    "NoteObserver",
+    "ReportEnds",
     "StableDisk",
-    "Witness",
     "load",
     "save",
 ]
@@ -33,7 +33,7 @@ Factory: TypeAlias = Callable[[NodeId, Any, int, float], Machine]
 """Makes a node's machine from (node id, what its disk holds or None, incarnation from 1, now)."""
 
 
-class Witness(Protocol):
+class NoteObserver(Protocol):
     """Who is told what machines note for the trace; it only looks, and raises nothing."""
 
     def __call__(self, node_id: NodeId, machine: Machine, note: Note, now: float) -> None:
@@ -58,7 +58,7 @@ class Disk(Protocol):
         ...
 
 
-Report: TypeAlias = Callable[[Sequence[tuple[AttemptId, Any]]], None]
+ReportEnds: TypeAlias = Callable[[Sequence[tuple[AttemptId, Any]]], None]
 """Takes attempts that have ended, each with its outcome. Those of one call reach the node as one event."""
 
 
@@ -71,7 +71,7 @@ class Launcher(Protocol):
         incarnation: int,
         attempt: AttemptId,
         work: Any,
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         """Start the work; report the end of each of its attempts to `done` once, from any thread."""
         ...

@@ -32,7 +32,7 @@ from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.loops import LoopThread, run_sync
 from agentflow.runtime.ports import Disk, load
-from agentflow.runtime.wakeup import Bell
+from agentflow.runtime.wakeup import LoopWaker
 
 __all__ = ["LoopThread", "RealtimeDriver", "run_sync"]
 
@@ -50,11 +50,11 @@ class Loops(Protocol):
     loop: AbstractEventLoop
 
     @property
-    def here(self) -> bool:
+    def is_on_loop(self) -> bool:
         """Whether the caller runs on the loop's thread."""
         ...
 
-    def bell(self, fn: Callable[[], None]) -> Bell:
+    def waker(self, fn: Callable[[], None]) -> LoopWaker:
         """Return what has `fn` called on the loop when somebody rings it."""
         ...
 
@@ -110,13 +110,13 @@ class RealtimeDriver:
         self._budget = budget_ms / 1000
         self._loops: Loops = LoopThread.acquire() if loops is None else loops
         self._loop = self._loops.loop
-        self._bell = self._loops.bell(self._run)
+        self._waker = self._loops.waker(self._run)
         self._mark = self._loop.time()
         self._base = 0.0
         self._wires: list[tuple[float, int, Record]] = []
         self._soon: deque[Callable[[], None]] = deque()
         self._last: deque[Callable[[], None]] = deque()
-        self.taken = 0
+        self.passes = 0
         """How often it has begun to take turns."""
         self._tie = 0
         self._planned = math.inf
@@ -170,7 +170,7 @@ class RealtimeDriver:
     def call(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `fn` between two turns and return its result; after `close`, run it here."""
         with self._lock:
-            if self._closed or self._loops.here:
+            if self._closed or self._loops.is_on_loop:
                 return fn(*args, **kwargs)
             self.birthplace.check()
             future: concurrent.futures.Future[T] = concurrent.futures.Future()
@@ -185,17 +185,17 @@ class RealtimeDriver:
         return future.result()
 
     @property
-    def here(self) -> bool:
+    def is_on_loop(self) -> bool:
         """Whether the caller runs on the loop, where nobody may wait for what the loop does."""
-        return self._loops.here
+        return self._loops.is_on_loop
 
-    def later(self, seconds: float, fn: Callable[[], None]) -> None:
+    def call_later(self, seconds: float, fn: Callable[[], None]) -> None:
         """Call `fn` on the loop in so many of the wall's seconds; to be called there."""
         self._loop.call_later(seconds, fn)
 
-    def hand_over(self, fn: Callable[[], None]) -> None:
+    def call_threadsafe(self, fn: Callable[[], None]) -> None:
         """Have `fn` called on the loop. It takes no lock, so a finalizer may call it, whatever it interrupts."""
-        call = self._loop.call_soon if self._loops.here else self._loop.call_soon_threadsafe
+        call = self._loop.call_soon if self._loops.is_on_loop else self._loop.call_soon_threadsafe
         with contextlib.suppress(RuntimeError):  # the loop has ended
             call(fn, context=contextvars.Context())
 
@@ -203,7 +203,7 @@ class RealtimeDriver:
         """Call `fn(*args)` on the loop in so many of the wall's seconds, unless it is closed by then."""
         self._loop.call_later(seconds, lambda: None if self._closed else fn(*args))
 
-    def soon(self, fn: Callable[[], None]) -> None:
+    def call_soon(self, fn: Callable[[], None]) -> None:
         """Call `fn` between two turns, when what runs now has ended; to be called on the loop.
 
         Called from the callback of a question, it costs no round through the loop's selector.
@@ -211,8 +211,8 @@ class RealtimeDriver:
         self._soon.append(fn)
         self.wake()
 
-    def last(self, fn: Callable[[], None]) -> None:
-        """Call `fn` when no turn is due, after all that is wanted `soon`; to be called on the loop."""
+    def call_when_idle(self, fn: Callable[[], None]) -> None:
+        """Call `fn` when no turn is due, after all that is wanted `call_soon`; to be called on the loop."""
         self._last.append(fn)
         self.wake()
 
@@ -222,7 +222,7 @@ class RealtimeDriver:
             if self._closed or not self.birthplace.is_here:
                 return  # in a forked child there is no loop to stop
             # Whoever got the lock before has its call on the loop already, in front of this one.
-            if self._loops.here:
+            if self._loops.is_on_loop:
                 self._end()
                 ended = None
             else:
@@ -244,7 +244,7 @@ class RealtimeDriver:
             self._soon.clear()
             self._last.clear()
             self._signalled = True  # nothing wakes it any more
-            self._bell.close()
+            self._waker.close()
             self.host.close()
         finally:
             if ended is not None:
@@ -258,8 +258,8 @@ class RealtimeDriver:
             self._signalled = True
             self._signal()
 
-    def hold(self) -> bool:
-        """Take no turn until `let_go`, for who gives the host several events on the loop; return whether that must be called.
+    def defer_turns(self) -> bool:
+        """Take no turn until `resume_turns`, for who gives the host several events on the loop; return whether that must be called.
 
         It need not be if a turn is on its way already. To take it at once saves a round through the loop's selector.
         """
@@ -268,7 +268,7 @@ class RealtimeDriver:
         self._signalled = True
         return True
 
-    def let_go(self) -> None:
+    def resume_turns(self) -> None:
         """Take the turn that is due, if one is."""
         # First of all: another thread that posts after the look must find that it has to signal.
         self._signalled = self._closed
@@ -276,10 +276,10 @@ class RealtimeDriver:
             self._run()
 
     def _signal(self) -> None:
-        if self._loops.here:
+        if self._loops.is_on_loop:
             self._loop.call_soon(self._run)
         else:
-            self._bell.ring()
+            self._waker.wake()
 
     def _ring(self) -> None:
         self._timer = None
@@ -294,7 +294,7 @@ class RealtimeDriver:
         if self._speed == 0.0:
             self._signalled = False
             return
-        self.taken += 1
+        self.passes += 1
         try:
             idle, now = self._turns()
         except Exception:

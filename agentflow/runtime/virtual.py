@@ -21,10 +21,10 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.flood import Flood
 from agentflow.runtime.host import Host
-from agentflow.runtime.ports import Disk, Report, load
+from agentflow.runtime.ports import Disk, ReportEnds, load
 from agentflow.runtime.standstill import Standstill
 
-__all__ = ["Pattern", "Reports", "VirtualDriver", "Work"]
+__all__ = ["BatchOutcome", "Pattern", "VirtualDriver", "Work"]
 
 Pattern: TypeAlias = tuple[NodeId, NodeId, str]
 """Source, destination and type of messages; an empty one stands for any."""
@@ -50,7 +50,7 @@ class Work(Protocol):
         ...
 
 
-class Reports(NamedTuple):
+class BatchOutcome(NamedTuple):
     """The outcome of work that carries out several attempts: groups of their ends, each after a delay in seconds."""
 
     parts: tuple[tuple[float, tuple[tuple[AttemptId, Any], ...]], ...]
@@ -102,7 +102,7 @@ class VirtualDriver:
         self.seed = seed
         self.waves = waves
         self.perform = perform
-        self.lasting: Callable[[Any], float] = _duration
+        self.duration_of: Callable[[Any], float] = _duration
         """How many seconds a work takes; its `duration` unless somebody knows better."""
         self.now = 0.0
         self.steps = 0
@@ -120,7 +120,7 @@ class VirtualDriver:
         self._look_at = LOOK_AFTER
         self._standstill = Standstill()
         self._flood = Flood()
-        self.touched = 0
+        self.last_input = 0
         """The first record after somebody outside of the run did something."""
         self.disk_ms = disk_ms
         host.driver = self
@@ -156,7 +156,7 @@ class VirtualDriver:
         self._slow_disks[node_id] = ms / 1000
         self.host.fault("slow_disk", ms, node_id)
 
-    def slowness(self, node_id: NodeId) -> float:
+    def disk_delay_ms(self, node_id: NodeId) -> float:
         """Return how many milliseconds longer a node's writes take."""
         return 1000 * self._slow_disks.get(node_id, 0.0)
 
@@ -215,7 +215,7 @@ class VirtualDriver:
         self.at(self.now + seconds, fn, *args)
 
     @property
-    def is_whole(self) -> bool:
+    def is_settled(self) -> bool:
         """Whether everything that falls on this instant has happened."""
         due = min(self._heap[0][0] if self._heap else math.inf, self.host.alarms.next)
         return not self.host.busy and due > self.now
@@ -307,9 +307,9 @@ class VirtualDriver:
                 break
             if stop == self._look_at:
                 self._look_at += LOOK_AFTER
-                if self._standstill.look(self.host.trace, self.now, self.touched):
+                if self._standstill.look(self.host.trace, self.now, self.last_input):
                     self.host.give_up(self._standstill.culprit, str(self._standstill))
-                if self._flood.look(len(self._heap), self.touched):
+                if self._flood.look(len(self._heap), self.last_input):
                     self._flood.stop(
                         self.host, [entry[3] for entry in self._heap if entry[2] == _MESSAGE], self.now
                     )
@@ -417,18 +417,18 @@ class VirtualDriver:
         incarnation: int,
         attempt: AttemptId,
         work: Any,
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         """Let the work end after its `duration`; only then is it called."""
         key = (node_id, incarnation, attempt)
         self._wanted.add(key)
-        self._push(self.now + self.lasting(work), _WORK, (key, work, done))
+        self._push(self.now + self.duration_of(work), _WORK, (key, work, done))
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Let the work never end."""
         self._wanted.discard((node_id, incarnation, attempt))
 
-    def _finish(self, key: tuple[NodeId, int, AttemptId], work: Any, done: Report) -> None:
+    def _finish(self, key: tuple[NodeId, int, AttemptId], work: Any, done: ReportEnds) -> None:
         if key not in self._wanted:
             return
         self._wanted.discard(key)
@@ -436,7 +436,7 @@ class VirtualDriver:
             outcome = work() if self.perform is None else self.perform(key[0], key[2], work)
         except Exception as error:
             outcome = error
-        if type(outcome) is not Reports:
+        if type(outcome) is not BatchOutcome:
             done([(key[2], outcome)])
             return
         for delay, ends in outcome.parts:

@@ -20,7 +20,7 @@ FIRST_LOOK_SECS, LAST_LOOK_SECS = 0.001, 0.05
 """Between two looks at what nobody signals: short at first, then longer and longer."""
 
 
-class Signal(Protocol):
+class Waitable(Protocol):
     """What one waits at: a `threading.Condition`, or less."""
 
     def __enter__(self) -> bool | None: ...
@@ -68,12 +68,12 @@ class OneTimeGate:
         """Nothing was held."""
 
 
-class Notice:
+class SignalSafeEvent:
     """An event that a signal's handler may set: that of `threading` has a lock, which what was interrupted may hold.
 
     Examples
     --------
-    >>> notice = Notice()
+    >>> notice = SignalSafeEvent()
     >>> notice.wait(0.0)
     False
     >>> notice.set()
@@ -106,7 +106,7 @@ class Notice:
         return True
 
 
-def wait_until(signal: Signal | None, done: Callable[[], bool], timeout: float | None) -> bool:
+def wait_until(signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
     """Block until `done()`, for at most `timeout` seconds; give whether it came true.
 
     Parameters

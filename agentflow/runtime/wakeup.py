@@ -16,10 +16,10 @@ import threading
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
 
-__all__ = ["Bell"]
+__all__ = ["LoopWaker"]
 
 
-class Bell:
+class LoopWaker:
     """Has a function called on a loop soon, whoever rings.
 
     Parameters
@@ -42,7 +42,7 @@ class Bell:
             self._counter = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             contextvars.Context().run(loop.call_soon_threadsafe, self._hang)
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Have the function called; from any thread, at any time."""
         # The lock keeps the descriptor from being closed, and perhaps used for something else, meanwhile.
         with self._lock:

@@ -28,7 +28,7 @@ from agentflow.core.nodes.worker import Wait, never_ran
 from agentflow.execution.launcher import Activity, RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import end_traces
-from agentflow.runtime.ports import Report
+from agentflow.runtime.ports import ReportEnds
 
 __all__ = ["GuestProcess", "serve"]
 
@@ -72,7 +72,7 @@ class GuestProcess:
         self._lock = threading.Lock()
         self._is_ending = False
         self._used_at = time.monotonic()
-        self._pending: dict[AttemptId, Report] = {}
+        self._pending: dict[AttemptId, ReportEnds] = {}
         self._outbox: SimpleQueue[Any] = SimpleQueue()
         self._mark = janitor.new_mark()
         command = [sys.executable, "-P", "-c", _PROGRAM, json.dumps(list(path))]
@@ -100,7 +100,7 @@ class GuestProcess:
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         """Start an order, or those of a batch."""
         with self._lock:
@@ -172,7 +172,7 @@ class GuestProcess:
         elif kind == "wait":
             self._tell(*parts)
         else:
-            ends: dict[Report, list[tuple[AttemptId, Any]]] = {}
+            ends: dict[ReportEnds, list[tuple[AttemptId, Any]]] = {}
             for attempt, outcome in parts:
                 if (done := self._pending.pop(attempt, None)) is not None:
                     ends.setdefault(done, []).append((attempt, outcome))

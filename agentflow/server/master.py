@@ -210,7 +210,7 @@ class MasterProcess(NodeProcess):
     @property
     def machine(self) -> Master | None:
         """The master's machine; None until its disk has been read."""
-        found = self.host.machine(self.id) if self.id in self.host.seats else None
+        found = self.host.machine(self.id) if self.id in self.host.hosted else None
         assert found is None or isinstance(found, Master)
         return found
 

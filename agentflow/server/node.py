@@ -43,11 +43,11 @@ from agentflow.remote.operations import (
 )
 from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.host import Host
-from agentflow.runtime.hosted_node import Seat
+from agentflow.runtime.hosted_node import HostedNode
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
-from agentflow.runtime.wait import Notice, wait_until
+from agentflow.runtime.wait import SignalSafeEvent, wait_until
 from agentflow.server.packed_trace import PackedTrace
 from agentflow.transport.described_network import network_from
 from agentflow.transport.network import Network
@@ -111,7 +111,7 @@ class NodeProcess:
         self.standings = Standings()
         self._counted: dict[NodeId, Objection] = {}
         """The refused peers that were counted and logged."""
-        self.ended = Notice()
+        self.ended = SignalSafeEvent()
         self.reason = ""
         """Why it ended; empty if it was told to."""
         self.has_failed = False
@@ -218,7 +218,7 @@ class NodeProcess:
     # --- what comes in --------------------------------------------------------------------------------------
 
     def _receive(self, sent: Record) -> None:
-        if self.id in self.host.seats and not self._is_refused(sent.source):
+        if self.id in self.host.hosted and not self._is_refused(sent.source):
             self.host.deliver(sent)
 
     def _is_refused(self, source: NodeId) -> bool:
@@ -238,7 +238,7 @@ class NodeProcess:
                 self.links.refused.add(_REASONS[objection.cause], peer=name, detail=objection.text)
         self._counted = dict(refused)
 
-    def _stopped(self, seat: Seat) -> None:
+    def _stopped(self, seat: HostedNode) -> None:
         """End with the node: a process without its node would only seem to live."""
         if seat.raised:
             self.has_failed = True
@@ -280,7 +280,7 @@ class NodeProcess:
         if operation.edition is None or operation.edition > self._edition:
             self._edition = operation.edition or self._edition
             self.network.restore(network_from(operation.faults))
-            self.host.note_wires()
+            self.host.record_network()
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
         if master in self.masters and not self._is_refused(master):

@@ -90,4 +90,4 @@ class _Ready(_Probe):
         if self.node.ended.is_set():
             return "it is ending"
         # The probes may ask before the node has its place on the host.
-        return why_unready(self.node.machine if self.node.id in self.node.host.seats else None)
+        return why_unready(self.node.machine if self.node.id in self.node.host.hosted else None)

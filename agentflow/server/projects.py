@@ -21,7 +21,7 @@ from agentflow.executors.own_modules import is_installed
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
-from agentflow.runtime.ports import Report
+from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.program_modules import Admission, ProgramModules
 
@@ -84,7 +84,7 @@ class Projects:
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
         *,
         is_idle: Callable[[], bool],
     ) -> bool:

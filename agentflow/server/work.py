@@ -28,7 +28,7 @@ from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.remote.values import home_values
-from agentflow.runtime.ports import Report
+from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.projects import Projects
 from agentflow.server.until_ended import log_to_stderr
@@ -151,7 +151,7 @@ class _LauncherBesideTheLoop(RunnerLauncher):
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         """Start an order soon."""
         self._thread.submit(self._launch, node_id, incarnation, attempt, work, done)
@@ -162,7 +162,7 @@ class _LauncherBesideTheLoop(RunnerLauncher):
         incarnation: int,
         attempt: AttemptId,
         work: Order | Sequence[Order],
-        done: Report,
+        done: ReportEnds,
     ) -> None:
         try:
             super().launch(node_id, incarnation, attempt, work, done)

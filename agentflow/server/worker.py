@@ -77,7 +77,7 @@ class WorkerProcess(NodeProcess):
     @property
     def machine(self) -> Worker | None:
         """The worker's machine; None until it is started, and if it failed."""
-        found = self.host.machine(self.id) if self.id in self.host.seats else None
+        found = self.host.machine(self.id) if self.id in self.host.hosted else None
         assert found is None or isinstance(found, Worker)
         return found
 

@@ -33,7 +33,7 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals
 from agentflow.runtime.trace import Trace
-from agentflow.runtime.wait import Signal
+from agentflow.runtime.wait import Waitable
 from agentflow.simulation.checkpoints import Copies
 from agentflow.simulation.journal import Act, Journal
 from agentflow.simulation.judge import WorldJudge
@@ -413,7 +413,7 @@ class Base(Facade):
         else:
             self._world.requests.ask(node_id, request, callback=callback)
 
-    def wait(self, signal: Signal | None, done: Callable[[], bool], timeout: float | None) -> bool:
+    def wait(self, signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
         """Move time until `done()`, for at most `timeout` virtual seconds, or as long as anything is due."""
         if timeout is not None:
             return self.wait_for(done, timeout)

@@ -17,7 +17,7 @@ from agentflow.execution.locks import NO_LOCKS
 from agentflow.executors import perform
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.virtual import Reports, VirtualDriver
+from agentflow.runtime.virtual import BatchOutcome, VirtualDriver
 
 __all__ = ["VirtualBench"]
 
@@ -40,7 +40,7 @@ class VirtualBench:
         self._bench = bench
         self._driver = driver
         driver.perform = self.perform
-        driver.lasting = self.lasting
+        driver.duration_of = self.lasting
 
     def lasting(self, work: Order | Sequence[Order]) -> float:
         """Say after how many virtual seconds an order ends, or a batch ends or is cut short."""
@@ -51,7 +51,7 @@ class VirtualBench:
 
     def perform(
         self, node_id: NodeId, attempt: AttemptId, work: Order | Sequence[Order]
-    ) -> Completion | Reports:
+    ) -> Completion | BatchOutcome:
         """Do what an order or a batch says, now that its time is over."""
         now = self._driver.now
         if isinstance(work, Order):
@@ -60,7 +60,7 @@ class VirtualBench:
             )
         return self._perform_batch(node_id, work)
 
-    def _perform_batch(self, node_id: NodeId, orders: Sequence[Order]) -> Reports:
+    def _perform_batch(self, node_id: NodeId, orders: Sequence[Order]) -> BatchOutcome:
         """Run a batch at once. The task during which it is cut short reports its end later, by itself."""
         now = self._driver.now
         began = clock = now - self.lasting(orders)
@@ -82,7 +82,7 @@ class VirtualBench:
         )
         rest = batch.run(timed=False)
         parts.append((max(clock - now, 0.0), rest))
-        return Reports(
+        return BatchOutcome(
             tuple((delay, tuple((each.attempt, each) for each in ends)) for delay, ends in parts if ends)
         )
 

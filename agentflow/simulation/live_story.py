@@ -198,7 +198,7 @@ def _read(cluster: Cluster) -> Story:
     first = next((record.seq for record in records if record.kind in LATER), len(records))
     founders = {record.node for record in records[:first] if record.kind == "start"}
     specs, makers = deployment.worker_specs, deployment.own.makers
-    wires = deployment.host.first_wires
+    wires = deployment.host.initial_network
     workers: dict[str, int] = {}
     for node in sorted(founders):
         if node.startswith("worker-"):

@@ -298,7 +298,7 @@ class Past(Base):
             recorder.whole, place = (steps, mark.time), mark.time
         elif mark == origin.mark():
             recorder.whole = known.whole
-        elif world.driver.is_whole:
+        elif world.driver.is_settled:
             recorder.whole = (steps, mark.time)
             place = mark.time if origin._point(mark.time) == mark else mark
         self.judged, self.properties = origin.judged, origin.properties

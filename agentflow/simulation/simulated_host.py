@@ -10,7 +10,7 @@ from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvariantViolated
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
-from agentflow.runtime.hosted_node import Seat
+from agentflow.runtime.hosted_node import HostedNode
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import WorldPort, running
@@ -37,7 +37,7 @@ class SimulatedHost(Host):
     """A host that notes what is done to it from outside."""
 
     journal: Journal
-    witness = None  # the log is of what happens
+    observer = None  # the log is of what happens
 
     crash = noted("host")(after_its_start(Host.crash))
     restart = noted("host")(after_its_start(Host.restart))
@@ -45,10 +45,10 @@ class SimulatedHost(Host):
     resume = noted("host")(Host.resume)
     skew = noted("host")(Host.skew)
     remove = noted("host")(Host.remove)
-    note_wires = noted("host")(Host.note_wires)
+    record_network = noted("host")(Host.record_network)
 
 
-def cut_power(seat: Seat) -> None:
+def cut_power(seat: HostedNode) -> None:
     """Let the disk of a node that went down lose what it had not synced."""
     if isinstance(seat.disk, FaultyDisk):
         seat.disk.crash()
@@ -73,7 +73,7 @@ class SimulatedDriver(VirtualDriver):
             self.world.start_nodes()
         acts = max(len(journal.acts), self.world.acted)
         if acts != self._acts:
-            self._acts, self.touched = acts, self.host.trace.next
+            self._acts, self.last_input = acts, self.host.trace.next
         is_first = not journal.quiet
         journal.quiet += 1
         outside = running.set(self.world)

@@ -55,7 +55,7 @@ class States:
 
     def _up_and_down(self) -> tuple[dict[NodeId, Any], tuple[NodeId, ...]]:
         nodes, down, clients = {}, [], self._world.deployment.client_ids
-        for node_id, seat in self._world.host.seats.items():
+        for node_id, seat in self._world.host.hosted.items():
             if node_id in clients:
                 continue
             machine = seat.machine
@@ -99,7 +99,7 @@ def waits_of(world: World) -> dict[NodeId, str]:
     """Say for which timers each node of the user's own waits."""
     found = {}
     for node_id in world.nodes:
-        machine = world.host.machine(node_id) if node_id in world.host.seats else None
+        machine = world.host.machine(node_id) if node_id in world.host.hosted else None
         if isinstance(machine, CallbackMachine):
             timers = sorted(machine.ctx._timers.items(), key=lambda each: each[1])
             found[node_id] = ", ".join(f"timer {name!r} at {at:.6g} s" for name, at in timers)

@@ -26,7 +26,7 @@ from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.injector import Injector, faulty
 from agentflow.runtime.nemesis import Fault, Nemesis
 from agentflow.runtime.trace import Trace
-from agentflow.runtime.virtual import Reports
+from agentflow.runtime.virtual import BatchOutcome
 from agentflow.simulation.agents import VirtualBus
 from agentflow.simulation.bench import VirtualBench
 from agentflow.simulation.journal import Journal, noted
@@ -83,7 +83,7 @@ class World:
         self.sim: Owner | None = None
         self.journal = journal
         self.acted = 0
-        self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | Reports] = {}
+        self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | BatchOutcome] = {}
         self.remembers = False
         self.unstarted: list[NodeId] = []
         self.bus: VirtualBus | None = None
@@ -151,7 +151,7 @@ class World:
         self.bench = bench
         self._orders = VirtualBench(bench, self.driver)
         self.driver.perform = self.perform
-        self.driver.lasting = self.lasting
+        self.driver.duration_of = self.lasting
 
     # --- copies -------------------------------------------------------------------------------------------
 
@@ -370,7 +370,7 @@ class World:
 
     def perform(
         self, node_id: NodeId, attempt: AttemptId, order: Order | Sequence[Order]
-    ) -> Completion | Reports:
+    ) -> Completion | BatchOutcome:
         """Do a task, or remember how it went when this run went through here before.
 
         A user's function may print, write files or be random: going back must not do it again.

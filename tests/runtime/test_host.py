@@ -570,5 +570,5 @@ def test_the_write_of_a_dead_life_does_not_release_the_next_ones_messages(kit):
     assert kit.kinds(host, "send") == []
     driver.run_for(0.1)
     assert len(kit.kinds(host, "send")) == 1
-    assert host.seats["a"].disk.writes == ["new"]
+    assert host.hosted["a"].disk.writes == ["new"]
     assert [event for _, event in host.machine("a").seen if isinstance(event, Persisted)] == [Persisted(1)]

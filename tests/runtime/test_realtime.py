@@ -174,7 +174,7 @@ def test_what_a_callback_wants_done_soon_is_done_between_turns_without_a_round_o
     def again(result, final):
         told.append(result)
         if result < 5:
-            driver.soon(lambda: (done.append(result), driver.ask("echo", result + 1, again)))
+            driver.call_soon(lambda: (done.append(result), driver.ask("echo", result + 1, again)))
 
     driver.host.add("echo", lambda *_: kit.Scripted(reply))
     loop.run(0.0)
@@ -197,9 +197,9 @@ def test_what_another_thread_posts_while_a_hold_ends_is_not_left_lying(kit, monk
             driver.wake()  # the post comes just after the look
         return False
 
-    assert driver.hold()
+    assert driver.defer_turns()
     monkeypatch.setattr(Host, "busy", property(look))
-    driver.let_go()
+    driver.resume_turns()
     monkeypatch.undo()
     assert rings == ["another's"]
     driver.close()
@@ -212,8 +212,8 @@ def test_what_is_wanted_last_waits_for_turns_and_for_what_is_wanted_soon_but_not
     def reply(machine, event, now):
         done.append(event.request)
         if event.request == "first":
-            driver.last(lambda: (done.append("last"), driver.ask("node", "then", lambda *_: None)))
-            driver.soon(lambda: done.append("soon"))
+            driver.call_when_idle(lambda: (done.append("last"), driver.ask("node", "then", lambda *_: None)))
+            driver.call_soon(lambda: done.append("soon"))
             driver.ask("node", "second", lambda *_: None)
 
     driver.host.add("node", lambda *_: kit.Scripted(reply))
@@ -232,8 +232,8 @@ def test_what_is_wanted_soon_outside_a_turn_wakes_the_driver_and_survives_a_fail
     def fail():
         raise ValueError("no such luck")
 
-    driver.soon(fail)
-    driver.soon(lambda: done.append("after it"))
+    driver.call_soon(fail)
+    driver.call_soon(lambda: done.append("after it"))
     with caplog.at_level(logging.CRITICAL, logger="agentflow"):
         loop.run(0.01)
     assert done == ["after it"]
@@ -247,9 +247,9 @@ def test_what_wants_itself_soon_again_and_again_leaves_the_loop_to_others(kit):
     def again():
         done.append("again")
         if len(done) < 100:
-            driver.soon(again)
+            driver.call_soon(again)
 
-    driver.soon(again)
+    driver.call_soon(again)
     loop.call_soon(lambda: done.append("another"))
     loop.run(0.01)
     assert done.index("another") < 3
@@ -317,7 +317,7 @@ def test_a_node_is_woken_when_it_wants_to_be_after_such_a_write(kit):
     driver.ask("keeper", 7, lambda *_: None)
     driver.host.turn(driver.now)
     assert [record.kind for record in driver.host.trace][-3:] == ["persist", "persisted", "stored"]
-    assert driver.host.seats["keeper"].deadline == pytest.approx(driver.now + 0.5)
+    assert driver.host.hosted["keeper"].deadline == pytest.approx(driver.now + 0.5)
     driver.close()
 
 
@@ -470,21 +470,21 @@ class FakeHandle:
         self.off = True
 
 
-class FakeBell:
+class FakeWaker:
     """One that nobody rings: all callers are on the loop."""
 
     def close(self):
-        self.ring = None
+        self.wake = None
 
 
 class FakeLoops:
     def __init__(self, loop=None):
         self.loop = loop or FakeLoop()
-        self.here = True
+        self.is_on_loop = True
         self.released = 0
 
-    def bell(self, fn):
-        return FakeBell()
+    def waker(self, fn):
+        return FakeWaker()
 
     def release(self):
         self.released += 1

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from agentflow.runtime.loops import LoopThread
-from agentflow.runtime.wakeup import Bell
+from agentflow.runtime.wakeup import LoopWaker
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def loops():
 
 
 @pytest.fixture(params=["the counter", "no counter"])
-def bell(request, loops, monkeypatch):
+def waker(request, loops, monkeypatch):
     """Make a bell, on a system that has the counter and on one that has not."""
     if request.param == "no counter":
         monkeypatch.delattr(os, "eventfd", raising=False)
@@ -32,7 +32,7 @@ def bell(request, loops, monkeypatch):
     bells = []
 
     def make(fn):
-        bells.append(Bell(loops.loop, fn))
+        bells.append(LoopWaker(loops.loop, fn))
         return bells[-1]
 
     yield make
@@ -40,15 +40,15 @@ def bell(request, loops, monkeypatch):
         loops.call(each.close)
 
 
-def test_a_bell_has_its_function_called_on_the_loop(bell, loops):
+def test_a_bell_has_its_function_called_on_the_loop(waker, loops):
     heard = threading.Event()
     where = []
-    bell(lambda: (where.append(loops.here), heard.set())).ring()
+    waker(lambda: (where.append(loops.is_on_loop), heard.set())).wake()
     assert heard.wait(60)
     assert where == [True]
 
 
-def test_each_ring_is_heard_after_it_and_a_burst_may_be_heard_once(bell):
+def test_each_ring_is_heard_after_it_and_a_burst_may_be_heard_once(waker):
     rung, heard = 0, []
     done = threading.Event()
 
@@ -57,19 +57,19 @@ def test_each_ring_is_heard_after_it_and_a_burst_may_be_heard_once(bell):
         if heard[-1] == 1000:
             done.set()
 
-    one = bell(hear)
+    one = waker(hear)
     for _ in range(1000):
         rung += 1
-        one.ring()
+        one.wake()
     assert done.wait(60)
     assert len(heard) <= 1000
 
 
-def test_a_bell_can_be_rung_by_many_threads(bell):
+def test_a_bell_can_be_rung_by_many_threads(waker):
     heard = threading.Event()
     left = set(range(8))
-    one = bell(lambda: left or heard.set())
-    threads = [threading.Thread(target=lambda n=n: (left.discard(n), one.ring())) for n in range(8)]
+    one = waker(lambda: left or heard.set())
+    threads = [threading.Thread(target=lambda n=n: (left.discard(n), one.wake())) for n in range(8)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -77,12 +77,12 @@ def test_a_bell_can_be_rung_by_many_threads(bell):
     assert heard.wait(60)
 
 
-def test_a_bell_that_was_taken_down_is_silent(bell, loops):
+def test_a_bell_that_was_taken_down_is_silent(waker, loops):
     heard = []
-    one = bell(lambda: heard.append(1))
+    one = waker(lambda: heard.append(1))
     loops.call(one.close)
     loops.call(one.close)
-    one.ring()
+    one.wake()
     loops.run(asyncio.sleep(0))
     assert not heard
 
@@ -90,9 +90,9 @@ def test_a_bell_that_was_taken_down_is_silent(bell, loops):
 def test_a_bell_on_a_loop_that_has_ended_does_nothing(monkeypatch):
     monkeypatch.delattr(os, "eventfd", raising=False)
     loops = LoopThread.acquire()
-    one = Bell(loops.loop, lambda: None)
+    one = LoopWaker(loops.loop, lambda: None)
     loops.release()
-    one.ring()
+    one.wake()
 
 
 def test_what_is_called_has_not_the_context_of_who_rings(loops):
@@ -101,9 +101,9 @@ def test_what_is_called_has_not_the_context_of_who_rings(loops):
     mark = contextvars.ContextVar("mark", default="none")
     mark.set("who made it")
     found, heard = [], threading.Event()
-    one = Bell(loops.loop, lambda: (found.append(mark.get()), heard.set()))
+    one = LoopWaker(loops.loop, lambda: (found.append(mark.get()), heard.set()))
     mark.set("who rings")
-    one.ring()
+    one.wake()
     assert heard.wait(60)
     loops.call(one.close)
     assert found == ["none"]
@@ -113,12 +113,12 @@ def test_a_descriptor_that_was_closed_is_not_written_to(loops):
     if not hasattr(os, "eventfd"):
         pytest.skip("this system has no counter with a descriptor")
     end = time.monotonic() + 0.3
-    one = Bell(loops.loop, lambda: None)
+    one = LoopWaker(loops.loop, lambda: None)
     ringing = threading.Event()
 
     def ring():
         while time.monotonic() < end:
-            one.ring()
+            one.wake()
             ringing.set()
 
     thread = threading.Thread(target=ring)

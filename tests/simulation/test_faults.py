@@ -27,7 +27,7 @@ from agentflow.runtime.nemesis import KINDS, LEADER, landed
         ("duplicate", (), 0.3, lambda s: s.network.duplicate == 0.3),
         ("reorder", (), 0.3, lambda s: s.network.reorder == 0.3),
         ("delay", ("master-1",), 50, lambda s: s.network.describe().get("slow") == {"master-1": 50.0}),
-        ("skew", ("master-1",), 2.0, lambda s: s._deployment.host.seats["master-1"].rate == 2.0),
+        ("skew", ("master-1",), 2.0, lambda s: s._deployment.host.hosted["master-1"].rate == 2.0),
         ("slow_disk", ("master-1",), 80, lambda s: s._world.driver._slow_disks.get("master-1") == 0.08),
         ("worker_crash", ("worker-1",), 0, lambda s: s.workers["worker-1"].state == "down"),
     ],

@@ -279,7 +279,7 @@ def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> Spa
     """What a diagram tells of whatever has a trace; the events that violated the `broken` promises are marked."""
     seed = getattr(home, "seed", None)
     title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
-    wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "first_wires", None)
+    wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "initial_network", None)
     return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **wishes)
 
 

@@ -18,7 +18,7 @@ from agentflow.observe.status.clusters import within
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.time_left import TimeLeft
 from agentflow.observe.waiting.wait_status import WaitStatus
-from agentflow.runtime.wait import Signal
+from agentflow.runtime.wait import Waitable
 
 if TYPE_CHECKING:
     from agentflow.cluster.run_progress import RunProgress
@@ -73,7 +73,7 @@ class Watcher:
 
     # --- three ways to wait -----------------------------------------------------------------------------------
 
-    def wait(self, signal: Signal, done: Callable[[], bool], timeout: float | None) -> bool:
+    def wait(self, signal: Waitable, done: Callable[[], bool], timeout: float | None) -> bool:
         """Wait as the run's cluster does, and look at the run meanwhile."""
         home = self._run._home
         if home.moves_time:

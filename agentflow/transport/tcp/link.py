@@ -46,18 +46,18 @@ FAREWELL_S: Final = 5.0
 class Turns(Protocol):
     """Who hands messages to the nodes of this process, and takes from them what they say; see `RealtimeDriver`."""
 
-    taken: int
+    passes: int
     """How often it has begun to take turns."""
 
-    def soon(self, fn: Callable[[], None]) -> None:
+    def call_soon(self, fn: Callable[[], None]) -> None:
         """Call a function on the loop before long."""
         ...
 
-    def hold(self) -> bool:
-        """Take no turn until `let_go`; return whether that must be called."""
+    def defer_turns(self) -> bool:
+        """Take no turn until `resume_turns`; return whether that must be called."""
         ...
 
-    def let_go(self) -> None:
+    def resume_turns(self) -> None:
         """Take the turn that is due now."""
         ...
 
@@ -130,7 +130,9 @@ class Link(asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(HELLO_BYTES))
         self._loop = asyncio.get_running_loop()
         self._turns = turns
-        self._soon: Callable[[Callable[[], None]], object] = turns.soon if turns else self._loop.call_soon
+        self._soon: Callable[[Callable[[], None]], object] = (
+            turns.call_soon if turns else self._loop.call_soon
+        )
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[bytes | memoryview] = deque()
         self._waiting_bytes = 0
@@ -176,7 +178,7 @@ class Link(asyncio.BufferedProtocol):
         self._waiting_bytes = before + size
         if self._paused:
             return True
-        turn = self._turns.taken if self._turns else -1
+        turn = self._turns.passes if self._turns else -1
         is_first, self._sent_in = not before and turn != self._sent_in, turn
         if size < PIECE and (is_first or before <= AT_ONCE < before + size):
             self._write_out()
@@ -264,7 +266,7 @@ class Link(asyncio.BufferedProtocol):
     def _hear(self, data: memoryview) -> None:
         """Hand on what these bytes say, all of it in one turn."""
         heard, feed, turns = self._owner.heard, self._reader.feed, self._turns
-        holds = turns is not None and turns.hold()
+        holds = turns is not None and turns.defer_turns()
         try:
             for said in self._tunnel.unseal(data):
                 for kind, body in feed(said):
@@ -273,7 +275,7 @@ class Link(asyncio.BufferedProtocol):
                         return
         finally:
             if turns is not None and holds:
-                turns.let_go()
+                turns.resume_turns()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell the owner."""

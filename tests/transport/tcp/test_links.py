@@ -126,12 +126,12 @@ def test_the_first_of_several_messages_leaves_at_once_and_the_others_together(ne
     class Turns:
         """Calls what is to be called soon, until the two are connected; then the test does."""
 
-        later, taken = None, 0
+        later, passes = None, 0
 
-        def soon(self, fn):
+        def call_soon(self, fn):
             asyncio.get_running_loop().call_soon(fn) if self.later is None else self.later.append(fn)
 
-        def hold(self):
+        def defer_turns(self):
             return False
 
     async def main():
@@ -141,7 +141,7 @@ def test_the_first_of_several_messages_leaves_at_once_and_the_others_together(ne
             a.links.keep("m2")
             assert await a.change() == ("m2", True)
             await asyncio.sleep(0)
-            turns.later, turns.taken, waiting = [], 1, a.links._connected["m2"]._waiting
+            turns.later, turns.passes, waiting = [], 1, a.links._connected["m2"]._waiting
             lengths = []
             for _ in range(200):
                 assert a.send("m2", vote("m1", "m2"))
