@@ -36,7 +36,7 @@ from typing import Any
 
 from agentflow.core.callback_errors import Slip, slip_of
 from agentflow.core.callback_guard import CallbackStopped, Guard
-from agentflow.core.context import ATOMS, Context, plain_copy
+from agentflow.core.context import ATOMS, Context, plain_copy, state_of
 from agentflow.core.machine import (
     Answer,
     Effect,
@@ -76,42 +76,54 @@ _PLAIN = (dict, list, tuple, str, bytes, int, float, type(None))
 
 
 class CallbackMachine:
-    """The machine around a node with callbacks.
+    """The state machine that runs a node's callbacks.
+
+    `start` boots a node. The constructor calls no callback, so it also resumes a node from a saved state, as the model
+    checker does.
 
     Parameters
     ----------
     node : object
-        The node.
-    node_id : str
-        Its name.
-    peers : sequence of str
-        The names of all nodes; its own among them does not matter.
-    seed : int, str or random.Random
-        Fixes `ctx.random`, or is it.
-    stored : mapping or None
-        What its disk kept of `stable`; see `agentflow.core.stable`.
-    incarnation : int
-        Which of its lives this is, from 1.
-    now : float
-        The instant it comes to life.
+        The user's node, with its `stable` attribute set.
+    ctx : Context
+        The context that is passed to its callbacks.
+    disk : Stable
+        The persisted copy of `node.stable`.
     guard : Guard
-        Calls the callbacks, and may stop one that does not return.
-    context : callable
-        Makes `ctx` from the arguments of `Context`.
+        Calls the callbacks, and may interrupt one that does not return.
 
     Examples
     --------
     >>> class Echo:
     ...     def on_PING(self, msg, source, ctx):
     ...         ctx.reply({"type": "PONG", "n": msg["n"]})
-    >>> machine = CallbackMachine(Echo(), "a", ["a", "b"])
+    >>> machine = CallbackMachine.start(Echo(), "a", ["a", "b"])
     >>> machine.handle(Received("b", {"type": "PING", "n": 1}), now=0.5)
     >>> machine.ready()
     [Send(to='b', message={'type': 'PONG', 'n': 1}, after=None)]
     """
 
-    def __init__(
-        self,
+    def __init__(self, node: Any, ctx: Context, disk: Stable, guard: Guard = _NO_GUARD) -> None:
+        self.node = node
+        self.ctx = ctx
+        self.disk = disk
+        self.broken = False
+        self.deadline = math.inf
+        """When the next timer fires, as of the last call of `ready`."""
+        self.observer: Callable[[CallbackMachine], None] | None = None
+        """Called with the machine after each event."""
+        self._guard = guard
+        self._state = state_of(ctx)
+        self._ran = True
+        """Whether a callback has run since `stable` was last compared with the disk."""
+        self._written = 0
+        self._durable = 0
+        self._unsaid: list[tuple[int, Answer]] = []
+        self._answers: list[Effect] = []
+
+    @classmethod
+    def start(
+        cls,
         node: Any,
         node_id: NodeId,
         peers: Sequence[NodeId] = (),
@@ -122,49 +134,64 @@ class CallbackMachine:
         now: float = 0.0,
         guard: Guard = _NO_GUARD,
         context: Callable[..., Context] = Context,
-    ) -> None:
-        self.node = node
-        self._guard = guard
+    ) -> CallbackMachine:
+        """Boot a node: restore `stable` and call `on_start` or `on_recover`.
+
+        Parameters
+        ----------
+        node : object
+            A new instance of the user's class.
+        node_id : str
+            The node's name.
+        peers : sequence of str
+            The names of the nodes that it can reach. Its own name is ignored.
+        seed : int, str or random.Random
+            The seed of `ctx.random`, or the generator itself.
+        stored : mapping or None
+            The persisted copy of `stable`; see `agentflow.core.stable`.
+        incarnation : int
+            1 for the first start, and one more for each restart.
+        now : float
+            The time of the start.
+        guard : Guard
+            Calls the callbacks, and may interrupt one that does not return.
+        context : callable
+            Creates `ctx` from the arguments of `Context`.
+        """
         others = tuple(peer for peer in peers if peer != node_id)
-        chance = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
-        self.ctx = context(node_id, others, chance, now)
-        self.broken = False
-        self.deadline = math.inf
-        """When the next timer rings, as of the last `ready`."""
+        rng = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
         if stored:
             node.stable = restored(stored)
         elif "stable" not in vars(node):
-            # One that the class has is every node's first value, and no node's own.
+            # A class attribute is the initial value of every node, so each gets a copy.
             node.stable = copy.deepcopy(getattr(node, "stable", {}))
-        self._stable = Stable(stored or {})
-        self.observer: Callable[[CallbackMachine], None] | None = None
-        """Called after each event, with the machine."""
-        self._ran = True
-        """Whether anything of the node's ran since `stable` was looked at."""
-        self._written = 0
-        self._durable = 0
-        self._unsaid: list[tuple[int, Answer]] = []
-        self._answers: list[Effect] = []
+        machine = cls(node, context(node_id, others, rng, now), Stable(stored or {}), guard)
         recover = getattr(node, "on_recover", None) if incarnation > 1 else None
         if recover is not None:
-            self._call("on_recover", recover)
+            machine._call("on_recover", recover)
         elif (start := getattr(node, "on_start", None)) is not None:
             with remembering(node) if stored else contextlib.nullcontext():
-                self._call("on_start", start)
+                machine._call("on_start", start)
+        return machine
+
+    @property
+    def timers(self) -> dict[str, float]:
+        """The due time of each pending timer, in the order in which they were set. Change a time to move its timer."""
+        return self._state.timers
 
     @property
     def waits_for(self) -> str:
         """The timers that are set, in words."""
-        return ", ".join(f"timer {name!r}" for name in self.ctx._timers)
+        return ", ".join(f"timer {name!r}" for name in self._state.timers)
 
     def handle(self, event: Event, now: float) -> None:
         """Take one event and call whatever handles it."""
-        ctx = self.ctx
-        ctx.now = now
+        ctx, state = self.ctx, self._state
+        ctx.now = state.now = now
         if self.broken:
             return
         if type(event) is Received:
-            source = ctx._source = event.source
+            source = state.source = event.source
             message = event.message
             if type(message) in ATOMS:
                 handler = getattr(self.node, "on_message", None) or self._named("on_message", "a message")
@@ -194,8 +221,8 @@ class CallbackMachine:
         elif isinstance(event, PersistFailed):
             self._break(_unkept(f"self.stable could not be kept: {event.reason}"))
         elif isinstance(event, Stalled):
-            ctx._timers = {name: at + event.seconds for name, at in ctx._timers.items()}
-        ctx._source = None
+            state.timers = {name: at + event.seconds for name, at in state.timers.items()}
+        state.source = None
         if self.observer is not None:
             self.observer(self)
 
@@ -203,14 +230,14 @@ class CallbackMachine:
         """Hand out what the handlers did, held back behind what `stable` must keep first."""
         persist: Sequence[Effect] = ()
         stable = getattr(self.node, "stable", _NOTHING)
-        if self._ran and (stable or self._stable.kept or type(stable) is not dict):
+        if self._ran and (stable or self.disk.kept or type(stable) is not dict):
             self._ran = False
             persist = self._persist(stable)
-        ctx = self.ctx
-        timers = ctx._timers
+        state = self._state
+        timers = state.timers
         self.deadline = min(timers.values()) if timers and not self.broken else math.inf
-        effects = ctx._effects
-        ctx._effects = []
+        effects = state.effects
+        state.effects = []
         if not self._written:
             return effects  # nothing is held back behind a write, as there was none
         out, self._answers = [*persist, *self._answers], []
@@ -230,11 +257,11 @@ class CallbackMachine:
         write: dict[Any, Any] = {}
         refusal = None
         try:
-            write = self._stable.changes(stable)
+            write = self.disk.changes(stable)
         except InvalidConfig as error:
             refusal = error
         if (write and self.broken) or refusal is not None:
-            self.ctx._effects = [effect for effect in self.ctx._effects if isinstance(effect, Note)]
+            self._state.effects = [effect for effect in self._state.effects if isinstance(effect, Note)]
         if refusal is not None and not self.broken:
             self._break(_unkept(f"{type(refusal).__name__}: {refusal}"))
         if self.broken or not write:
@@ -253,18 +280,22 @@ class CallbackMachine:
     def due(self, now: float) -> list[tuple[float, str]]:
         """The timers that ring now, in their order, each with the instant for which it was set."""
         return sorted(
-            ((at, name) for name, at in self.ctx._timers.items() if at <= now),
+            ((at, name) for name, at in self._state.timers.items() if at <= now),
             key=lambda each: (each[0], str(each[1])),
         )
 
     def _ring(self, now: float) -> None:
-        timers = self.ctx._timers
+        timers = self._state.timers
         for at, name in self.due(now):
             # A timer that rang before it may have moved or cancelled this one.
             if timers.get(name) == at and not self.broken:
                 del timers[name]
-                handler = self._named("on_timer", f"timer {name!r}")
-                self._call("on_timer", handler, name)
+                self.fire(name, now)
+
+    def fire(self, name: str, now: float) -> None:
+        """Call `on_timer` for one timer, which the caller has already removed from `timers`."""
+        self.ctx.now = self._state.now = now
+        self._call("on_timer", self._named("on_timer", f"timer {name!r}"), name)
 
     def _handler(self, message: Any) -> Callable[..., Any]:
         """Return what handles a message: the handler of its type, or the general one."""
@@ -305,13 +336,13 @@ class CallbackMachine:
         if isinstance(error, CallbackStopped):
             # How far the callback got depends on the computer, so none of it may show: a run must be repeatable.
             self.node = _Absent()
-            self.ctx._effects, self.ctx._timers = [], {}
+            self._state.effects, self._state.timers = [], {}
         self._break(slip_of(error, _when(name, args), handler, form))
 
     def _break(self, slip: Slip) -> None:
         """Say a last word; the host takes the node down for it."""
         self.broken = True
-        self.ctx._effects.append(Note("error", slip))
+        self._state.effects.append(Note("error", slip))
 
 
 def signature(callback: str, name: str = "") -> str:
@@ -419,7 +450,7 @@ def callbacks(
         if not hasattr(node, "__dict__") or isinstance(node, type):
             raise InvalidConfig(f"{brief(node)} cannot be a node; give a class with callbacks")
         guard.inspect(type(node))
-        machine = CallbackMachine(
+        machine = CallbackMachine.start(
             node,
             node_id,
             peers,

@@ -17,7 +17,7 @@ from agentflow.core.value_copies import Images
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ATOMS", "Context", "plain_copy"]
+__all__ = ["ATOMS", "Context", "ContextState", "plain_copy", "state_of"]
 
 ATOMS: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 """What has no parts that could change is not copied."""
@@ -41,18 +41,12 @@ class Context:
     """
 
     def __init__(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> None:
+        self._state = ContextState(now, rng)
         self.id = node_id
         self.peers = peers
         self.random = rng
         self.now = now
         self.request: int | None = None
-        self._source: NodeId | None = None
-        self._timers: dict[str, float] = {}
-        self._effects: list[Effect] = []
-
-    def _for_proxy(self) -> tuple[float, random.Random]:
-        """Return the clock and the generator for a node in another process; `explore` does not count this as their use."""
-        return self.now, self.random
 
     def send(self, to: NodeId, msg: Any) -> None:
         """Send a copy of `msg` to one node, oneself included; it may be lost.
@@ -62,7 +56,7 @@ class Context:
         """
         if type(to) is not str and not isinstance(to, str):
             raise InvalidConfig(f"a message goes to a node by its name, not to {to!r}", field="to")
-        self._effects.append(Send(to, msg if type(msg) in ATOMS else plain_copy(msg)))
+        self._state.effects.append(Send(to, msg if type(msg) in ATOMS else plain_copy(msg)))
 
     def broadcast(self, msg: Any) -> None:
         """Send a copy of `msg` to every peer."""
@@ -79,8 +73,10 @@ class Context:
         to : int, optional
             The `ctx.request` of an earlier `on_local`, to answer that one now.
         """
-        if to is None and self.request is None and self._source is not None:
-            self._effects.append(Send(self._source, msg if type(msg) in ATOMS else plain_copy(msg)))
+        if to is None and self.request is None and self._state.source is not None:
+            self._state.effects.append(
+                Send(self._state.source, msg if type(msg) in ATOMS else plain_copy(msg))
+            )
             return
         if isinstance(to, str):
             raise InvalidConfig(
@@ -89,7 +85,7 @@ class Context:
             )
         token = self.request if to is None else to
         if token is not None:
-            self._effects.append(Answer(token, plain_copy(msg)))
+            self._state.effects.append(Answer(token, plain_copy(msg)))
         else:
             raise InvalidConfig(
                 "nobody is asking here; keep ctx.request in on_local and reply(..., to=request)"
@@ -104,25 +100,61 @@ class Context:
         if delay is None or not 0 <= delay < math.inf:
             raise InvalidConfig(f"timer {name!r} cannot ring in {seconds!r} seconds; give a number from 0 up")
         # Behind those set before it: in which order timers were set says which of them can ring first.
-        self._timers.pop(name, None)
-        self._timers[name] = self.now + delay
+        state = self._state
+        state.timers.pop(name, None)
+        state.timers[name] = state.now + delay
 
     def set_timer_once(self, name: str, seconds: float) -> None:
         """Set the timer unless it is set already."""
-        if name not in self._timers:
+        if name not in self._state.timers:
             self.set_timer(name, seconds)
 
     def cancel_timer(self, name: str) -> None:
         """Have the timer not ring; nothing happens if it is not set."""
-        self._timers.pop(name, None)
+        self._state.timers.pop(name, None)
 
     def log(self, text: str, **facts: Any) -> None:
         """Put a line into the trace."""
-        self._effects.append(Note("log", {"text": text, **Images().of(facts)}))
+        self._state.effects.append(Note("log", {"text": text, **Images().of(facts)}))
 
     def decide(self, value: Any) -> None:
         """Put a decision into the trace, where judges look for it."""
-        self._effects.append(Note("decide", Images().of(value)))
+        self._state.effects.append(Note("decide", Images().of(value)))
+
+
+class ContextState:
+    """The side of a `Context` that faces the runtime; user code does not see it.
+
+    Attributes
+    ----------
+    now : float
+        The node's clock. The model checker watches reads of `ctx.now`, but not of this.
+    random : random.Random
+        The seeded generator that the context was created with.
+    source : str or None
+        The sender of the message that is being handled.
+    timers : dict
+        The due time of each pending timer, in the order in which the timers were set.
+    effects : list
+        The effects that callbacks have requested and the machine has not collected yet.
+    """
+
+    __slots__ = ("effects", "now", "random", "source", "timers")
+
+    def __init__(self, now: float, rng: random.Random) -> None:
+        self.now = now
+        self.random = rng
+        self.source: NodeId | None = None
+        self.timers: dict[str, float] = {}
+        self.effects: list[Effect] = []
+
+
+def state_of(ctx: Context) -> ContextState:
+    """Return the runtime's side of a context.
+
+    This is a function so that the attributes of `ctx` are exactly the API that nodes may use.
+    """
+    return ctx._state
 
 
 def plain_copy(value: Any) -> Any:

@@ -80,6 +80,6 @@ def random_simulation(space: Space, seed: int) -> Simulation:
 def _next_timers(sim: Simulation) -> tuple[float, int]:
     """Return when the next timers are due, and how many."""
     machines = (sim._world.host.machine(name) for name in sim._world.nodes)
-    due = [at for each in machines if isinstance(each, CallbackMachine) for at in each.ctx._timers.values()]
+    due = [at for each in machines if isinstance(each, CallbackMachine) for at in each.timers.values()]
     first = min(due, default=math.inf)
     return first, due.count(first)

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.context import Context
+from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Event, Note, Persist, Persisted, Send, Woken
 from agentflow.core.stable import Stable
 from agentflow.core.topology import neighbours
@@ -50,37 +50,32 @@ class Outcome(NamedTuple):
 class _Context(Context):
     """A `ctx` that reports reads of the clock, and takes random durations."""
 
-    __slots__ = ("_fresh", "_is_setting", "_natural", "_now")
+    __slots__ = ("_fresh",)
 
     random: Chance
 
-    def __init__(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: Chance, now: float) -> None:
+    def __init__(
+        self, node_id: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float, draws: Chance
+    ) -> None:
         super().__init__(node_id, peers, rng, now)
+        self.random = draws
         self._fresh: dict[str, tuple[float, float]] = {}
-        self._is_setting = False
-        self._natural: Random = rng
 
     @property
     def now(self) -> float:
-        return self._now if self._is_setting else self.random.observer.read_time(self._now, "ctx.now")
+        return self.random.observer.read_time(state_of(self).now, "ctx.now")
 
     @now.setter
     def now(self, time: float) -> None:
-        self._now = time
-
-    def _for_proxy(self) -> tuple[float, Random]:
-        return self._now, self._natural
+        state_of(self).now = time
 
     def set_timer(self, name: str, seconds: Any) -> None:
         drawn = seconds if type(seconds) is Drawn else None
         if drawn is not None and drawn.low < 0:
             drawn.look()
-        self._is_setting = True
-        try:
-            super().set_timer(name, seconds if drawn is None else drawn.high)
-        finally:
-            self._is_setting = False
-        due = self._timers[name] = float(self._timers[name])
+        super().set_timer(name, seconds if drawn is None else drawn.high)
+        timers = state_of(self).timers
+        due = timers[name] = float(timers[name])
         self._fresh[name] = (due if drawn is None else drawn.low, due)
 
 
@@ -124,8 +119,7 @@ class NodeRunner:
             for name, make in problem.nodes.items()
         ]
         self._disks: dict[Frozen, Stable] = {(dict,): Stable({})}
-        self._template: dict[str, Any] = {}
-        """The attributes of a machine that has nothing left to do."""
+        self._guard = guard
 
     def start(self, life: Life, now: float, *, is_first: bool) -> list[Outcome]:
         """Start a node from its disk."""
@@ -155,7 +149,7 @@ class NodeRunner:
 
         def run() -> CallbackMachine:
             machine = self._machine(life, now)
-            machine.ctx._timers[timer] = now
+            machine.timers[timer] = now
             machine.handle(Woken(), now)
             return machine
 
@@ -166,21 +160,15 @@ class NodeRunner:
         return self._machine(life, now).node
 
     def _first_context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
-        ctx = _Context(name, peers, self._chance, now)
-        ctx._natural = rng
-        return ctx
+        return _Context(name, peers, rng, now, self._chance)
 
     def _machine(self, life: Life, now: float) -> CallbackMachine:
-        ctx = _Context(self.names[life.node], self._peers[life.node], self._chance, now)
-        for timer in life.timers:
-            ctx._timers[timer.name] = timer.high
+        ctx = _Context(self.names[life.node], self._peers[life.node], self._chance, now, self._chance)
         node, *extra = self.freezer.thaw(life.value, (ctx, self._chance), self.set_type)
         vars(ctx).update(extra)
-        machine = object.__new__(CallbackMachine)
-        stable = copy.deepcopy(self._disks[life.disk]) if life.disk != (dict,) else Stable({})
-        vars(machine).update(
-            self._template, node=node, ctx=ctx, broken=False, _stable=stable, _unsaid=[], _answers=[]
-        )
+        disk = copy.deepcopy(self._disks[life.disk]) if life.disk != (dict,) else Stable({})
+        machine = CallbackMachine(node, ctx, disk, self._guard)
+        machine.timers.update((timer.name, timer.high) for timer in life.timers)
         return machine
 
     def _outcomes(self, life: Life, now: float, run: Callable[[], CallbackMachine]) -> list[Outcome]:
@@ -219,8 +207,8 @@ class NodeRunner:
                         )
                         complaint = complaint or f"sends a message to {effect.to!r}, {why}"
                 elif type(effect) is Persist:
-                    disk = freeze(machine._stable.kept)
-                    self._disks.setdefault(disk, machine._stable)
+                    disk = freeze(machine.disk.kept)
+                    self._disks.setdefault(disk, machine.disk)
                     machine.handle(Persisted(effect.id), now)
                 elif type(effect) is Answer:
                     answers.append((effect.token - 1, freeze(effect.result)))
@@ -231,12 +219,11 @@ class NodeRunner:
                     where = f", in {slip['line']}" if slip.get("line") else ""
                     complaint = complaint or f"raises {slip['error']} {slip['doing']}{where}"
         self._observer.check()
-        self._template = self._template or dict(vars(machine))
         self.kinds.add(type(machine.node))
         ctx: Any = machine.ctx
         extra = [(key, value) for key, value in vars(ctx).items() if key not in _OF_CONTEXT]
         value = None if machine.broken else freeze((machine.node, *extra), (ctx, self._chance))
-        timers = updated(life.timers, ctx._timers, ctx._fresh) if ctx._timers and value else ()
+        timers = updated(life.timers, machine.timers, ctx._fresh) if machine.timers and value else ()
         after = Life(life.node, value, timers, disk, decided, self._chance.sampled)
         return Outcome(after, tuple(sent), tuple(answers), complaint, tuple(self._chance.fractions))
 

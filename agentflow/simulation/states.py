@@ -101,7 +101,7 @@ def waits_of(world: World) -> dict[NodeId, str]:
     for node_id in world.nodes:
         machine = world.host.machine(node_id) if node_id in world.host.hosted else None
         if isinstance(machine, CallbackMachine):
-            timers = sorted(machine.ctx._timers.items(), key=lambda each: each[1])
+            timers = sorted(machine.timers.items(), key=lambda each: each[1])
             found[node_id] = ", ".join(f"timer {name!r} at {at:.6g} s" for name, at in timers)
     return found
 

@@ -20,7 +20,7 @@ def expire(machine: Machine, now: float, name: str = "") -> None:
         If it has no such timer, or none that can be fired by hand.
     """
     if isinstance(machine, CallbackMachine):
-        timers = machine.ctx._timers
+        timers = machine.timers
         chosen = name or min(timers, key=lambda each: (timers[each], str(each)), default="")
         if chosen not in timers:
             known = ", ".join(sorted(map(str, timers))) or "none"

@@ -29,7 +29,7 @@ from agentflow.transport.network import Network
 
 
 def machine(node, **options):
-    return CallbackMachine(node, "a", ["a", "b", "c"], **options)
+    return CallbackMachine.start(node, "a", ["a", "b", "c"], **options)
 
 
 def test_it_is_a_machine():
@@ -133,7 +133,7 @@ def test_a_timer_rings_in_a_number_of_seconds(seconds):
             with pytest.raises(InvalidConfig, match="cannot ring in"):
                 ctx.set_timer("t", seconds)
 
-    assert not CallbackMachine(Node(), "a").broken
+    assert not CallbackMachine.start(Node(), "a").broken
 
 
 def test_a_stall_of_the_host_moves_the_timers():

@@ -10,6 +10,7 @@ import random
 
 import agentflow as af
 from agentflow.check.linearizable_nodes import linearizable
+from agentflow.core.context import state_of
 from agentflow.core.machine import Answer
 
 
@@ -62,7 +63,7 @@ class WaitsForAnswers:
         self.note(ctx)
 
     def note(self, ctx):
-        self.is_busy = self.is_busy and not any(isinstance(each, Answer) for each in ctx._effects)
+        self.is_busy = self.is_busy and not any(isinstance(each, Answer) for each in state_of(ctx).effects)
 
 
 class LocksAndUnlocks:

@@ -26,7 +26,7 @@ import cloudpickle
 import msgspec
 
 import agentflow
-from agentflow.core.context import Context
+from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Note, Send
 from agentflow.executors.pickling import pack
 from agentflow.labs.exercises.values import dumps_here, holds_things, loads_here
@@ -154,8 +154,8 @@ class StudentProcess:
     def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Place, Any]:
         """Begin a life of a node; return where it is and what it did."""
         self._last += 1
-        now, rng = ctx._for_proxy()
-        event = dumps_here((ctx.id, ctx.peers, life, now, rng.getstate(), stable))
+        state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
+        event = dumps_here((ctx.id, ctx.peers, life, state.now, state.random.getstate(), stable))
         return _Place(self._last, self._forgotten, None, event), self._ask("advance", self._last, [event])
 
     def call(
@@ -163,7 +163,7 @@ class StudentProcess:
     ) -> tuple[_Place, Any]:
         """Call a callback of a node; return where it is then and what it did."""
         event = dumps_here(
-            (kind, args, None if ctx is None else (ctx._for_proxy()[0], ctx.peers, ctx._timers))
+            (kind, args, None if ctx is None else (state_of(ctx).now, ctx.peers, state_of(ctx).timers))
         )
         number, place.number = place.number, None
         events = [event]
@@ -356,15 +356,16 @@ class _FarNode(_Far):
         said, timers, attributes, broken, printed = done
         if printed:
             self._process.printed.append(printed)
-        ctx._timers.clear()
-        ctx._timers.update(timers)
+        state = state_of(ctx)
+        state.timers.clear()  # in place: the machine may be iterating over the timers that are due
+        state.timers.update(timers)
         for kind, *args in said:
             if kind == "send":
-                ctx._effects.append(Send(*args))
+                state.effects.append(Send(*args))
             elif kind == "answer":
-                ctx._effects.append(Answer(*args))
+                state.effects.append(Answer(*args))
             else:
-                ctx._effects.append(Note(*args))
+                state.effects.append(Note(*args))
         if broken:
             self._place = None
         else:

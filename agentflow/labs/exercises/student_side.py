@@ -14,6 +14,7 @@ from typing import Any, BinaryIO
 
 from agentflow.check.common_things import CommonThings
 from agentflow.core.callbacks import CallbackMachine, callbacks
+from agentflow.core.context import state_of
 from agentflow.core.machine import Answer, Local, Note, Received, Send
 from agentflow.core.stable import Stable, written
 from agentflow.labs.exercises.student_limits import Output, keep_memory_to, limited, set_limits, stopped_at
@@ -110,16 +111,16 @@ class Nodes:
         `known` holds the time, the peers and the timers. It is None for a crash.
         """
         machine = self.machines[number]
-        if known is not None:
-            machine.ctx.now, machine.ctx.peers, machine.ctx._timers = known
         now = machine.ctx.now
+        if known is not None:
+            now, machine.ctx.peers, state_of(machine.ctx).timers = known
         with limited(self.seconds):
             if kind == "message":
                 machine.handle(Received(*args), now)
             elif kind == "local":
                 machine.handle(Local(*args), now)
             elif kind == "timer":
-                machine._call("on_timer", machine._named("on_timer", f"timer {args[0]!r}"), args[0])
+                machine.fire(args[0], now)
             else:
                 machine.on_crash()
         return self._done(number)
@@ -132,7 +133,8 @@ class Nodes:
     def _done(self, number: int) -> Any:
         """Return the node's effects, timers and attributes, whether it failed, and what it printed."""
         machine = self.machines[number]
-        effects, machine.ctx._effects = machine.ctx._effects, []
+        state = state_of(machine.ctx)
+        effects, state.effects = state.effects, []
         said: list[tuple[Any, ...]] = []
         for effect in effects:
             if type(effect) is Send:
@@ -147,7 +149,7 @@ class Nodes:
             self.machines.pop(number)
         return (
             said,
-            machine.ctx._timers,
+            state.timers,
             {} if machine.broken else vars(machine.node),
             machine.broken,
             self.output.take(),

@@ -217,7 +217,7 @@ class NodesScene(PlayerScene):
         rows = []
         for name in names:
             machine, old = host.machine(name), before.get(name, {})
-            timers = machine.ctx._timers if isinstance(machine, CallbackMachine) else {}
+            timers = machine.timers if isinstance(machine, CallbackMachine) else {}
             rows.append(
                 {
                     "id": short(name),
