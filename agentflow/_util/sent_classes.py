@@ -48,8 +48,9 @@ _scope: Final[ContextVar[_Scope | None]] = ContextVar("agentflow_classes", defau
 
 @contextmanager
 def reading_calls() -> Iterator[Classes]:
-    """Enter a scope for unpickling calls. Their classes are updated from the pickle and collected in the
-    yielded mapping.
+    """Enter a scope for unpickling calls.
+
+    Their classes are updated from the pickle and collected in the yielded mapping.
     """
     with _entered(_Scope({}, is_calls=True)) as classes:
         yield classes

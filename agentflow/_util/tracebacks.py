@@ -134,8 +134,9 @@ def _link_at(place: Place) -> TracebackType:
 
 
 def _failing(function: FunctionType) -> Iterator[TracebackType | None]:
-    """Yield the traceback of a function that raises. Being a generator, it stops the frame from keeping its
-    callers alive.
+    """Yield the traceback of a function that raises.
+
+    Being a generator, it stops the frame from keeping its callers alive.
     """
     try:
         function()
