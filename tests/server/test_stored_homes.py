@@ -3,6 +3,7 @@
 import json
 import shutil
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -11,18 +12,56 @@ import pytest
 import agentflow as af
 from agentflow.execution.shared_values import shared_values
 
-STORED = Path(__file__).with_name("testdata") / "home_format_1"
+TESTDATA = Path(__file__).with_name("testdata")
+
+
+def restore(name, home):
+    (home / "disks").mkdir(parents=True)
+    shutil.copy(TESTDATA / name / "cluster.json", home)
+    with closing(sqlite3.connect(home / "disks" / "master-1.db")) as disk:
+        disk.executescript((TESTDATA / name / "master-1.sql").read_text())
+    return home
 
 
 @pytest.fixture
 def home(tmp_path):
     """A home as it was when format 1 was new: a key was set, and a run had ended."""
-    home = tmp_path / "home"
-    (home / "disks").mkdir(parents=True)
-    shutil.copy(STORED / "cluster.json", home)
-    with closing(sqlite3.connect(home / "disks" / "master-1.db")) as disk:
-        disk.executescript((STORED / "master-1.sql").read_text())
+    return restore("home_format_1", tmp_path / "home")
+
+
+@pytest.fixture
+def home_with_runs(tmp_path):
+    """A home written by commit 4509e1d on Python 3.11, whose pickles use the module names of that release.
+
+    run-1 is `sum(map(abs, range(-3, 0)))` as three stages. run-2 is `pow(2, 3) * getsize("input.txt")`, and failed
+    because the file was missing. run-3 failed likewise in a script's own function, which returns three times the size
+    by way of a cached function and a class.
+    """
+    home = restore("home_with_runs", tmp_path / "home")
+    for name, contents in json.loads((TESTDATA / "home_with_runs" / "values.json").read_text()).items():
+        path = home / "values" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(bytes.fromhex(contents))
     return home
+
+
+def test_the_runs_of_an_earlier_release_are_read_and_retried(home_with_runs, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "input.txt").write_text("12345")
+    with af.Cluster(home=home_with_runs) as cluster:
+        try:
+            completed, failed = cluster.attach("run-1"), cluster.attach("run-2")
+            assert completed.result("abs", timeout=60) == [3, 2, 1]
+            assert completed.result(timeout=60) == 6
+            with pytest.raises(af.TaskFailed) as caught:
+                failed.result("size", timeout=60)
+            assert type(caught.value.__cause__) is FileNotFoundError
+            assert caught.value.__cause__.filename == "input.txt"
+            assert failed.retry().result("product", timeout=60) == 8 * 5
+            if sys.version_info[:2] == (3, 11):  # other versions cannot run its bytecode
+                assert cluster.attach("run-3").retry().result(timeout=60) == 3 * 5
+        finally:
+            cluster.shutdown()
 
 
 def test_a_home_of_format_1_is_opened(home):
