@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import ast
 import itertools
-import os
 import sys
 import traceback
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from types import CodeType, FrameType, FunctionType, TracebackType
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-_OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
-"""The package's folder. Frames in it are hidden from users."""
+from agentflow._util.user_code import is_library, is_ours
 
 
 class Place(NamedTuple):
@@ -75,31 +73,6 @@ def level_of_caller() -> int:
     return level
 
 
-def is_ours(file: str) -> bool:
-    """Whether a file belongs to agentflow."""
-    return file.startswith(_OURS)
-
-
-@lru_cache(maxsize=1)
-def _libraries() -> tuple[str, ...]:
-    """The folders of the standard library and of installed packages."""
-    import sysconfig
-
-    paths = sysconfig.get_paths()
-    return tuple({os.path.join(paths[name], "") for name in ("stdlib", "platstdlib", "purelib", "platlib")})
-
-
-@lru_cache(maxsize=4096)
-def is_library(file: str) -> bool:
-    """Whether a file belongs to Python or to an installed package, and not to the user."""
-    return (
-        file.startswith(("<frozen ", "<__array_function__", *_libraries()))
-        or file.endswith((".pyx", ".pxi"))  # compiled by Cython; the source is not installed
-        or f"{os.sep}site-packages{os.sep}" in file
-        or f"{os.sep}dist-packages{os.sep}" in file
-    )
-
-
 def users(places: Iterable[Place]) -> tuple[Place, ...]:
     """Return the frames from the user's first to the user's last, or all but agentflow's if none is the user's.
 
@@ -110,7 +83,7 @@ def users(places: Iterable[Place]) -> tuple[Place, ...]:
     >>> [each.file for each in found]
     ['mine']
     """
-    others = [place for place in places if not place.file.startswith(_OURS)]
+    others = [place for place in places if not is_ours(place.file)]
     mine = [i for i, place in enumerate(others) if not place.is_library]
     return tuple(others[mine[0] : mine[-1] + 1] if mine else others)
 
@@ -167,7 +140,7 @@ def without_ours(trace: TracebackType | None) -> TracebackType | None:
         return trace
     found: TracebackType | None = None
     for link in reversed(list(_links(trace))):
-        if not link.tb_frame.f_code.co_filename.startswith(_OURS):
+        if not is_ours(link.tb_frame.f_code.co_filename):
             found = TracebackType(found, link.tb_frame, link.tb_lasti, link.tb_lineno)
     return found
 
@@ -179,7 +152,7 @@ def up_to_user(trace: TracebackType | None) -> TracebackType | None:
     """
     if sys.flags.dev_mode:
         return trace
-    links = [link for link in _links(trace) if not link.tb_frame.f_code.co_filename.startswith(_OURS)]
+    links = [link for link in _links(trace) if not is_ours(link.tb_frame.f_code.co_filename)]
     while links and is_library(links[-1].tb_frame.f_code.co_filename):
         links.pop()
     found: TracebackType | None = None
@@ -197,7 +170,7 @@ def text_of(error: BaseException) -> str:
         if id(each) in seen:
             continue
         seen.add(id(each))
-        others = [frame for frame in each.stack if not frame.filename.startswith(_OURS)]
+        others = [frame for frame in each.stack if not is_ours(frame.filename)]
         mine = (i for i, frame in enumerate(others) if not is_library(frame.filename))
         each.stack = traceback.StackSummary.from_list(others[next(mine, 0) :])
         before = (each.__cause__, each.__context__, *(each.exceptions or ()))

@@ -18,7 +18,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
 from agentflow._util.global_names import assigned_globals, global_names
-from agentflow._util.tracebacks import is_library, level_of_caller
+from agentflow._util.slots import slot_values
+from agentflow._util.tracebacks import level_of_caller
+from agentflow._util.user_code import is_library_module
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.context import ATOMS
 
@@ -189,11 +191,7 @@ class CommonThings:
             module = defined.__name__ if isinstance(defined, types.ModuleType) else defined.__module__
         if module in self._modules:
             return True
-        package = module.partition(".")[0]
-        file = getattr(sys.modules.get(module), "__file__", None)
-        return package != "agentflow" and (
-            not is_library(file) if file else package not in sys.stdlib_module_names
-        )
+        return module.partition(".")[0] != "agentflow" and not is_library_module(module)
 
 
 def sharing_message(things: CommonThings, name: str) -> str:
@@ -231,9 +229,7 @@ def warn_of_sharing(classes: Iterable[CommonThings]) -> None:
 def _attributes(owner: Any) -> dict[str, Any]:
     found = dict(getattr(owner, "__dict__", ()))
     if not isinstance(owner, type | types.ModuleType | types.FunctionType):
-        for kind in type(owner).__mro__:
-            slots = (key for key, each in vars(kind).items() if isinstance(each, types.MemberDescriptorType))
-            found |= {key: getattr(owner, key) for key in slots if hasattr(owner, key)}
+        found |= slot_values(owner)
     return found
 
 

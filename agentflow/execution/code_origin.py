@@ -9,11 +9,11 @@ import functools
 import importlib.util
 import os
 import sys
-import sysconfig
 import types
 from importlib import metadata
 from typing import Any, Final
 
+from agentflow._util.user_code import is_library
 from agentflow.execution.files import Stamp, stamp_of
 
 __all__ = ["installed_name", "is_installed_unseen", "is_local", "unloaded_edit", "version_of"]
@@ -109,15 +109,6 @@ def unloaded_edit(namespace: dict[str, Any]) -> Stamp:
     return None if known[1] == now else now
 
 
-def _installed() -> tuple[str, ...]:
-    paths = sysconfig.get_paths()
-    found = {os.path.realpath(paths[key]) for key in ("stdlib", "platstdlib", "purelib", "platlib")}
-    return tuple(path + os.sep for path in found)
-
-
-_INSTALLED = _installed()
-
-
 @functools.lru_cache(4096)
 def _is_installed(name: str, file: str | None) -> bool:
     top = name.partition(".")[0]
@@ -125,4 +116,4 @@ def _is_installed(name: str, file: str | None) -> bool:
         return True
     if file is None:
         return False
-    return "site-packages" in file or "dist-packages" in file or os.path.realpath(file).startswith(_INSTALLED)
+    return is_library(file) or is_library(os.path.realpath(file))

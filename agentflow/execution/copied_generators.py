@@ -19,7 +19,8 @@ from typing import Any, Final
 
 from agentflow._util.global_generators import module_of_generator
 from agentflow._util.global_names import global_names
-from agentflow._util.tracebacks import is_library, level_of_caller
+from agentflow._util.tracebacks import level_of_caller
+from agentflow._util.user_code import is_library
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.batches import InBatches

@@ -18,8 +18,9 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
+from agentflow._util.user_code import is_installed
 from agentflow._util.versions import python_here
-from agentflow.executors.own_modules import OwnModules, fact_of, is_installed
+from agentflow.executors.own_modules import OwnModules, fact_of
 from agentflow.objects.value_files import seek_pickle
 
 __all__ = ["CodeRecorder", "RunCode", "Source", "code_in", "unpack_code"]

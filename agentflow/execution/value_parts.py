@@ -19,6 +19,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.slots import slots_of
 from agentflow.execution.code_origin import is_local, version_of
 from agentflow.execution.files import File, stamp_of
 from agentflow.execution.incomparable import Incomparable
@@ -121,10 +122,9 @@ def _attributes(value: Any) -> Parts:
     """Return the `__dict__` and the slots of an object, without running its code."""
     kind = type(value)
     found = list(object.__getattribute__(value, "__dict__").items()) if kind.__dictoffset__ else []
-    for base in kind.__mro__:
-        if "__slots__" in vars(base) and is_local(base.__module__):
-            slots = (each for each in vars(base).values() if type(each) is types.MemberDescriptorType)
-            found += [(slot.__name__, *_slot(slot, value)) for slot in slots]
+    for slot in slots_of(kind):
+        if "__slots__" in vars(slot.__objclass__) and is_local(slot.__objclass__.__module__):
+            found.append((slot.__name__, *_slot(slot, value)))
     return tuple(found)
 
 

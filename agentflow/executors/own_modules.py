@@ -7,40 +7,17 @@ from __future__ import annotations
 
 import importlib
 import os
-import site
 import sys
-import sysconfig
 import threading
 import time
 from collections.abc import Mapping
-from functools import cache
 from typing import Any, Final
 
-__all__ = ["EditedModules", "OwnModules", "Reloads", "fact_of", "is_installed", "is_own"]
+from agentflow._util.user_code import is_user_source
+
+__all__ = ["EditedModules", "OwnModules", "Reloads", "fact_of"]
 
 _NO_MODULES: Final = ("__main__", "__mp_main__")
-
-
-@cache
-def _installed() -> tuple[str, ...]:
-    """The folders of what is installed."""
-    folders = {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib", "scripts")}
-    # On Windows the site's folders include the prefix itself, below which a project may lie.
-    folders |= {*site.getsitepackages(), site.getusersitepackages()} - {sys.prefix}
-    folders.add(os.path.join(sys.base_prefix, "DLLs"))
-    folders.add(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    return tuple(os.path.join(folder, "") for folder in folders)
-
-
-def is_installed(path: str) -> bool:
-    """Whether a file or folder belongs to this Python's library, to its installed packages or to agentflow."""
-    return os.path.join(os.path.abspath(path), "").startswith(_installed())
-
-
-@cache
-def is_own(file: str) -> bool:
-    """Whether this is the source of a module of the program's own."""
-    return file.endswith(".py") and not is_installed(file) and "site-packages" not in file
 
 
 def fact_of(module: object, name: str) -> Any:
@@ -64,7 +41,7 @@ class OwnModules:
             modules = sys.modules.copy()
             for name in modules.keys() - self._seen:
                 file = fact_of(modules[name], "__file__")
-                if isinstance(file, str) and is_own(file):
+                if isinstance(file, str) and is_user_source(file):
                     self._files[name] = file
             self._seen.update(modules)
         return self._files

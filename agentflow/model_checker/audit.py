@@ -9,12 +9,12 @@ Law: a call into C counts as harmless only if it is known to be.
 from __future__ import annotations
 
 import contextlib
-import gc
 import sys
 from collections.abc import Callable, Iterator
 from types import FrameType, ModuleType
 from typing import Any, Final
 
+from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator
 from agentflow.check.common_things import SHARING, CommonThings, sharing_message
 from agentflow.model_checker.frozen import ThawedSet
@@ -200,16 +200,14 @@ class Audit:
 
     @contextlib.contextmanager
     def _profiled(self) -> Iterator[None]:
-        before, was_collecting = sys.getprofile(), gc.isenabled()
-        gc.disable()  # finalizers and `gc.callbacks` would seem to be called by the node
-        sys.setprofile(self._observe)
-        try:
-            yield
-        finally:
-            # What cProfile installs is not callable, and is installed again by its own method.
-            sys.setprofile(before) if before is None or callable(before) else before.enable()
-            if was_collecting:
-                gc.enable()
+        before = sys.getprofile()
+        with gc_paused():  # finalizers and `gc.callbacks` would seem to be called by the node
+            sys.setprofile(self._observe)
+            try:
+                yield
+            finally:
+                # What cProfile installs is not callable, and is installed again by its own method.
+                sys.setprofile(before) if before is None or callable(before) else before.enable()
 
     def _observe(self, frame: FrameType, event: str, function: Any) -> None:
         if event != "c_call":

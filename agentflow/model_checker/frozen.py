@@ -15,6 +15,7 @@ import types
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
+from agentflow._util.slots import slots_of
 from agentflow.core.stable import Remembered
 
 __all__ = ["Freezer", "Frozen", "Tag", "ThawedSet"]
@@ -304,8 +305,7 @@ def _layout(kind: Any) -> tuple[tuple[Any, ...] | None, bool]:
         is_plain = False
     if not is_plain:
         return None, not hashes_value
-    members = (each for base in kind.__mro__ for each in vars(base).values())
-    return tuple(each for each in members if type(each) is types.MemberDescriptorType), not is_frozen
+    return tuple(slots_of(kind)), not is_frozen
 
 
 def _slot(value: Any, slot: Any) -> Any:

@@ -13,7 +13,7 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.other_names import by_other_name
-from agentflow._util.tracebacks import is_library, is_ours
+from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.callbacks import ARGUMENTS, signature
 from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
 

@@ -17,7 +17,8 @@ from types import FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.numeric import seconds
-from agentflow._util.tracebacks import Place, is_library, is_ours, places_of
+from agentflow._util.tracebacks import Place, places_of
+from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.context import Context
 from agentflow.core.value_copies import brief
 from agentflow.runtime.node_code import waits_in

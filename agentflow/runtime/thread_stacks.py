@@ -8,29 +8,21 @@ objects. If a finalizer runs at that point and lets the thread go on, the pointe
 from __future__ import annotations
 
 import contextlib
-import gc
 import inspect
 import sys
-from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final
+
+from agentflow._util.garbage import gc_paused
 
 __all__ = ["stack_of", "variables_in"]
 
 _RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
-@contextlib.contextmanager
-def _no_collection() -> Iterator[None]:
+def _no_collection() -> contextlib.AbstractContextManager[None]:
     """Keep an allocation from starting a garbage collection. Since Python 3.12 none does."""
-    pauses = sys.version_info < (3, 12) and gc.isenabled()
-    if pauses:
-        gc.disable()
-    try:
-        yield
-    finally:
-        if pauses:
-            gc.enable()
+    return gc_paused() if sys.version_info < (3, 12) else contextlib.nullcontext()
 
 
 def stack_of(thread: int) -> list[FrameType]:

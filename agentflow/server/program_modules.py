@@ -19,9 +19,10 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
 import agentflow
+from agentflow._util.user_code import is_installed, is_user_source
 from agentflow._util.versions import python_here
 from agentflow.execution.run_code import RunCode, Source
-from agentflow.executors.own_modules import OwnModules, fact_of, is_installed, is_own
+from agentflow.executors.own_modules import OwnModules, fact_of
 
 __all__ = ["Admission", "ProgramModules"]
 
@@ -135,7 +136,11 @@ class ProgramModules:
         later = sys.meta_path[sys.meta_path.index(self) + 1 :]
         specs = (each.find_spec(name, path, target) for each in later if hasattr(each, "find_spec"))
         spec = next(filter(None, specs), None)
-        if spec is not None and type(spec.loader) is SourceFileLoader and is_own(file := spec.loader.path):
+        if (
+            spec is not None
+            and type(spec.loader) is SourceFileLoader
+            and is_user_source(file := spec.loader.path)
+        ):
             spec.loader = _Loader(name, Source(file, spec.loader.get_data(file)))
         return spec
 

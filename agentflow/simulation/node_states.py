@@ -6,10 +6,10 @@ Law: the run is made again, and the nodes of the simulation itself are not touch
 from __future__ import annotations
 
 import itertools
-import types
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.slots import slot_values
 from agentflow.cluster.base import ClusterBase
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import Context
@@ -173,15 +173,13 @@ def held_by(cluster: ClusterBase, names: Iterable[NodeId]) -> Held:
 
 def _attributes(node: Any) -> dict[str, str]:
     """Return the public attributes of a node, in words, and then the items of `self.stable`."""
-    slots = {
-        name: getattr(node, name)
-        for kind in type(node).__mro__
-        for name, member in vars(kind).items()
-        if isinstance(member, types.MemberDescriptorType) and hasattr(node, name)
-    }
     own = {
         key: value
-        for key, value in {**_defaults(type(node)), **slots, **getattr(node, "__dict__", {})}.items()
+        for key, value in {
+            **_defaults(type(node)),
+            **slot_values(node),
+            **getattr(node, "__dict__", {}),
+        }.items()
         if key != "stable" and key[:1] != "_" and not isinstance(value, Context)
     }
     kept = {f"stable.{key}": value for key, value in getattr(node, "stable", {}).items()}

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.garbage import gc_paused
 from agentflow._util.tracebacks import level_of_caller, text_of
 from agentflow.check import Property, State, Verdict
 from agentflow.check.properties import checked_properties
@@ -135,23 +136,20 @@ def try_seed(
     done: Simulation | None = None
     # The objects of a run live until its end, and then go together: looking for those that went before
     # costs a fifth of the time.
-    collecting = gc.isenabled()
-    gc.disable()
-    try:
-        done = _run(scenario, trial, properties)
-    except InvariantViolated as error:
-        verdict = getattr(error, "verdict", None)
-        trial.verdict, trial.violated, trial.explanation = "violated", type(error).__name__, str(error)
-        if isinstance(verdict, Verdict):
-            _blame(trial, verdict)
-    except Exception as error:
-        trial.verdict, trial.violated = "error", type(error).__name__
-        trial.explanation = f"{type(error).__name__}: {error}\n{text_of(error).strip()}"
-    finally:
-        if collecting:
-            gc.enable()
-        # What was made while nobody collected is all of the youngest generation, and of no other.
-        gc.collect(0)
+    with gc_paused():
+        try:
+            done = _run(scenario, trial, properties)
+        except InvariantViolated as error:
+            verdict = getattr(error, "verdict", None)
+            trial.verdict, trial.violated, trial.explanation = "violated", type(error).__name__, str(error)
+            if isinstance(verdict, Verdict):
+                _blame(trial, verdict)
+        except Exception as error:
+            trial.verdict, trial.violated = "error", type(error).__name__
+            trial.explanation = f"{type(error).__name__}: {error}\n{text_of(error).strip()}"
+        finally:
+            # What was made while nobody collected is all of the youngest generation, and of no other.
+            gc.collect(0)
     trial.wall_s = time.perf_counter() - began
     if measure is not None and done is not None and isinstance(trial, MeasuredTrial):
         trial.measured = _checked_measures(measure(done))  # its errors are no run's, so they end the sweep

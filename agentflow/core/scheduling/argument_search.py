@@ -11,12 +11,13 @@ import contextlib
 import dis
 import functools
 import gc
-import sys
 import types
 from collections import ChainMap, UserDict, UserList, deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, TypeAlias
+
+from agentflow._util.user_code import is_library_module
 
 Place: TypeAlias = tuple[Any, Any]
 """An object that was found, and the object that holds it if that is not a list, tuple, set or dict."""
@@ -173,17 +174,9 @@ def _way_into(kind: type) -> Parts | None:
         return _cells_of if hasattr(kind, "iloc") and hasattr(kind, "columns") else _objects_of
     if library == "agentflow":
         return None
-    if any(hasattr(kind, mark) for mark in _RECORDS) or not is_installed(module):
+    if any(hasattr(kind, mark) for mark in _RECORDS) or not is_library_module(module):
         return attributes
     return None
-
-
-def is_installed(module: str) -> bool:
-    """Whether a module belongs to the standard library or an installed package."""
-    if module.partition(".")[0] in sys.stdlib_module_names:
-        return True
-    file = getattr(sys.modules.get(module), "__file__", None) or ""
-    return "site-packages" in file or "dist-packages" in file
 
 
 def _referents(each: Any) -> list[Any]:

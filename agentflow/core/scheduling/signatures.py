@@ -18,7 +18,7 @@ import msgspec
 
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.tracebacks import level_of_caller
-from agentflow.core.scheduling.argument_search import is_installed
+from agentflow._util.user_code import is_library_module
 from agentflow.core.scheduling.check_settings import SPELLINGS, nearest
 from agentflow.core.scheduling.names_elsewhere import OF_OPTIONS
 from agentflow.errors import InvalidConfig
@@ -175,7 +175,7 @@ def _look_at(fn: Any) -> Function:
         return Function(names, is_async)
     takes_any = any(each.kind is inspect.Parameter.VAR_KEYWORD for each in signature.parameters.values())
     module = getattr(fn, "__module__", None)
-    if not isinstance(fn, functools.partial) and (not isinstance(module, str) or is_installed(module)):
+    if not isinstance(fn, functools.partial) and (not isinstance(module, str) or is_library_module(module)):
         # Libraries' functions say of their keywords what is so; how many arguments they take is for them to say.
         return Function(names, is_async, takes_any=takes_any)
     least, most = 0, 0

@@ -1,0 +1,75 @@
+"""Distinguishes the user's own code from agentflow, the standard library and installed packages."""
+
+from __future__ import annotations
+
+import functools
+import os
+import site
+import sys
+from typing import Final
+
+__all__ = ["is_installed", "is_library", "is_library_module", "is_ours", "is_user_source"]
+
+_OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
+
+
+def is_ours(file: str) -> bool:
+    """Return whether a file belongs to agentflow."""
+    return file.startswith(_OURS)
+
+
+@functools.lru_cache(maxsize=4096)
+def is_library(file: str) -> bool:
+    """Return whether a file belongs to the standard library or to a package installed in any environment.
+
+    Examples
+    --------
+    >>> is_library(functools.__file__), is_library("analysis.py")
+    (True, False)
+    """
+    return (
+        file.startswith(("<frozen ", "<__array_function__", *_library_folders()))
+        or file.endswith((".pyx", ".pxi"))  # compiled by Cython; the source is not installed
+        or f"{os.sep}site-packages{os.sep}" in file
+        or f"{os.sep}dist-packages{os.sep}" in file
+    )
+
+
+def is_library_module(name: str) -> bool:
+    """Return whether a module belongs to a library. The file decides, since a script may be named like one."""
+    file = getattr(sys.modules.get(name), "__file__", None)
+    if isinstance(file, str):
+        return is_library(file)
+    return name.partition(".")[0] in sys.stdlib_module_names
+
+
+def is_installed(path: str) -> bool:
+    """Return whether a file or folder is part of this interpreter's installation, or of agentflow.
+
+    Unlike `is_library`, this is false for the packages of another environment.
+    """
+    return os.path.join(os.path.abspath(path), "").startswith(_installation_folders())
+
+
+@functools.cache
+def is_user_source(file: str) -> bool:
+    """Return whether a file is Python source that the user may edit."""
+    return file.endswith(".py") and not is_installed(file) and not is_library(file)
+
+
+@functools.cache
+def _library_folders() -> tuple[str, ...]:
+    import sysconfig
+
+    folders = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
+    return tuple({os.path.join(folder, "") for folder in (*folders, *map(os.path.realpath, folders))})
+
+
+@functools.cache
+def _installation_folders() -> tuple[str, ...]:
+    import sysconfig
+
+    # On Windows the site folders include the prefix itself, which may contain the user's project.
+    folders = {*site.getsitepackages(), site.getusersitepackages()} - {sys.prefix}
+    folders |= {sysconfig.get_path("scripts"), os.path.join(sys.base_prefix, "DLLs"), os.path.abspath(_OURS)}
+    return (*_library_folders(), *(os.path.join(folder, "") for folder in folders))
