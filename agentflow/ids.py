@@ -29,6 +29,9 @@ AttemptId: TypeAlias = int
 rejected.
 """
 
+CLIENT: Final[NodeId] = "notebook"
+"""The id of the client node that sends the requests of the user's own program."""
+
 _DIGITS: Final = re.compile("([0-9]+)")
 
 

@@ -27,8 +27,7 @@ from agentflow.execution.shared_values import remote_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key
 from agentflow.remote.home import FORMAT, SETTINGS, Home, new_cluster_id
-from agentflow.remote.value_places import MARKER
-from agentflow.remote.values import home_values
+from agentflow.remote.values import MARKER, home_values
 from agentflow.transport.certificates import check_name
 
 __all__ = ["restore_home", "restore_machines"]

@@ -24,10 +24,10 @@ from agentflow.core.raft.report import RaftReport
 from agentflow.deploy.masters import master_config
 from agentflow.errors import AgentflowError, NoQuorum, NoResponders, Refused, StorageFailed
 from agentflow.ids import Index, NodeId, Term
+from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors, ask
-from agentflow.remote.operations import Look, MasterSight
-from agentflow.remote.usual_settings import HEALTH, raft_config
+from agentflow.remote.operations import MasterReport, StatusRequest
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials, Links, Roster
 from agentflow.transport.tcp.first_contact import let_in
@@ -88,13 +88,13 @@ async def read_running(
 
 async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Index, tuple[NodeId, ...]]:
     """Ask each master again and again, none waiting for another, until `read_index` has an answer."""
-    sights: dict[NodeId, MasterSight] = {}
+    reports: dict[NodeId, MasterReport] = {}
     asking: dict[NodeId, asyncio.Task[None]] = {}
 
     async def look(master: NodeId) -> None:
         with contextlib.suppress(AgentflowError):  # it is asked again
-            if sight := (await ask(links, master, Look(seen=sys.maxsize), LEADER_SECS)).master:
-                sights[master] = sight
+            if report := (await ask(links, master, StatusRequest(seen=sys.maxsize), LEADER_SECS)).master:
+                reports[master] = report
 
     limit = time.monotonic() + LEADER_SECS
     try:
@@ -103,15 +103,15 @@ async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Ind
                 if master not in asking or asking[master].done():
                     asking[master] = asyncio.ensure_future(look(master))
             await asyncio.wait(asking.values(), timeout=POLL_SECS)
-            leaders = [each.raft for each in sights.values() if each.serving]
-            if found := read_index(leaders, [each.raft for each in sights.values()]):
+            leaders = [each.raft for each in reports.values() if each.serving]
+            if found := read_index(leaders, [each.raft for each in reports.values()]):
                 return found
             await asyncio.sleep(POLL_SECS)
     finally:
         for task in asking.values():
             task.cancel()
     raise NoQuorum(
-        f"no leader has a majority (of {', '.join(masters)}, these answer: {', '.join(sorted(sights)) or 'none'}), so no "
+        f"no leader has a majority (of {', '.join(masters)}, these answer: {', '.join(sorted(reports)) or 'none'}), so no "
         "backup was written; start the missing masters, or use `agentflow recover` if they are lost for good"
     )
 

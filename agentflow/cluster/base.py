@@ -30,9 +30,6 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-CLIENT: NodeId = "notebook"
-"""The client that sends the requests of the notebook itself."""
-
 
 class ClusterBase(Watchable):
     """The state of a cluster, and the ways to read it, to wait, and to ask its masters."""

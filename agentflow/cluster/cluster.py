@@ -23,7 +23,6 @@ from agentflow._util.other_names import unexpected
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.views import ended
 from agentflow.cluster.autoscale import Adaptive
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.measured import Measured
 from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
 from agentflow.cluster.on_loop import OnLoop
@@ -57,7 +56,7 @@ from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.choose import stays_in_process
 from agentflow.executors.pickling import pack
-from agentflow.ids import NodeId, RunId
+from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 from agentflow.objects.memory_limit import MemoryLimit
 from agentflow.observe.explaining.findings import plural

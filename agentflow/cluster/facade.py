@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from agentflow._util.other_names import Advising
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.judged import Judged
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.masters import Masters
@@ -23,6 +22,7 @@ from agentflow.core.control.commands import (
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig
 from agentflow.execution.locks import NO_LOCKS
+from agentflow.ids import CLIENT
 
 if TYPE_CHECKING:
     from agentflow.agents.agent import AgentCommunication

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_progress import RunProgress
@@ -16,7 +15,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import RunOutput
 from agentflow.deploy.checks import checked_bytes
 from agentflow.errors import InvalidConfig, NoSuchTask, ObjectLost
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.runtime.realtime import RealtimeDriver
 
 if TYPE_CHECKING:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.diagnosis import Diagnosis
 from agentflow.cluster.run_progress import Cancelled, RunProgress
 from agentflow.cluster.table_source import TableSource
@@ -16,7 +15,7 @@ from agentflow.core.nodes.orders import order_again
 from agentflow.errors import ObjectLost
 from agentflow.execution.call_runner import InputsLost
 from agentflow.execution.failures import Raised
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.observe.tables.frames import RunFrames
 
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.reuse import reusable
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_home import RunHome
@@ -30,7 +29,7 @@ from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing.here import spans_here
 from agentflow.execution.unchanged import is_other, marks_of
 from agentflow.execution.wrappers import Wrapper
-from agentflow.ids import RunId
+from agentflow.ids import CLIENT, RunId
 
 if TYPE_CHECKING:
     from agentflow.cluster.as_executor import ClusterExecutor

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.release_runs import Remembering
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Worker
@@ -23,7 +22,7 @@ from agentflow.execution.current_task import CurrentTask, InTask, current_task
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.locks import ClusterLocks
 from agentflow.executors import Runner, runner_for
-from agentflow.ids import NodeId, RunId
+from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import DividedStore
 from agentflow.observe.explaining import ClusterSnapshot
 

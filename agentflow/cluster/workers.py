@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.faults import Faults
 from agentflow.cluster.handles import Nodes, WorkerHandle
 from agentflow.core.control.commands import DrainWorker, RemoveWorker
 from agentflow.deploy.checks import checked_spec, checked_type, places_of
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, NoSuchNode
-from agentflow.ids import NodeId
+from agentflow.ids import CLIENT, NodeId
 
 
 class Workers(Faults):

@@ -14,7 +14,7 @@ from agentflow.core.nodes.client import Client
 from agentflow.errors import Refused
 from agentflow.ids import NodeId
 from agentflow.remote.merged_trace import MergedTrace
-from agentflow.remote.operations import Look, Sight, pack, unpack_answer, unpack_operation
+from agentflow.remote.operations import NodeReport, StatusRequest, pack, unpack_answer, unpack_operation
 from agentflow.remote.other_clients import OtherClients
 from agentflow.remote.record_codec import pack_records, unpack_records
 from agentflow.runtime.host import Host
@@ -55,7 +55,7 @@ class AgentStories:
             look = unpack_operation(asked)
         except msgspec.MsgspecError as error:
             raise Refused(f"this is no operation ({error}); use one release in all processes") from None
-        if not isinstance(look, Look):
+        if not isinstance(look, StatusRequest):
             raise Refused("a client's process does nothing for others; ask a node of the cluster")
         host = self._host
         trace, now = host.trace, host.driver.now
@@ -66,21 +66,23 @@ class AgentStories:
         told = [record for record in news if (record.node or record.source) not in clients]
         after = news[-1].seq + 1 if news else trace.next
         is_all = after >= trace.next
-        return pack(Sight(now, 0, {}, pack_records(told), after, page=len(told) + is_all))
+        return pack(NodeReport(now, 0, {}, pack_records(told), after, page=len(told) + is_all))
 
     async def gather(self) -> None:
         """Ask the others what happened since they were asked last."""
         async with self._gathering:
             for _ in range(NEWEST // PAGE):
-                answers = await self._others.ask(lambda process: pack(Look(seen=self._next.get(process, 0))))
+                answers = await self._others.ask(
+                    lambda process: pack(StatusRequest(seen=self._next.get(process, 0)))
+                )
                 if not sum([self._take(process, answer) for process, answer in answers.items()]):
                     break
 
     def _take(self, process: NodeId, answer: bytes) -> bool:
         """Take what one told; return whether it has more."""
-        sight = unpack_answer(answer)
-        assert isinstance(sight, Sight)
-        self._next[process] = sight.next_record
-        records = unpack_records(sight.records)
+        report = unpack_answer(answer)
+        assert isinstance(report, NodeReport)
+        self._next[process] = report.next_record
+        records = unpack_records(report.records)
         self._merged.add(process, records)
-        return len(records) >= sight.page
+        return len(records) >= report.page

@@ -18,7 +18,6 @@ import msgspec
 
 from agentflow._util.paths import path_of
 from agentflow.cluster.autoscale import Adaptive
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.cluster import Cluster, LeftRunning
 from agentflow.cluster.run_retention import KEPT_RUNS
 from agentflow.core.control.commands import RemoveWorker
@@ -28,16 +27,15 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.checks import checked_timeout, checked_type
 from agentflow.errors import NoQuorum, Refused, TimedOut
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
-from agentflow.ids import NodeId
+from agentflow.ids import CLIENT, NodeId
 from agentflow.observe.explaining import ClusterSnapshot
 from agentflow.observe.explaining.findings import plural
-from agentflow.remote.announced_values import AnnouncedValues
-from agentflow.remote.connected_fleet import REACH_SECS, ConnectedDeployment, ConnectedFleet, until
+from agentflow.remote.connected_nodes import REACH_SECS, ConnectedDeployment, ConnectedNodes, until
 from agentflow.remote.mirrors import ask
-from agentflow.remote.operations import Introduce, Introduction
+from agentflow.remote.operations import ClusterInfo, ClusterInfoRequest
 from agentflow.remote.process_cluster import ProcessCluster
 from agentflow.remote.process_host import ProcessHost
-from agentflow.remote.values import OBJECTS
+from agentflow.remote.values import OBJECTS, AnnouncedValues
 from agentflow.runtime.loops import LoopThread
 from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.network import Network
@@ -141,7 +139,7 @@ def reach(masters: str, tls: str | os.PathLike[str]) -> ConnectedCluster:
 
 async def _introduced(
     credentials: Credentials, addresses: tuple[Address, ...], timeout_s: float
-) -> tuple[Introduction, dict[NodeId, Address], dict[NodeId, Address]]:
+) -> tuple[ClusterInfo, dict[NodeId, Address], dict[NodeId, Address]]:
     """Return the cluster's settings, the masters that answer with their addresses, and where nodes find the masters.
 
     The addresses differ where ports are forwarded.
@@ -155,7 +153,7 @@ async def _introduced(
         await let_in(links, timeout_s)
         # Each one that answers is asked: only a master that waits to be admitted knows where it listens itself.
         await until(lambda: len(links.peers()) == len(found), REACH_SECS)
-        told = [await ask(links, peer.id, Introduce(), timeout_s) for peer in links.peers()]
+        told = [await ask(links, peer.id, ClusterInfoRequest(), timeout_s) for peer in links.peers()]
     finally:
         await links.close()
     known = {name: place for each in told for name, place in each.masters.items()}
@@ -165,7 +163,7 @@ async def _introduced(
 class ConnectedCluster(ProcessCluster):
     """A cluster whose nodes run on several machines; `af.connect` makes it."""
 
-    _fleet: ConnectedFleet
+    _nodes: ConnectedNodes
     _deployment: ConnectedDeployment
     told_to_end: Sequence[NodeId] = ()
     """The nodes that `shutdown` reached."""
@@ -215,10 +213,10 @@ class ConnectedCluster(ProcessCluster):
             keep_runs=keep_runs,
             network=Network(),
             trace_limit=trace_limit,
-            address_of=lambda node: self._fleet.address_of(node),
+            address_of=lambda node: self._nodes.address_of(node),
             elsewhere="connect there with af.connect(...)",
         )
-        self.read(self._wires.take_over)
+        self.read(self._wires.adopt)
         self._opened()
         try:
             # The leader may answer first; a master that has just answered must not be taken to be down.
@@ -233,15 +231,15 @@ class ConnectedCluster(ProcessCluster):
 
     def _are_up(self, masters: Iterable[NodeId]) -> bool:
         """Whether these masters have reported their state, except those that have left the cluster."""
-        fleet = self._fleet
-        return self.read(lambda: all(fleet.state(each) == "up" for each in masters if each in fleet.masters))
+        nodes = self._nodes
+        return self.read(lambda: all(nodes.state(each) == "up" for each in masters if each in nodes.masters))
 
     def _deploy(self, host: ProcessHost) -> ConnectedDeployment:
-        self._fleet = host.fleet = ConnectedFleet(self._found, self._known, self._links, self._mirrors)
-        return ConnectedDeployment(host, self._fleet, self._merged, raft=self._raft, health=self._health)
+        self._nodes = host.processes = ConnectedNodes(self._found, self._known, self._links, self._mirrors)
+        return ConnectedDeployment(host, self._nodes, self._merged, raft=self._raft, health=self._health)
 
     def _hear_roster(self, master: NodeId, roster: Roster) -> None:
-        if master in self._fleet.masters and not self._history.refuses(master):
+        if master in self._nodes.masters and not self._history.refuses(master):
             self._deployment.follow_masters(roster)
 
     def _announced(self) -> dict[NodeId, str]:
@@ -308,14 +306,14 @@ class ConnectedCluster(ProcessCluster):
 
     def _strike_off(self, worker_id: NodeId) -> None:
         """End a worker's process, then have the masters forget the worker: one that lives would register again."""
-        if self.read(lambda: self._fleet.state(worker_id)) == "up" and self._end(worker_id):
+        if self.read(lambda: self._nodes.state(worker_id)) == "up" and self._end(worker_id):
             raise Refused(
                 f"{worker_id} cannot be told to end from here; end its process on its machine, then remove it"
             )
         self._command(CLIENT, RemoveWorker(worker_id))
 
     def _end(self, *nodes: NodeId) -> list[NodeId]:
-        ending = self._fleet.end(*nodes)
+        ending = self._nodes.end(*nodes)
         return asyncio.run_coroutine_threadsafe(ending, self._loops.loop).result()
 
     # --- the end --------------------------------------------------------------------------------------------
@@ -337,8 +335,8 @@ class ConnectedCluster(ProcessCluster):
         if self._ends:
             alive = [
                 node
-                for node in self._fleet.nodes
-                if node in self._fleet.masters or self._fleet.state(node) == "up"
+                for node in self._nodes.ids
+                if node in self._nodes.masters or self._nodes.state(node) == "up"
             ]
             self._unreached = self._end(*alive)
             self.told_to_end = [node for node in alive if node not in self._unreached]

@@ -31,11 +31,10 @@ from agentflow.observe.explaining import ClusterSnapshot, Machines
 from agentflow.observe.explaining.findings import some
 from agentflow.remote.agent_bus import ProcessBus
 from agentflow.remote.agent_registry import AgentRegistry
-from agentflow.remote.founding import changed_settings, founding_settings
 from agentflow.remote.home import Home, HomeSettings
-from agentflow.remote.home_deployment import HomeDeployment
-from agentflow.remote.home_fleet import HomeFleet
+from agentflow.remote.home_nodes import HomeDeployment, HomeNodes
 from agentflow.remote.home_repair import certify, repair_settings
+from agentflow.remote.home_settings import changed_settings, new_settings
 from agentflow.remote.process_cluster import NO_OWN_NODES, ProcessCluster
 from agentflow.remote.process_host import ProcessHost
 from agentflow.remote.resources import write_error
@@ -85,7 +84,7 @@ def _check_others(given: Mapping[str, Any]) -> None:
 class HomeCluster(ProcessCluster):
     """A cluster at a home; `af.Cluster(home=...)` makes it, or finds it again."""
 
-    _fleet: HomeFleet
+    _nodes: HomeNodes
     _deployment: HomeDeployment
     _ends = False
     """Whether its processes end when it is closed."""
@@ -136,7 +135,7 @@ class HomeCluster(ProcessCluster):
         }
         usual = signature_of(HomeCluster).parameters
         given = {field: value for field, value in asked.items() if value != usual[field].default}
-        wanted = founding_settings(**{**asked, **UNLESS_GIVEN, **given})
+        wanted = new_settings(**{**asked, **UNLESS_GIVEN, **given})
         self.home = Home(home)
         self._reopening = f"af.Cluster(home={str(self.home.folder)!r})"
         repair_settings(self.home, wanted)
@@ -165,7 +164,7 @@ class HomeCluster(ProcessCluster):
             elsewhere=f"open it there with {self._reopening}",
         )
         try:
-            self.home.check_unmoved(self._fleet.nodes)
+            self.home.check_unmoved(self._nodes.ids)
             if self._looks_on:
                 self._find_leader(LOOK_SECS)
             else:
@@ -175,7 +174,7 @@ class HomeCluster(ProcessCluster):
             if is_new or network is not None:
                 self._rewire(lambda: None)
             else:
-                self.read(self._wires.take_over)
+                self.read(self._wires.adopt)
         except BaseException:
             self._closed = True
             self._disconnect()
@@ -187,11 +186,11 @@ class HomeCluster(ProcessCluster):
         return cls
 
     def _goes_on(self) -> bool:
-        return super()._goes_on() and not self._fleet.is_gone
+        return super()._goes_on() and not self._nodes.is_gone
 
     def _change(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Store other settings. Nodes read them when they start, so end those that run, unless that would interrupt a run."""
-        if self._fleet.has_majority:
+        if self._nodes.has_majority:
             self._find_leader(ELECTION_SECS)
             if busy := self.read(lambda: [run.id for run in self.plane().runs.values() if not run.done]):
                 names = ", ".join(f"{field}=" for field in fields)
@@ -206,21 +205,21 @@ class HomeCluster(ProcessCluster):
             self.home.change(change)
 
     def _end_processes(self) -> None:
-        asyncio.run_coroutine_threadsafe(self._fleet.end_all(), self._loops.loop).result()
-        self._fleet.await_end()
+        asyncio.run_coroutine_threadsafe(self._nodes.shut_down_all(), self._loops.loop).result()
+        self._nodes.await_end()
 
     def _open_again(self) -> None:
         """Start it if it does not run, and wait for a leader."""
-        self._find_leader(START_SECS if self._fleet.bring_up() else ELECTION_SECS)
+        self._find_leader(START_SECS if self._nodes.ensure_majority() else ELECTION_SECS)
 
     def _check_open(self) -> None:
         super()._check_open()
-        if self._fleet.is_gone:
+        if self._nodes.is_gone:
             raise Closed(self._gone())
 
     def _scene(self) -> ClusterSnapshot:
         scene = super()._scene()
-        if self._fleet.is_gone:
+        if self._nodes.is_gone:
             return msgspec.structs.replace(scene, closed=f"{self._gone()}.")
         checked = (*scene.checked, "writing in the home")
         return msgspec.structs.replace(scene, checked=checked, unchecked=("the database of locks",))
@@ -228,22 +227,22 @@ class HomeCluster(ProcessCluster):
     def _machines(self) -> Machines:
         """Add what the home's folder shows: which processes exist, why others ended, and whether it can be written to."""
         found, values = super()._machines(), self.home.folder / "values"
-        error = None if self._fleet.is_gone else write_error(values)
-        states = {node: self._fleet.state(node) for node in self._fleet.nodes}
+        error = None if self._nodes.is_gone else write_error(values)
+        states = {node: self._nodes.state(node) for node in self._nodes.ids}
         return msgspec.structs.replace(
             found,
             unanswered=[node for node in (*found.unanswered, *found.unreached) if states[node] != "down"],
             # A worker that was silent before this client came has told it nothing, and so seems to be starting.
             unreached=[
                 node
-                for node in self._fleet.settings.workers
+                for node in self._nodes.settings.workers
                 if states[node] == "starting" and self.home.address_of(node) is not None
             ],
             unwritable={} if error is None or error.errno in NO_FILES else {str(values): error},
             last_errors={
                 node: said
                 for node, state in states.items()
-                if state == "down" and (said := self._fleet.last_error(node))
+                if state == "down" and (said := self._nodes.last_error(node))
             },
         )
 
@@ -258,13 +257,13 @@ class HomeCluster(ProcessCluster):
         table.code = self._code.pack()
 
     def _deploy(self, host: ProcessHost) -> HomeDeployment:
-        self._fleet = host.fleet = HomeFleet(self.home, self._settings, self._links, self._mirrors)
-        return HomeDeployment(host, self._fleet, self._merged)
+        self._nodes = host.processes = HomeNodes(self.home, self._settings, self._links, self._mirrors)
+        return HomeDeployment(host, self._nodes, self._merged)
 
     async def _refresh(self) -> None:
         """Know the nodes that came and went, and bring the mirrors up to date."""
         self._deployment.follow()
-        if self._fleet.is_gone:
+        if self._nodes.is_gone:
             for run in list(self._runs.values()):
                 run._end()
         await super()._refresh()
@@ -281,7 +280,7 @@ class HomeCluster(ProcessCluster):
 
     def _leave(self) -> list[str]:
         """Leave the nodes, which go on unless they are to end."""
-        if self._ends and not self._fleet.is_gone:
+        if self._ends and not self._nodes.is_gone:
             self._end_processes()
         return super()._leave()
 
@@ -294,7 +293,7 @@ class HomeCluster(ProcessCluster):
             if not self._looks_on:
                 self.read(self._check_disks)
             if time.monotonic() > limit or (
-                patience_s == START_SECS and self.read(self._fleet.has_failed_to_start)
+                patience_s == START_SECS and self.read(self._nodes.has_failed_to_start)
             ):
                 if self._looks_on or (patience_s == ELECTION_SECS and self.masters_up()):
                     return
@@ -305,7 +304,7 @@ class HomeCluster(ProcessCluster):
 
     def _check_disks(self) -> None:
         """Refuse a home in which too few masters have their own disks to elect a leader."""
-        masters = self._fleet.settings.masters
+        masters = self._nodes.settings.masters
         said = {name: each.objection for name, each in self._history.standings.masters.items()}
         lost = {name: each.text for name, each in said.items() if each and each.cause == "lost_disk"}
         if len(set(masters) - lost.keys()) < majority(masters):

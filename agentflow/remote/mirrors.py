@@ -27,10 +27,10 @@ from agentflow.errors import AgentflowError
 from agentflow.ids import Index, NodeId
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import (
-    Look,
-    MasterSight,
+    MasterReport,
+    NodeReport,
     Operation,
-    Sight,
+    StatusRequest,
     pack,
     unpack_answer,
 )
@@ -83,22 +83,22 @@ class MasterMirror(Master):
         base = self.report.base
         return self._held[index - base : max(0, self.report.applied - base)] if index >= base else ()
 
-    def take(self, sight: MasterSight, plane: Plane, skew: float = 0.0) -> bool:
+    def take(self, report: MasterReport, plane: Plane, skew: float = 0.0) -> bool:
         """Show what a master told whose clock is `skew` ahead of this process's; return whether it has more log."""
-        self.clock.ahead = skew + sight.tables_ahead
-        base = sight.raft.base
-        held = (*self._held, *sight.entries) if sight.follows else sight.entries
+        self.clock.ahead = skew + report.tables_ahead
+        base = report.raft.base
+        held = (*self._held, *report.entries) if report.follows else report.entries
         if held and held[0].index <= base:
             held = held[base + 1 - held[0].index :]
         self._held, self.plane = held, plane
-        self.report, self.tables_bytes = sight.raft, sight.tables_bytes
+        self.report, self.tables_bytes = report.raft, report.tables_bytes
         self.__dict__.pop("raft", None)
         self.lead = None
-        if sight.heard or sight.serving:
-            self.lead = Leadership(sight.raft.term)
-            self.lead.serving = sight.serving
-            self.lead.heard = {worker: at + sight.tables_ahead for worker, at in sight.heard.items()}
-        return bool(sight.entries) and self.last.index < sight.last
+        if report.heard or report.serving:
+            self.lead = Leadership(report.raft.term)
+            self.lead.serving = report.serving
+            self.lead.heard = {worker: at + report.tables_ahead for worker, at in report.heard.items()}
+        return bool(report.entries) and self.last.index < report.last
 
 
 class PlaneReplica:
@@ -126,7 +126,7 @@ class _Seen:
     """What is known of one node."""
 
     def __init__(self) -> None:
-        self.sight: Sight | None = None
+        self.report: NodeReport | None = None
         self.next_record = -1
         self.skew = 0.0
         """Its clock minus that of this process."""
@@ -165,15 +165,15 @@ class Mirrors:
         self.tables_bytes = 0
         """How large the masters' tables were when they were last measured."""
 
-    def sight(self, node_id: NodeId) -> Sight | None:
+    def report(self, node_id: NodeId) -> NodeReport | None:
         """Return what a node told last; None if it has told nothing since it began."""
         found = self._seen.get(node_id)
-        return None if found is None else found.sight
+        return None if found is None else found.report
 
     def master(self, node_id: NodeId) -> MasterMirror | None:
         """Return the mirror of a master; None if it has told nothing since it began."""
         found = self._seen.get(node_id)
-        return None if found is None or found.sight is None else found.mirror
+        return None if found is None or found.report is None else found.mirror
 
     def is_late(self, node_id: NodeId) -> bool:
         """Whether a node has not answered the last question in time."""
@@ -211,7 +211,7 @@ class Mirrors:
             await self._look(donors[0], for_image=True)
         # What stands still or is down tells nothing more; what it did is put in its place when it goes on.
         seen = [self._seen.get(node) for node in nodes]
-        answered = [each.sight.now - each.skew for each in seen if each and each.sight and not each.is_late]
+        answered = [each.report.now - each.skew for each in seen if each and each.report and not each.is_late]
         until = min(answered, default=math.inf)
         mirrors = [each.mirror for each in seen if each and each.mirror and not each.is_late]
         if leaders := [each for each in mirrors if each.is_serving]:
@@ -242,7 +242,9 @@ class Mirrors:
         """Ask one node until it has told all that is new."""
         for _ in range(PAGES):
             last = Entry(0, 0) if seen.mirror is None else seen.mirror.last
-            asked = Look(last.index, last.term, self.replica.applied if for_image else -1, seen.next_record)
+            asked = StatusRequest(
+                last.index, last.term, self.replica.applied if for_image else -1, seen.next_record
+            )
             asked_at = 0.0 if self._now is None else self._now()
             try:
                 answer = unpack_answer(await self._links.request(node, pack(asked), ANSWER_SECS))
@@ -251,10 +253,10 @@ class Mirrors:
                 return
             seen.is_late = False
             seen.answers += 1
-            assert isinstance(answer, Sight)
+            assert isinstance(answer, NodeReport)
             if self._seen.get(node) is not seen:
                 return
-            if seen.sight is not None and seen.sight.life != answer.life:
+            if seen.report is not None and seen.report.life != answer.life:
                 # Another process: what was asked of it is of the one before.
                 asking, seen = seen.asking, _Seen()
                 seen.asking, self._seen[node] = asking, seen
@@ -265,18 +267,18 @@ class Mirrors:
             if not self._take(node, seen, answer):
                 return
 
-    def _take(self, node: NodeId, seen: _Seen, sight: Sight) -> bool:
+    def _take(self, node: NodeId, seen: _Seen, report: NodeReport) -> bool:
         """Show what a node told; return whether it has more to tell."""
-        count = self._trace.add(node, sight.records, seen.skew)
+        count = self._trace.add(node, report.records, seen.skew)
         had = seen.next_record
-        seen.sight, seen.next_record = sight, sight.next_record
-        more = count >= sight.page and had >= 0
-        if sight.master is not None:
-            if sight.master.image and sight.master.image_at > self.replica.applied:
-                self.replica.install(sight.master.image, sight.master.image_at)
+        seen.report, seen.next_record = report, report.next_record
+        more = count >= report.page and had >= 0
+        if report.master is not None:
+            if report.master.image and report.master.image_at > self.replica.applied:
+                self.replica.install(report.master.image, report.master.image_at)
             if seen.mirror is None:
                 seen.mirror = MasterMirror(node, self._config, self.replica.plane)
-            more = seen.mirror.take(sight.master, self.replica.plane, seen.skew) or more
+            more = seen.mirror.take(report.master, self.replica.plane, seen.skew) or more
         return more
 
     def _follow(self) -> list[NodeId]:

@@ -17,26 +17,26 @@ from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.transport.tcp import Tally
 
 __all__ = [
-    "FIRST_EDITION",
-    "Change",
-    "Done",
-    "Edition",
-    "End",
-    "Introduce",
-    "Introduction",
-    "Look",
-    "MasterSight",
-    "Measure",
-    "Measures",
-    "Meet",
+    "FIRST_FAULTS_VERSION",
+    "Ack",
+    "ChangeMembership",
+    "ClusterInfo",
+    "ClusterInfoRequest",
+    "FaultsVersion",
+    "MasterReport",
+    "MetricsReport",
+    "MetricsRequest",
+    "NodeReport",
     "Operation",
-    "Rewire",
-    "Sight",
-    "WorkerSight",
+    "SetFaults",
+    "SetMasters",
+    "Shutdown",
+    "StatusRequest",
+    "WorkerReport",
 ]
 
 
-class Look(msgspec.Struct, frozen=True, tag="look", array_like=True):
+class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
     """Tell what you are, and what happened since I asked last.
 
     Parameters
@@ -55,51 +55,53 @@ class Look(msgspec.Struct, frozen=True, tag="look", array_like=True):
     seen: int = -1
 
 
-Edition: TypeAlias = tuple[int, str]
+FaultsVersion: TypeAlias = tuple[int, str]
 """Orders the changes of the wires: how many there were, and which client made the last."""
 
-FIRST_EDITION: Final[Edition] = (0, "")
+FIRST_FAULTS_VERSION: Final[FaultsVersion] = (0, "")
 """The edition that a process begins with."""
 
 
-class Rewire(msgspec.Struct, frozen=True, tag="rewire", array_like=True):
+class SetFaults(msgspec.Struct, frozen=True, tag="rewire", array_like=True):
     """Give the wires from your node these faults, unless you have a later edition; see `Network.describe`."""
 
     faults: dict[str, Any]
-    edition: Edition | None = None
+    edition: FaultsVersion | None = None
     """None from a client of an older release, whose faults are always taken."""
 
 
-class Meet(msgspec.Struct, frozen=True, tag="meet", array_like=True):
+class SetMasters(msgspec.Struct, frozen=True, tag="meet", array_like=True):
     """These are the masters from now on; `addresses` says where they listen, if the nodes cannot know."""
 
     masters: tuple[NodeId, ...]
     addresses: dict[NodeId, tuple[str, int]] = {}
 
 
-class Change(msgspec.Struct, frozen=True, tag="change", array_like=True):
+class ChangeMembership(msgspec.Struct, frozen=True, tag="change", array_like=True):
     """Change who the members are, or hand leadership on."""
 
     change: ConfigChange | None = None
     transfer: Transfer | None = None
 
 
-class End(msgspec.Struct, frozen=True, tag="end", array_like=True):
+class Shutdown(msgspec.Struct, frozen=True, tag="end", array_like=True):
     """End your process."""
 
 
-class Introduce(msgspec.Struct, frozen=True, tag="introduce", array_like=True):
+class ClusterInfoRequest(msgspec.Struct, frozen=True, tag="introduce", array_like=True):
     """Tell what a client needs to know that has nothing but your address."""
 
 
-class Measure(msgspec.Struct, frozen=True, tag="measure", array_like=True):
+class MetricsRequest(msgspec.Struct, frozen=True, tag="measure", array_like=True):
     """Tell your metrics."""
 
 
-Operation: TypeAlias = Look | Rewire | Meet | Change | End | Introduce | Measure
+Operation: TypeAlias = (
+    StatusRequest | SetFaults | SetMasters | ChangeMembership | Shutdown | ClusterInfoRequest | MetricsRequest
+)
 
 
-class MasterSight(msgspec.Struct, frozen=True, array_like=True):
+class MasterReport(msgspec.Struct, frozen=True, array_like=True):
     """A master's state.
 
     `last` is the end of its log. `entries` follow what the asker has, or `raft.base` if that did not fit. `image` is the
@@ -122,7 +124,7 @@ class MasterSight(msgspec.Struct, frozen=True, array_like=True):
     """The time of the tables minus the master's own."""
 
 
-class WorkerSight(msgspec.Struct, frozen=True, array_like=True):
+class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     """What a worker's tasks wait for; see `ClusterSnapshot`."""
 
     running: tuple[Order, ...] = ()
@@ -133,8 +135,8 @@ class WorkerSight(msgspec.Struct, frozen=True, array_like=True):
     waits: dict[AttemptId, tuple[RunId, bool]] = {}
 
 
-class Sight(msgspec.Struct, frozen=True, tag="sight", array_like=True):
-    """The answer to a `Look`; where `records` holds `page` of them, there may be more. Each process has its own `life`."""
+class NodeReport(msgspec.Struct, frozen=True, tag="sight", array_like=True):
+    """The answer to a `StatusRequest`; where `records` holds `page` of them, there may be more. Each process has its own `life`."""
 
     now: float
     life: int
@@ -142,13 +144,13 @@ class Sight(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     records: bytes
     next_record: int
     page: int
-    master: MasterSight | None = None
-    worker: WorkerSight | None = None
+    master: MasterReport | None = None
+    worker: WorkerReport | None = None
     refused: tuple[Tally, ...] = ()
     """Whom it did not let in, and what it did not hear."""
     expires: float = math.inf
     """Unix time at which its certificate expires."""
-    edition: Edition | None = None
+    edition: FaultsVersion | None = None
     """That of `faults`; a node of an older release does not say it."""
     is_out_of_files: bool = False
     """Whether it has reached the limit of open files."""
@@ -156,27 +158,27 @@ class Sight(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     """The free space on a master's disk, if that is known."""
 
 
-class Introduction(msgspec.Struct, frozen=True, tag="introduction", array_like=True):
-    """The answer to `Introduce`: where the masters listen, and the settings of `RaftConfig` and `HealthCheckConfig`."""
+class ClusterInfo(msgspec.Struct, frozen=True, tag="introduction", array_like=True):
+    """The answer to `ClusterInfoRequest`: where the masters listen, and the settings of `RaftConfig` and `HealthCheckConfig`."""
 
     masters: dict[NodeId, tuple[str, int]]
     raft: dict[str, Any]
     health: dict[str, float]
 
 
-class Measures(msgspec.Struct, frozen=True, tag="measures", array_like=True):
-    """The answer to `Measure`; `agentflow.monitoring` reads it."""
+class MetricsReport(msgspec.Struct, frozen=True, tag="measures", array_like=True):
+    """The answer to `MetricsRequest`; `agentflow.monitoring` reads it."""
 
     reading: bytes
 
 
-class Done(msgspec.Struct, frozen=True, tag="done", array_like=True):
+class Ack(msgspec.Struct, frozen=True, tag="done", array_like=True):
     """The answer to any other operation; `refused` says why nothing was done."""
 
     refused: str = ""
 
 
-Answer: TypeAlias = Sight | Introduction | Measures | Done
+Answer: TypeAlias = NodeReport | ClusterInfo | MetricsReport | Ack
 
 _encoder = msgspec.msgpack.Encoder()
 _operations: msgspec.msgpack.Decoder[Operation] = msgspec.msgpack.Decoder(Operation)

@@ -17,7 +17,6 @@ from agentflow._util.forks import Birthplace
 from agentflow._util.versions import versions_here
 from agentflow.check import History, Outcome, Verdict
 from agentflow.check.masters_tables import judge_tasks
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.handles import WorkerHandle
 from agentflow.cluster.work_here import WorkHere
 from agentflow.core.control.commands import ClientCommand
@@ -31,22 +30,20 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.pickling import can_travel, has_bytecode
-from agentflow.ids import NodeId, RunId
+from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import ClusterSnapshot, Machines
 from agentflow.remote.agent_bus import ProcessBus
-from agentflow.remote.fleet import ProcessFleet
 from agentflow.remote.followed_history import FollowedHistory
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
-from agentflow.remote.process_deployment import ProcessDeployment
+from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
 from agentflow.remote.process_host import ProcessHost
 from agentflow.remote.relayed_bus import RelayedBus
 from agentflow.remote.resources import is_out_of_files
+from agentflow.remote.shared_faults import SharedFaults
 from agentflow.remote.shared_runs import SharedRuns
-from agentflow.remote.shared_wires import SharedWires
-from agentflow.remote.size_limits import check_sizes
-from agentflow.remote.worker_versions import WorkerVersions
+from agentflow.remote.submission_checks import WorkerVersions, check_sizes
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
@@ -88,7 +85,7 @@ QUIET_SECS: Final = 1.0
 class ProcessCluster(SharedRuns):
     """What clusters have in common whose nodes are processes; each kind says where these are."""
 
-    _fleet: ProcessFleet
+    _nodes: RemoteNodes
     _bus: ProcessBus
 
     def _open(
@@ -149,8 +146,8 @@ class ProcessCluster(SharedRuns):
             self._mirrors = Mirrors(links, self._merged, master_config(raft, health), lambda: driver.now)
             self._history = FollowedHistory(self._mirrors.forget, self._mirrors.forget_all)
             self._deployment = self._deploy(host)
-            self._wires = SharedWires(wires, self._process, self._fleet, self._called_here)
-            for node in self._fleet.nodes:
+            self._wires = SharedFaults(wires, self._process, self._nodes, self._called_here)
+            for node in self._nodes.ids:
                 links.keep(node)
             self._deployment.add_client(CLIENT)
 
@@ -158,7 +155,7 @@ class ProcessCluster(SharedRuns):
         self._driver.call(self._background)
 
     def _deploy(self, host: ProcessHost) -> ProcessDeployment:
-        """Make the fleet, and what reads and changes the nodes."""
+        """Make the nodes, and what reads and changes the nodes."""
         raise NotImplementedError
 
     def _hear(self, sent: Record) -> None:
@@ -203,7 +200,7 @@ class ProcessCluster(SharedRuns):
 
     async def _refresh(self) -> None:
         """Bring the mirrors up to date, and the merged trace with them."""
-        there = tuple(node for node in self._fleet.nodes if self._fleet.state(node) in ("up", "starting"))
+        there = tuple(node for node in self._nodes.ids if self._nodes.state(node) in ("up", "starting"))
         self._history.review()
         if self._history.superseded:
             for run in list(self._runs.values()):
@@ -214,7 +211,7 @@ class ProcessCluster(SharedRuns):
         self._told_records = host.trace.next
         self._merged.add("", news)
         await self._mirrors.refresh(tuple(node for node in there if node in connected))
-        await self._wires.follow()
+        await self._wires.sync()
 
     def _background(self) -> None:
         """Look at the nodes now and then: what changes by itself is to be noticed."""
@@ -253,34 +250,38 @@ class ProcessCluster(SharedRuns):
 
     def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:
         """Whom each process refused since it began, this one included."""
-        found = {node: sight.refused for node, sight in self._fleet.sights().items()}
+        found = {node: report.refused for node, report in self._nodes.reports().items()}
         return {**found, self._process: self._links.refused.tallies()}
 
     def _measures(self) -> dict[NodeId, bytes | None]:
-        asking = self._fleet.measures()
+        asking = self._nodes.metrics()
         return asyncio.run_coroutine_threadsafe(asking, self._loops.loop).result()
 
     def _scene(self) -> ClusterSnapshot:
         scene = super(WorkHere, self)._scene()
-        sights = {
-            node: sight.worker
+        reports = {
+            node: report.worker
             for node in self._deployment.worker_specs
-            if (sight := self._mirrors.sight(node)) is not None
-            and sight.worker is not None
-            and self._fleet.state(node) != "down"
+            if (report := self._mirrors.report(node)) is not None
+            and report.worker is not None
+            and self._nodes.state(node) != "down"
         }
         return msgspec.structs.replace(
             scene,
-            asking={attempt: locks for sight in sights.values() for attempt, locks in sight.asking.items()},
-            overdue={attempt: said for sight in sights.values() for attempt, said in sight.overdue.items()},
-            troubles={node: sight.trouble for node, sight in sights.items() if sight.trouble},
-            queued={attempt for sight in sights.values() for attempt in sight.queued},
-            waits={attempt: run for sight in sights.values() for attempt, run in sight.waits.items()},
+            asking={
+                attempt: locks for report in reports.values() for attempt, locks in report.asking.items()
+            },
+            overdue={
+                attempt: said for report in reports.values() for attempt, said in report.overdue.items()
+            },
+            troubles={node: report.trouble for node, report in reports.items() if report.trouble},
+            queued={attempt for report in reports.values() for attempt in report.queued},
+            waits={attempt: run for report in reports.values() for attempt, run in report.waits.items()},
             expiring=self._expiring(),
             closed=f"{self._superseded()}." if self._history.superseded else scene.closed,
             objections=self._history.objections(
                 (tally for tallies in self.refusals().values() for tally in tallies),
-                lambda node: node not in self._fleet.nodes or self._fleet.state(node) != "up",
+                lambda node: node not in self._nodes.ids or self._nodes.state(node) != "up",
             ),
             machines=self._machines(),
             checked=(
@@ -295,26 +296,26 @@ class ProcessCluster(SharedRuns):
     def _machines(self) -> Machines:
         """Collect which nodes answer, and what those that do report about their machines."""
         connected = {peer.id for peer in self._links.peers()}
-        states = {node: self._fleet.state(node) for node in self._fleet.nodes}
+        states = {node: self._nodes.state(node) for node in self._nodes.ids}
         late = [node for node in states if node in connected and self._mirrors.is_late(node)]
-        sights = {
-            node: sight
-            for node, sight in self._fleet.sights().items()
+        reports = {
+            node: report
+            for node, report in self._nodes.reports().items()
             if node in connected and node not in late
         }
-        starved = [node for node, sight in sights.items() if sight.is_out_of_files]
+        starved = [node for node, report in reports.items() if report.is_out_of_files]
         return Machines(
             unanswered=[node for node in late if states[node] != "paused"],
             unreached=[node for node, state in states.items() if state == "up" and node not in connected],
             out_of_files=[*starved, "this program"] if is_out_of_files() else starved,
             free_bytes={
-                node: sight.free_bytes for node, sight in sights.items() if sight.free_bytes is not None
+                node: report.free_bytes for node, report in reports.items() if report.free_bytes is not None
             },
         )
 
     def _expiring(self) -> dict[NodeId, float]:
         """Return whose certificates expire soon, this client's own among them."""
-        known = {node: sight.expires for node, sight in self._fleet.sights().items()}
+        known = {node: report.expires for node, report in self._nodes.reports().items()}
         known[self._process.rpartition(".")[0]] = self._links.expires
         soon = time.time() + RENEW_SECS
         return {node: at for node, at in known.items() if at < soon}
@@ -325,12 +326,12 @@ class ProcessCluster(SharedRuns):
             return [said for said in found if f" of {run} (" in said]
 
         def is_run() -> bool:
-            sights = (self._mirrors.sight(node) for node in self._deployment.worker_specs)
+            reports = (self._mirrors.report(node) for node in self._deployment.worker_specs)
             return any(
                 order.run == run
-                for sight in sights
-                if sight is not None and sight.worker is not None
-                for order in sight.worker.running
+                for report in reports
+                if report is not None and report.worker is not None
+                for order in report.worker.running
             )
 
         self.wait(None, lambda: not self.read(is_run), 2.0)
@@ -360,7 +361,7 @@ class ProcessCluster(SharedRuns):
     def _rewire(self, change: Callable[[], None]) -> None:
         """Change the wires of every process."""
         super()._rewire(change)
-        asyncio.run_coroutine_threadsafe(self._wires.tell(), self._loops.loop).result()
+        asyncio.run_coroutine_threadsafe(self._wires.publish(), self._loops.loop).result()
 
     def _retire(self, node_id: NodeId) -> None:
         """Nothing of a worker runs here."""
@@ -373,7 +374,7 @@ class ProcessCluster(SharedRuns):
             workers = [
                 node
                 for node in self._deployment.worker_specs
-                if self._fleet.state(node) in ("up", "starting")
+                if self._nodes.state(node) in ("up", "starting")
             ]
             return self._links.versions().keys() >= set(workers)
 
@@ -384,7 +385,7 @@ class ProcessCluster(SharedRuns):
 
     def _may_bundle(self) -> bool:
         return all(
-            each.master.reads_asks for each in self._fleet.sights().values() if each.master is not None
+            each.master.reads_asks for each in self._nodes.reports().values() if each.master is not None
         )
 
     def _check_executor(self, executor: Any) -> None:
@@ -431,7 +432,7 @@ class ProcessCluster(SharedRuns):
         self._bus.end()
         self._loops.run(self._links.close())
         self._driver.close()
-        self._fleet.reap()
+        self._nodes.reap()
 
     def __reduce__(self) -> str:
         raise Unpicklable(

@@ -14,14 +14,14 @@ from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, Factory
 
-__all__ = ["Fleet", "ProcessHost"]
+__all__ = ["NodeSet", "ProcessHost"]
 
 
-class Fleet(Protocol):
+class NodeSet(Protocol):
     """The nodes that are processes."""
 
     @property
-    def nodes(self) -> tuple[NodeId, ...]:
+    def ids(self) -> tuple[NodeId, ...]:
         """Their ids."""
         ...
 
@@ -49,11 +49,11 @@ class Fleet(Protocol):
         """End the node's process at once."""
         ...
 
-    def stop(self, node_id: NodeId) -> None:
+    def pause(self, node_id: NodeId) -> None:
         """Have the node's process stand still."""
         ...
 
-    def go_on(self, node_id: NodeId) -> None:
+    def resume(self, node_id: NodeId) -> None:
         """Let the node's process go on."""
         ...
 
@@ -69,28 +69,28 @@ class Fleet(Protocol):
 class ProcessHost(Host):
     """The host of a client's process, with the cluster's other nodes in processes of their own."""
 
-    fleet: Fleet
+    processes: NodeSet
     """To be set before it is used."""
 
     def _is_process(self, node_id: NodeId) -> bool:
-        return node_id not in self.hosted and node_id in self.fleet.nodes
+        return node_id not in self.hosted and node_id in self.processes.nodes
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
         """The ids of all nodes, alive or not."""
-        return (*self.fleet.nodes, *super().nodes)
+        return (*self.processes.ids, *super().nodes)
 
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the node's machine or its mirror; None while it is down."""
-        return self.fleet.machine(node_id) if self._is_process(node_id) else super().machine(node_id)
+        return self.processes.machine(node_id) if self._is_process(node_id) else super().machine(node_id)
 
     def incarnation(self, node_id: NodeId) -> int:
         """Return how often the node was started."""
-        return self.fleet.life(node_id) if self._is_process(node_id) else super().incarnation(node_id)
+        return self.processes.life(node_id) if self._is_process(node_id) else super().incarnation(node_id)
 
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
-        return self.fleet.state(node_id) if self._is_process(node_id) else super().state(node_id)
+        return self.processes.state(node_id) if self._is_process(node_id) else super().state(node_id)
 
     def raised(self, node_id: NodeId) -> str:
         """Return the error with which a node of this process took itself down; a process's log has its own."""
@@ -102,7 +102,7 @@ class ProcessHost(Host):
 
     def disk(self, node_id: NodeId) -> Disk | None:
         """Return what the node persists on, where that can be read."""
-        return self.fleet.disk(node_id) if self._is_process(node_id) else super().disk(node_id)
+        return self.processes.disk(node_id) if self._is_process(node_id) else super().disk(node_id)
 
     def add(self, node_id: NodeId, factory: Factory, disk: Disk | None = None, start: bool = True) -> None:
         """Add a node to this process."""
@@ -114,7 +114,7 @@ class ProcessHost(Host):
         """End a node and forget it, unless another client has done so meanwhile."""
         if self._is_process(node_id):
             self._note(node_id, "remove")
-            self.fleet.remove(node_id)
+            self.processes.remove(node_id)
         elif node_id in self.hosted:
             super().remove(node_id)
 
@@ -122,7 +122,7 @@ class ProcessHost(Host):
         """Take a node down at once: what was not durable is lost."""
         if self._is_process(node_id):
             if self.state(node_id) != "down":
-                self.fleet.kill(node_id)
+                self.processes.kill(node_id)
                 self._note(node_id, "crash", reason)
         else:
             super().crash(node_id, reason)
@@ -132,7 +132,7 @@ class ProcessHost(Host):
         if self._is_process(node_id):
             self.crash(node_id, "restart")
             self._note(node_id, "restart")
-            self.fleet.start(node_id)
+            self.processes.start(node_id)
         else:
             super().restart(node_id)
 
@@ -140,7 +140,7 @@ class ProcessHost(Host):
         """Make a node stand still."""
         if self._is_process(node_id):
             if self.state(node_id) in ("up", "starting"):
-                self.fleet.stop(node_id)
+                self.processes.pause(node_id)
                 self._note(node_id, "pause")
         else:
             super().pause(node_id)
@@ -149,7 +149,7 @@ class ProcessHost(Host):
         """Let a paused node go on."""
         if self._is_process(node_id):
             if self.state(node_id) == "paused":
-                self.fleet.go_on(node_id)
+                self.processes.resume(node_id)
                 self._note(node_id, "resume")
         else:
             super().resume(node_id)
@@ -172,7 +172,7 @@ class ProcessHost(Host):
         """Ask a node something; see `Host.ask`."""
         if not self._is_process(node_id):
             return super().ask(node_id, request, callback, token)
-        self.fleet.ask(node_id, request, callback)
+        self.processes.ask(node_id, request, callback)
         return self.questions.token() if token is None else token
 
     def _note(self, node_id: NodeId, kind: str, reason: str = "") -> None:

@@ -10,12 +10,11 @@ import math
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.commands import KeyGet, RetryRun
 from agentflow.core.nodes.client import Watch
 from agentflow.errors import NoSuchTask, ObjectLost
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.base import is_intact
 from agentflow.observe.explaining.findings import plural
 from agentflow.remote.stored_runs import read_run

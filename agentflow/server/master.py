@@ -30,7 +30,7 @@ from agentflow.deploy.masters import master_config, nobody
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.histories import explained
-from agentflow.remote.operations import Change, Look, MasterSight, Sight
+from agentflow.remote.operations import ChangeMembership, MasterReport, NodeReport, StatusRequest
 from agentflow.remote.resources import free_bytes
 from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.admission import Admission
@@ -259,7 +259,7 @@ class MasterProcess(NodeProcess):
         self.host.replace_disk(self.id, self._disk)
         self.host.restart(self.id)
 
-    def change(self, operation: Change) -> None:
+    def change(self, operation: ChangeMembership) -> None:
         """Ask the master for it; what comes of it is seen in who the members are."""
         request = operation.change or operation.transfer
         if request is None:
@@ -279,13 +279,13 @@ class MasterProcess(NodeProcess):
             self.host.ask(self.id, Transfer(max(others, key=lambda each: progress[each].match)), nobody)
         return True
 
-    def look(self, asked: Look) -> Sight:
+    def look(self, asked: StatusRequest) -> NodeReport:
         """Tell what the master is, with what is new in its log."""
-        sight = super().look(asked)
+        report = super().look(asked)
         machine = self.machine
         self.review()  # before the answer, which may name a new member or be of another history
         if machine is None or not self.standings.own.members:
-            return sight
+            return report
         raft, lead = machine.raft, machine.lead
         log = raft.log
         follows = log.base <= asked.last <= log.last and log.term(asked.last) == asked.last_term
@@ -294,9 +294,9 @@ class MasterProcess(NodeProcess):
         if 0 <= asked.applied < log.base:
             image = save(machine.plane)
         return msgspec.structs.replace(
-            sight,
+            report,
             free_bytes=free_bytes(self._disk.path.parent) if isinstance(self._disk, SqliteDisk) else None,
-            master=MasterSight(
+            master=MasterReport(
                 raft=report_of(raft),
                 last=log.last,
                 entries=log.entries(first, max_bytes=BYTES_AT_ONCE) if first <= log.last else (),

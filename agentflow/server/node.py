@@ -26,18 +26,18 @@ from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics_samples import pack_reading
 from agentflow.remote.members import Members
 from agentflow.remote.operations import (
-    FIRST_EDITION,
-    Change,
-    Done,
-    End,
-    Introduce,
-    Introduction,
-    Look,
-    Measure,
-    Measures,
-    Meet,
-    Rewire,
-    Sight,
+    FIRST_FAULTS_VERSION,
+    Ack,
+    ChangeMembership,
+    ClusterInfo,
+    ClusterInfoRequest,
+    MetricsReport,
+    MetricsRequest,
+    NodeReport,
+    SetFaults,
+    SetMasters,
+    Shutdown,
+    StatusRequest,
     pack,
     unpack_operation,
 )
@@ -121,7 +121,7 @@ class NodeProcess:
         self._pages: WebServer | None = None
         self._loops = LoopThread.acquire()
         self.network = Network()
-        self._edition = FIRST_EDITION
+        self._edition = FIRST_FAULTS_VERSION
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
         self._packed = PackedTrace(self.host.trace)
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)
@@ -252,31 +252,31 @@ class NodeProcess:
             raise Refused(
                 f"{self.id} does not know this operation ({error}); use one release on all nodes"
             ) from None
-        if isinstance(operation, Look):
+        if isinstance(operation, StatusRequest):
             return pack(self.look(operation))
-        if isinstance(operation, Introduce):
+        if isinstance(operation, ClusterInfoRequest):
             return pack(self.introduce())
-        if isinstance(operation, Measure):
-            return pack(Measures(pack_reading(self.meter.read())))
+        if isinstance(operation, MetricsRequest):
+            return pack(MetricsReport(pack_reading(self.meter.read())))
         try:
             self._perform(peer, operation)
         except AgentflowError as error:
-            return pack(Done(str(error)))
-        return pack(Done())
+            return pack(Ack(str(error)))
+        return pack(Ack())
 
-    def _perform(self, peer: Peer, operation: Rewire | Meet | Change | End) -> None:
-        if isinstance(operation, Rewire):
+    def _perform(self, peer: Peer, operation: SetFaults | SetMasters | ChangeMembership | Shutdown) -> None:
+        if isinstance(operation, SetFaults):
             self._rewire(operation)
-        elif isinstance(operation, Meet):
+        elif isinstance(operation, SetMasters):
             self.places.update(operation.addresses)
             self.meet(operation.masters)
-        elif isinstance(operation, End):
+        elif isinstance(operation, Shutdown):
             _log.info("%s ends: %s asked for it", self.id, peer.id)
             self.end()
         else:
             self.change(operation)
 
-    def _rewire(self, operation: Rewire) -> None:
+    def _rewire(self, operation: SetFaults) -> None:
         if operation.edition is None or operation.edition > self._edition:
             self._edition = operation.edition or self._edition
             self.network.restore(network_from(operation.faults))
@@ -336,20 +336,20 @@ class NodeProcess:
         self.meter.catch_up()
         self._packed.pack()
 
-    def change(self, operation: Change) -> None:
+    def change(self, operation: ChangeMembership) -> None:
         """Change the membership, or hand leadership on."""
         raise Refused(f"{self.id} is not a master; ask the leader")
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> ClusterInfo:
         """Tell what a client needs to know that has nothing but this node's address."""
         raise Refused(f"{self.id} belongs to a home; open that on its machine, with af.Cluster(home=...)")
 
-    def look(self, asked: Look) -> Sight:
+    def look(self, asked: StatusRequest) -> NodeReport:
         """Tell what the node is, and what happened since the asker looked last."""
         self._pack_trace()
         news = self._packed.since(asked.seen)
         facts: dict[str, Any] = self.host.network.describe()
-        return Sight(
+        return NodeReport(
             now=self.driver.now,
             life=self._life,
             faults=facts,

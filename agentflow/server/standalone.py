@@ -25,10 +25,9 @@ from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.execution.locks import ClusterLocks
 from agentflow.ids import NodeId
 from agentflow.objects.remote_files import RemoteFiles
-from agentflow.remote.operations import Introduction
-from agentflow.remote.usual_settings import HEALTH, raft_config
-from agentflow.remote.value_places import checked_url, mark_place, open_place
-from agentflow.remote.values import ADDRESS, OBJECTS
+from agentflow.remote.defaults import HEALTH, raft_config
+from agentflow.remote.operations import ClusterInfo
+from agentflow.remote.values import ADDRESS, OBJECTS, checked_url, mark_place, open_place
 from agentflow.runtime.wait import wait_until
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
@@ -74,12 +73,12 @@ class _Master(MasterProcess):
     saves_members = True
     needs_all_founders = False
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> ClusterInfo:
         """Tell where the masters listen, and by which settings they go."""
         # Its own options may name masters that have left since.
         here = {self.id, *(peer.id for peer in self.links.peers()), *(self.members.names or self.masters)}
         there = {each: self.places[each] for each in self.masters if each in here and each in self.places}
-        return Introduction(there, _unusual(self.raft), dataclasses.asdict(HEALTH))
+        return ClusterInfo(there, _unusual(self.raft), dataclasses.asdict(HEALTH))
 
 
 class _Worker(WorkerProcess):

@@ -8,7 +8,7 @@ from typing import Final
 
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.master import Master
-from agentflow.remote.size_limits import MAKE_ROOM, TABLES_BYTES
+from agentflow.remote.submission_checks import MAKE_ROOM, TABLES_BYTES
 
 __all__ = ["TablesWatch"]
 

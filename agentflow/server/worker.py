@@ -18,7 +18,7 @@ from agentflow.locks.tally import LockTally
 from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
-from agentflow.remote.operations import Look, Sight, WorkerSight
+from agentflow.remote.operations import NodeReport, StatusRequest, WorkerReport
 from agentflow.server.node import NodeProcess
 from agentflow.server.work import worker_launcher
 from agentflow.transport.tcp import Peer, Role
@@ -123,15 +123,15 @@ class WorkerProcess(NodeProcess):
         super().close()
         self._launcher.close(GOODBYE_SECS)
 
-    def look(self, asked: Look) -> Sight:
+    def look(self, asked: StatusRequest) -> NodeReport:
         """Tell what the worker is, and what its tasks wait for."""
-        sight, machine, launcher = super().look(asked), self.machine, self._launcher
+        report, machine, launcher = super().look(asked), self.machine, self._launcher
         if machine is None or launcher is None:
-            return sight
+            return report
         activity = launcher.activity()
         return msgspec.structs.replace(
-            sight,
-            worker=WorkerSight(
+            report,
+            worker=WorkerReport(
                 running=tuple(
                     {each.batch or each.attempt: each for each in machine.running.values()}.values()
                 ),

@@ -21,7 +21,6 @@ from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.bus import Bus
 from agentflow.check import Property, Reproduction, State
 from agentflow.cluster.bad_moment import BadMoment
-from agentflow.cluster.base import CLIENT
 from agentflow.cluster.facade import Facade, KeyValueClient
 from agentflow.cluster.names_elsewhere import OF_SIMULATION
 from agentflow.cluster.run import Run
@@ -30,7 +29,7 @@ from agentflow.core.nodes.client import Command, Watch
 from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvalidConfig
 from agentflow.execution.call_runner import CallRunner
-from agentflow.ids import NodeId, RunId, TaskId
+from agentflow.ids import CLIENT, NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import Waitable

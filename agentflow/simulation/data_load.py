@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.check.verdict import Verdict, violated
-from agentflow.cluster.base import CLIENT
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.nodes.client import Watch
@@ -24,7 +23,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import ObjectLost
 from agentflow.execution.compile import compile_flow
-from agentflow.ids import AttemptId
+from agentflow.ids import CLIENT, AttemptId
 from agentflow.simulation.world import World
 
 __all__ = ["DataLoad"]

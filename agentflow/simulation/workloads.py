@@ -12,14 +12,13 @@ import random
 from typing import Any
 
 from agentflow._util.numeric import whole
-from agentflow.cluster.base import CLIENT
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
 from agentflow.core.raft import ConfigChange, ConfState, Transfer, Transition
 from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig
 from agentflow.execution.compile import compile_flow
-from agentflow.ids import NodeId
+from agentflow.ids import CLIENT, NodeId
 from agentflow.simulation.world import Workload, World
 
 __all__ = ["KeyValueLoad", "LastWords", "MembershipLoad", "WorkflowLoad", "Workload"]

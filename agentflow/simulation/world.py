@@ -16,12 +16,11 @@ import msgspec
 
 from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.call import Call
-from agentflow.cluster.base import CLIENT
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Refused
 from agentflow.execution.call_runner import CallRunner
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import CLIENT, AttemptId, NodeId
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.injector import Injector, faulty
 from agentflow.runtime.nemesis import Fault, Nemesis

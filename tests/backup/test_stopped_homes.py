@@ -23,8 +23,7 @@ from agentflow.core.raft import Entry, HardState, Write
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import FORMAT, Home, HomeSettings
-from agentflow.remote.value_places import open_place
-from agentflow.remote.values import home_values
+from agentflow.remote.values import home_values, open_place
 from agentflow.storage.sqlite import SqliteDisk
 
 MASTERS = ("master-1", "master-2", "master-3")

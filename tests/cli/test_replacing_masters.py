@@ -88,7 +88,7 @@ def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(m
     ask, delay_secs = Mirrors._ask, 1.0
 
     async def ask_slowly(self, node, *args):
-        if node == "m2" and self.sight(node) is None:
+        if node == "m2" and self.report(node) is None:
             await asyncio.sleep(delay_secs)
         await ask(self, node, *args)
 

@@ -199,10 +199,10 @@ def test_a_master_is_admitted_and_leaves_again(machines, fourth):
         assert set(cluster.masters) == {*MASTERS}
         assert cluster.add_master(timeout=SOON).id == "m4"
         assert set(cluster.masters) == {*MASTERS, "m4"}
-        assert cluster._fleet.masters["m4"][0] == "127.2"
+        assert cluster._nodes.masters["m4"][0] == "127.2"
         assert cluster.diagnose().startswith("The certificate of m4 expires on 20")
         with machines.connect() as other:
-            assert other._fleet.masters["m4"][0] == "127.0.0.2"
+            assert other._nodes.masters["m4"][0] == "127.0.0.2"
         cluster.partition({"m4"}, set(MASTERS))
         assert cluster.client("c").set("cut", 1) is None
         cluster.heal()

@@ -26,7 +26,7 @@ from agentflow.execution.compile import compile_flow
 from agentflow.executors.base import CallOutcome
 from agentflow.objects import FileStore, url_files
 from agentflow.objects.remote_files import RemoteFiles
-from agentflow.remote.announced_values import AnnouncedValues
+from agentflow.remote.values import AnnouncedValues
 
 KEY = ("value", 7)
 PATIENCE = 60

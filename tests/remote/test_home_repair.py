@@ -7,9 +7,9 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.remote.founding import founding_settings
 from agentflow.remote.home import Home
 from agentflow.remote.home_repair import certify, repair_settings
+from agentflow.remote.home_settings import new_settings
 from agentflow.transport.certificate_checks import holder_of
 from agentflow.transport.certificate_folder import CertificateFolder
 from agentflow.transport.certificates import Role
@@ -29,9 +29,9 @@ DAMAGE = {
 }
 
 
-def new_settings():
+def usual_settings():
     nothing = dict.fromkeys(("config", "health", "linger_secs", "max_result_bytes", "locks"))
-    return founding_settings(
+    return new_settings(
         masters=1, workers=1, max_tasks=2, seed=0, executor="threads", lock_ttl_secs=10, **nothing
     )
 
@@ -40,7 +40,7 @@ def new_settings():
 def home(tmp_path):
     """A home that does not run."""
     home = Home(tmp_path)
-    home.found(new_settings)
+    home.found(usual_settings)
     home.disk_of("master-1").touch()
     return home
 
@@ -50,7 +50,7 @@ def home(tmp_path):
 def test_either_file_of_the_settings_is_restored_from_the_other(home, name, damage):
     whole = (home.folder / name).read_bytes()
     DAMAGE[damage](home.folder / name)
-    repair_settings(home, new_settings())
+    repair_settings(home, usual_settings())
     assert (home.folder / name).read_bytes() == whole
 
 
@@ -58,7 +58,7 @@ def test_settings_with_which_no_node_could_start_are_replaced_and_kept_aside(hom
     path, before = home.folder / "cluster.json", home.settings()
     edited = path.read_text().replace("offline_after_secs", "offline_after")
     path.write_text(edited)
-    repair_settings(home, new_settings())
+    repair_settings(home, usual_settings())
     assert home.settings() == before
     assert (home.folder / "cluster.json.damaged").read_text() == edited
 
@@ -66,7 +66,7 @@ def test_settings_with_which_no_node_could_start_are_replaced_and_kept_aside(hom
 def test_settings_of_a_newer_format_are_not_taken_for_damage(home):
     (home.folder / "cluster.json").write_text('{"format": 99}')
     with pytest.raises(af.InvalidConfig, match="has format 99"):
-        repair_settings(home, new_settings())
+        repair_settings(home, usual_settings())
     assert (home.folder / "cluster.json").read_text() == '{"format": 99}'
 
 

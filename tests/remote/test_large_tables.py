@@ -4,7 +4,7 @@ import psutil
 import pytest
 
 import agentflow as af
-from agentflow.remote import size_limits
+from agentflow.remote import submission_checks
 from agentflow.transport.tcp import Limits
 
 SOON = 100.0
@@ -63,7 +63,7 @@ def test_what_is_too_large_is_refused_before_anything_is_sent(at_home, monkeypat
     with pytest.raises(af.InvalidConfig, match=r"the value takes 60,000,0\d\d bytes.*keep it in a file"):
         client.set_many({"small": 1, "large": VALUE * 60})
     assert client.get("small") is None
-    monkeypatch.setattr(size_limits, "COMMAND_BYTES", 10_000)
+    monkeypatch.setattr(submission_checks, "COMMAND_BYTES", 10_000)
     with pytest.raises(af.InvalidConfig, match=r"the workflow takes .* submit it in parts"):
         at_home.map(abs, range(5000))
     assert at_home.map(abs, range(5000), chunksize=500).result(timeout=SOON) == list(range(5000))
@@ -72,7 +72,7 @@ def test_what_is_too_large_is_refused_before_anything_is_sent(at_home, monkeypat
 def test_full_tables_take_only_what_makes_room(at_home, monkeypatch):
     client, run = at_home.client("me"), at_home.submit(int).wait(SOON)
     client.set("old", 1)
-    monkeypatch.setattr(size_limits, "TABLES_BYTES", -1)
+    monkeypatch.setattr(submission_checks, "TABLES_BYTES", -1)
     for add in (lambda: client.set("new", 1), lambda: client.cas("old", 1, 2), lambda: at_home.submit(int)):
         with pytest.raises(af.QueueFull, match=r"was not sent: the masters' tables have .*run\.release\(\)"):
             add()

@@ -7,7 +7,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
 from agentflow.remote import mirrors
 from agentflow.remote.merged_trace import MergedTrace
-from agentflow.remote.operations import Sight, pack
+from agentflow.remote.operations import NodeReport, pack
 from agentflow.remote.record_codec import pack_records
 
 
@@ -22,7 +22,7 @@ class SlowNode:
         self.asked += 1
         async with asyncio.timeout(timeout_s):
             await self.may_answer.wait()
-        return pack(Sight(1.0, 1, {}, pack_records([]), 0, 10))
+        return pack(NodeReport(1.0, 1, {}, pack_records([]), 0, 10))
 
 
 def test_a_node_that_takes_long_to_answer_is_asked_once_and_heard(monkeypatch):
@@ -34,11 +34,11 @@ def test_a_node_that_takes_long_to_answer_is_asked_once_and_heard(monkeypatch):
         seen = mirrors.Mirrors(node, MergedTrace(100, str), config)
         for _ in range(20):
             await seen.refresh(("m1",))
-            assert seen.sight("m1") is None
+            assert seen.report("m1") is None
         assert node.asked == 1
         node.may_answer.set()
         async with asyncio.timeout(20):
-            while seen.sight("m1") is None:
+            while seen.report("m1") is None:
                 await asyncio.sleep(0.001)
         await seen.refresh(("m1",))
         assert node.asked == 2

@@ -36,7 +36,7 @@ def until(cluster, done):
 
 def faults_of(cluster, node):
     """What the node's own process says of its wires."""
-    return cluster.read(lambda: getattr(cluster._mirrors.sight(node), "faults", None))
+    return cluster.read(lambda: getattr(cluster._mirrors.report(node), "faults", None))
 
 
 def test_a_client_sees_the_cut_of_another_and_adds_to_it(one, other):
@@ -117,7 +117,7 @@ def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kin
 def test_threads_of_a_worker_that_is_down_are_not_reported(one, other):
     run = one.submit(time.sleep, 3600)
     until(one, lambda: run.frames.attempts().worker.tolist() == ["worker-1"])
-    until(one, lambda: one.read(lambda: one._mirrors.sight("worker-1").worker.running))
+    until(one, lambda: one.read(lambda: one._mirrors.report("worker-1").worker.running))
     run.cancel()
     until(other, lambda: "leaked" in other.diagnose().causes)
     one.kill("worker-1")

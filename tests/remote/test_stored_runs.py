@@ -9,9 +9,9 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.cluster.base import CLIENT
 from agentflow.core.nodes.client import Watch
 from agentflow.execution.shared_values import shared_values
+from agentflow.ids import CLIENT
 from agentflow.remote.stored_runs import read_run
 
 SOON = 60

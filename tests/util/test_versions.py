@@ -12,7 +12,7 @@ import agentflow as af
 from agentflow._util import versions
 from agentflow.executors import pickling
 from agentflow.objects.value_files import unpickle
-from agentflow.remote.worker_versions import WorkerVersions
+from agentflow.remote.submission_checks import WorkerVersions
 
 OURS = {"Python": "3.12", "numpy": "2.1.0"}
 

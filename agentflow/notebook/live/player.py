@@ -12,8 +12,8 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 
-from agentflow.cluster.base import CLIENT
 from agentflow.core.record import Record
+from agentflow.ids import CLIENT
 from agentflow.notebook.live import player_actions
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row
 from agentflow.notebook.live.diagram import Diagram, usual_secs

@@ -5,6 +5,7 @@ Law: a process is `down` once nobody holds its lock, whoever ended it, and `up` 
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import re
 import subprocess
@@ -20,22 +21,28 @@ import msgspec
 
 from agentflow._util.janitor import start_detached
 from agentflow.core.machine import Machine
+from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.messages import Stored, Write
 from agentflow.core.raft.quorum import majority
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.remote.fleet import ProcessFleet
 from agentflow.remote.home import Home, HomeSettings
 from agentflow.remote.home_repair import certify
+from agentflow.remote.home_settings import settings_of, spec_of
+from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.node_lock import Signal
+from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
+from agentflow.remote.process_host import ProcessHost
 from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.ports import Disk
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Links
 
-__all__ = ["HomeFleet"]
+__all__ = ["HomeDeployment", "HomeNodes"]
 
 BEGIN_SECS: Final = 1.0
 """How long a process may take from its beginning to its lock."""
@@ -49,7 +56,7 @@ _ERROR: Final = re.compile(r"(?:^(?:\w+\.)*|has ended: \S+ failed: )([A-Z]\w+: .
 """The last line of a traceback, or the line with which a node reports that it failed."""
 
 
-class HomeFleet(ProcessFleet):
+class HomeNodes(RemoteNodes):
     """The nodes of a home.
 
     Parameters
@@ -77,7 +84,7 @@ class HomeFleet(ProcessFleet):
         """Whether the folder was deleted or moved. What is at its place since is another cluster's, and is left alone."""
 
     @property
-    def nodes(self) -> tuple[NodeId, ...]:
+    def ids(self) -> tuple[NodeId, ...]:
         """Their ids, the masters first."""
         return (*self.settings.masters, *self.settings.workers)
 
@@ -95,16 +102,16 @@ class HomeFleet(ProcessFleet):
             self._take(settings)
         else:
             self.is_gone = True
-            for node_id in self.nodes:
+            for node_id in self.ids:
                 self._links.leave(node_id)
 
     def _take(self, settings: HomeSettings) -> None:
-        before = set(self.nodes)
+        before = set(self.ids)
         self.settings = settings
-        for gone in before - set(self.nodes):
+        for gone in before - set(self.ids):
             self._links.leave(gone)
             self._mirrors.forget(gone)
-        for new in self.nodes:
+        for new in self.ids:
             if new not in before:
                 self._links.keep(new)
 
@@ -116,10 +123,10 @@ class HomeFleet(ProcessFleet):
             return "down"
         if not self._is_alive(node_id):
             is_starting = any(each.poll() is None for each in self._launchers)
-            return "starting" if is_starting and self._mirrors.sight(node_id) is None else "down"
+            return "starting" if is_starting and self._mirrors.report(node_id) is None else "down"
         if self.home.is_stopped(node_id):
             return "paused"
-        return "up" if self._mirrors.sight(node_id) is not None else "starting"
+        return "up" if self._mirrors.report(node_id) is not None else "starting"
 
     def _is_alive(self, node_id: NodeId) -> bool:
         """Ask the node's lock file; go by the connection while this process cannot open a file."""
@@ -191,14 +198,14 @@ class HomeFleet(ProcessFleet):
         up = [each for each in masters if self.home.is_alive(each) and not self.home.is_stopped(each)]
         return len(up) >= majority(masters)
 
-    def bring_up(self) -> bool:
+    def ensure_majority(self) -> bool:
         """Start the cluster, or what it lacks if fewer masters are up than can elect a leader; return whether it did."""
         if self.has_majority:
             return False
-        self.start(*(each for each in self.nodes if not self.home.is_alive(each)))
-        for node_id in self.nodes:
+        self.start(*(each for each in self.ids if not self.home.is_alive(each)))
+        for node_id in self.ids:
             if self.home.is_stopped(node_id):
-                self.go_on(node_id)
+                self.resume(node_id)
         return True
 
     def _certify(self, node_id: NodeId) -> None:
@@ -212,12 +219,12 @@ class HomeFleet(ProcessFleet):
         self.home.await_end(node_id, END_SECS)
         self._mirrors.forget(node_id)
 
-    def stop(self, node_id: NodeId) -> None:
+    def pause(self, node_id: NodeId) -> None:
         """Have a process stand still."""
         self.home.mark_stopped(node_id, True)
         self.home.signal(node_id, Signal.PAUSE)
 
-    def go_on(self, node_id: NodeId) -> None:
+    def resume(self, node_id: NodeId) -> None:
         """Let a process go on."""
         self.home.signal(node_id, Signal.RESUME)
         self.home.mark_stopped(node_id, False)
@@ -237,10 +244,10 @@ class HomeFleet(ProcessFleet):
 
     # --- the end --------------------------------------------------------------------------------------------
 
-    async def end_all(self) -> None:
+    async def shut_down_all(self) -> None:
         """Tell every process to end that can be told; `await_end` sees to those that are still starting."""
-        self._told_to_end = {each for each in self.nodes if self._mirrors.sight(each) is not None}
-        await super().end_all()
+        self._told_to_end = {each for each in self.ids if self._mirrors.report(each) is not None}
+        await super().shut_down_all()
 
     def reap(self) -> None:
         """Wait for the programs that started processes."""
@@ -252,7 +259,7 @@ class HomeFleet(ProcessFleet):
         self.reap()
         limit = time.monotonic() + BEGIN_SECS
         for node_id in self._begun:
-            while self._mirrors.sight(node_id) is None and not self.home.is_alive(node_id):
+            while self._mirrors.report(node_id) is None and not self.home.is_alive(node_id):
                 if time.monotonic() > limit:
                     return
                 time.sleep(0.002)
@@ -261,10 +268,10 @@ class HomeFleet(ProcessFleet):
         """Wait until every process has ended; kill and name those that do not in time."""
         self._await_begun()
         limit, killed = time.monotonic() + END_SECS, []
-        for node_id in self.nodes:
+        for node_id in self.ids:
             if node_id not in self._told_to_end:
                 self.home.signal(node_id, Signal.END)  # it began just now, and has heard nothing yet
-        for node_id in self.nodes:
+        for node_id in self.ids:
             left = 0.0 if self.home.is_stopped(node_id) else max(0.0, limit - time.monotonic())
             if not self.home.await_end(node_id, left):
                 self.kill(node_id)
@@ -289,3 +296,88 @@ class RestingDisk:
         """Make one write durable, or raise."""
         with closing(self._open()) as disk:
             disk.save(write)
+
+
+class HomeDeployment(ProcessDeployment):
+    """Masters and workers that are processes of a home.
+
+    Parameters
+    ----------
+    host, merged
+        As of `ProcessDeployment`.
+    nodes : HomeNodes
+        The processes.
+    """
+
+    _nodes: HomeNodes
+
+    def __init__(self, host: ProcessHost, nodes: HomeNodes, merged: MergedTrace) -> None:
+        settings = nodes.settings
+        super().__init__(
+            host,
+            nodes,
+            merged,
+            raft=RaftConfig(**settings.raft),
+            health=HealthCheckConfig(**settings.health),
+            seed=settings.seed,
+        )
+        self._adopt(settings)
+
+    def follow(self) -> None:
+        """Know the nodes that the home names now: other clients add and remove some too."""
+        self._nodes.follow()
+        if self._nodes.settings != self._adopted:
+            self._adopt(self._nodes.settings)
+
+    def _adopt(self, settings: HomeSettings) -> None:
+        self._adopted = settings
+        self.health = HealthCheckConfig(**settings.health)
+        self._know_here(settings.masters)
+        self.worker_specs = {each: spec_of(worker) for each, worker in settings.workers.items()}
+
+    # --- masters --------------------------------------------------------------------------------------------
+
+    def start_master(self) -> NodeId:
+        """Start a master that is not a member yet, unless a client that has gone left one; give its id."""
+        if left := self.outsiders():
+            return left[0]
+        made: list[NodeId] = []
+
+        def add(settings: HomeSettings) -> HomeSettings:
+            count = settings.made[0] + 1
+            made[:] = [f"master-{count}"]
+            return msgspec.structs.replace(
+                settings, masters=(*settings.masters, made[0]), made=(count, settings.made[1])
+            )
+
+        self._nodes.change(add)
+        self._know(self._nodes.settings.masters)
+        self._nodes.start(made[0])
+        return made[0]
+
+    def stop_master(self, node_id: NodeId) -> None:
+        """End the process of a master that has left the members."""
+        self.host.remove(node_id)
+        self._know(self._nodes.settings.masters)
+
+    # --- workers --------------------------------------------------------------------------------------------
+
+    def add_worker(self, spec: WorkerSpec) -> NodeId:
+        """Start a worker; give its id."""
+        made: list[NodeId] = []
+
+        def add(settings: HomeSettings) -> HomeSettings:
+            count = settings.made[1] + 1
+            while f"worker-{count}" in self.host.nodes:
+                count += 1  # a client has that name
+            made[:] = [f"worker-{count}"]
+            return msgspec.structs.replace(
+                settings,
+                workers={**settings.workers, made[0]: settings_of(spec)},
+                made=(settings.made[0], count),
+            )
+
+        self._nodes.change(add)
+        self.worker_specs[made[0]] = dataclasses.replace(spec)
+        self._nodes.start(made[0])
+        return made[0]

@@ -18,19 +18,18 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, Refused
 from agentflow.ids import NodeId, in_order
-from agentflow.remote.fleet import ProcessFleet
 from agentflow.remote.members import Members
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
-from agentflow.remote.operations import End, Meet
-from agentflow.remote.process_deployment import ProcessDeployment
+from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
+from agentflow.remote.operations import SetMasters, Shutdown
 from agentflow.remote.process_host import ProcessHost
 from agentflow.remote.values import ADDRESS
 from agentflow.runtime.ports import Disk
 from agentflow.transport.tcp import Address, Links, Roster
 from agentflow.transport.tcp.addresses import read_address
 
-__all__ = ["ConnectedDeployment", "ConnectedFleet", "until"]
+__all__ = ["ConnectedDeployment", "ConnectedNodes", "until"]
 
 REACH_SECS: Final = 2.0
 """How long a node that was heard of just now may take to be connected."""
@@ -39,7 +38,7 @@ END_SECS: Final = 5.0
 """How long nodes that were told to end are waited for."""
 
 
-class ConnectedFleet(ProcessFleet):
+class ConnectedNodes(RemoteNodes):
     """Masters and workers on other machines.
 
     Parameters
@@ -69,7 +68,7 @@ class ConnectedFleet(ProcessFleet):
         self._members = Members()
 
     @property
-    def nodes(self) -> tuple[NodeId, ...]:
+    def ids(self) -> tuple[NodeId, ...]:
         """Their ids, the masters first."""
         return (*self.masters, *self.workers)
 
@@ -121,7 +120,7 @@ class ConnectedFleet(ProcessFleet):
             return "up" if self.workers[node_id].alive else "down"
         if not self.is_connected(node_id):
             return "down"
-        return "up" if self._mirrors.sight(node_id) is not None else "starting"
+        return "up" if self._mirrors.report(node_id) is not None else "starting"
 
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the mirror of a master that answers; workers have none."""
@@ -147,11 +146,11 @@ class ConnectedFleet(ProcessFleet):
         """Refuse: no process of another machine gets signals."""
         self._refuse(node_id, "killed", "end its process there")
 
-    def stop(self, node_id: NodeId) -> NoReturn:
+    def pause(self, node_id: NodeId) -> NoReturn:
         """Refuse, as `kill` does."""
         self._refuse(node_id, "paused", "stop its process there with `kill -STOP`")
 
-    def go_on(self, node_id: NodeId) -> NoReturn:
+    def resume(self, node_id: NodeId) -> NoReturn:
         """Refuse, as `kill` does."""
         self._refuse(node_id, "resumed", "let its process go on there with `kill -CONT`")
 
@@ -177,7 +176,7 @@ class ConnectedFleet(ProcessFleet):
         await until(lambda: all(map(self.is_connected, called)), REACH_SECS)
         unreached = [each for each in nodes if not self.is_connected(each)]
         # Also a master that was connected just now, and is not "up" because it has not reported its state yet.
-        await self._tell_each(End(), [each for each in nodes if each not in unreached])
+        await self._tell_each(Shutdown(), [each for each in nodes if each not in unreached])
         await until(lambda: not any(map(self.is_connected, nodes)), END_SECS)
         return [each for each in nodes if each in unreached or self.is_connected(each)]
 
@@ -204,40 +203,40 @@ class ConnectedDeployment(ProcessDeployment):
     ----------
     host, merged, raft, health
         As of `ProcessDeployment`.
-    fleet : ConnectedFleet
+    nodes : ConnectedNodes
         The nodes.
     """
 
     starts_nodes = False
-    _fleet: ConnectedFleet
+    _nodes: ConnectedNodes
 
     def __init__(
         self,
         host: ProcessHost,
-        fleet: ConnectedFleet,
+        nodes: ConnectedNodes,
         merged: MergedTrace,
         *,
         raft: RaftConfig,
         health: HealthCheckConfig,
     ) -> None:
-        super().__init__(host, fleet, merged, raft=raft, health=health)
-        self.master_ids = tuple(fleet.masters)
+        super().__init__(host, nodes, merged, raft=raft, health=health)
+        self.master_ids = tuple(nodes.masters)
 
     def follow(self) -> None:
         """Know the workers that the masters know."""
         known = self.plane().workers.values()
         workers = {each.id: each for each in known if each.alive or each.reason != "removed"}
-        before = self._fleet.workers
+        before = self._nodes.workers
         if before.keys() != workers.keys() or any(before[each] is not workers[each] for each in workers):
             self.worker_specs = {each: _spec_of(workers[each]) for each in sorted(workers, key=in_order)}
-        self._fleet.follow(workers)
+        self._nodes.follow(workers)
 
     # --- masters --------------------------------------------------------------------------------------------
 
     def follow_masters(self, roster: Roster) -> None:
         """Know the masters that a master names."""
-        self._fleet.follow_masters(roster, self.changes.leaving)
-        self._know_here(tuple(self._fleet.masters))
+        self._nodes.follow_masters(roster, self.changes.leaving)
+        self._know_here(tuple(self._nodes.masters))
 
     def start_master(self) -> NodeId:
         """Name a master that waits to be admitted: it was started on its machine."""
@@ -247,7 +246,7 @@ class ConnectedDeployment(ProcessDeployment):
                 "no master waits to be admitted; start one on its machine with `agentflow master NAME --join ...`, and name "
                 "its address too in af.connect"
             )
-        self._fleet.tell_all(Meet(self.master_ids, self._fleet.among_nodes))
+        self._nodes.tell_all(SetMasters(self.master_ids, self._nodes.among_nodes))
         return waiting[0]
 
     def stop_master(self, node_id: NodeId) -> None:

@@ -10,7 +10,7 @@ from agentflow.core.nodes.standing import Standing
 from agentflow.errors import InvalidConfig
 from agentflow.objects import url_files
 from agentflow.objects.base import StoreUnavailable
-from agentflow.remote.value_places import checked_url, open_place
+from agentflow.remote.values import checked_url, open_place
 
 IDENTITY = ClusterIdentity("5f0c", folder="5f0c")
 

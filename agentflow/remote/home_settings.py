@@ -20,14 +20,13 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.deploy.masters import master_names
-from agentflow.deploy.worker_spec import MAX_TASKS, Default
+from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.execution.locks import ClusterLocks
-from agentflow.remote.home import FORMAT, HomeSettings, new_cluster_id
-from agentflow.remote.home_deployment import settings_of
-from agentflow.remote.usual_settings import HEALTH, raft_config
+from agentflow.remote.defaults import HEALTH, raft_config
+from agentflow.remote.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
 
-__all__ = ["changed_settings", "founding_settings"]
+__all__ = ["changed_settings", "new_settings", "settings_of", "spec_of"]
 
 LINGER_SECS: Final = 86_400.0
 """How long a cluster stays without a client and a run, unless something else is set."""
@@ -43,7 +42,7 @@ FIXED: Final = {
 """The arguments that cannot be changed for an existing home, each with the alternative or the reason."""
 
 
-def founding_settings(
+def new_settings(
     *,
     masters: int,
     workers: Any,
@@ -159,3 +158,21 @@ def _arguments_of(settings: HomeSettings) -> dict[str, Any]:
         "config": raft,
         **{name: getattr(settings, name) for name in kept},
     }
+
+
+def spec_of(settings: WorkerSettings) -> WorkerSpec:
+    """Give the specification of a worker that a home describes."""
+    return WorkerSpec(**{name: getattr(settings, name) for name in settings.__struct_fields__})
+
+
+def settings_of(spec: WorkerSpec) -> WorkerSettings:
+    """Describe a worker for a home."""
+    return WorkerSettings(
+        spec.group,
+        spec.max_tasks,
+        float(spec.cpu_cores),
+        spec.gpu_count,
+        {name: float(amount) for name, amount in spec.resources.items()},
+        dict(spec.attributes),
+        spec.executor or "threads",
+    )

@@ -10,8 +10,8 @@ import pytest
 
 import agentflow as af
 from agentflow.remote import node_lock
-from agentflow.remote.founding import changed_settings, founding_settings
 from agentflow.remote.home import Home
+from agentflow.remote.home_settings import changed_settings, new_settings
 
 USUAL = {
     "masters": 3,
@@ -75,7 +75,7 @@ def test_a_home_is_a_folder(home):
     ],
 )
 def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, value):
-    Home(tmp_path).found(lambda: founding_settings(**USUAL))
+    Home(tmp_path).found(lambda: new_settings(**USUAL))
     with pytest.raises(af.InvalidConfig, match=f"made with {field}=.* Leave {field}= out to open it"):
         af.Cluster(home=tmp_path, **{field: value})
 
@@ -92,7 +92,7 @@ def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, va
     ],
 )
 def test_a_changed_home_has_the_settings_of_one_that_was_made_so(tmp_path, field, value):
-    there, wanted = founding_settings(**USUAL), founding_settings(**{**USUAL, field: value})
+    there, wanted = new_settings(**USUAL), new_settings(**{**USUAL, field: value})
     changed, fields = changed_settings(tmp_path, there, wanted, {field: value})
     assert fields == (field,)
     assert changed == msgspec.structs.replace(wanted, cluster=there.cluster, began=there.began)
@@ -123,10 +123,10 @@ def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
         "executor": "processes",
         "lock_ttl_secs": datetime.timedelta(seconds=5),
     }
-    there, _ = Home(tmp_path).found(lambda: founding_settings(**made))
-    assert changed_settings(tmp_path, there, founding_settings(**made), made) == (there, ())
+    there, _ = Home(tmp_path).found(lambda: new_settings(**made))
+    assert changed_settings(tmp_path, there, new_settings(**made), made) == (there, ())
     with pytest.raises(af.InvalidConfig, match=r"workers=.*gpu"):
-        changed_settings(tmp_path, there, founding_settings(**USUAL), USUAL)
+        changed_settings(tmp_path, there, new_settings(**USUAL), USUAL)
 
 
 def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_was_made_with(tmp_path):
@@ -134,16 +134,16 @@ def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_
     made = {**USUAL, "config": config}
 
     def of_an_older_release():
-        settings = founding_settings(**made)
+        settings = new_settings(**made)
         return msgspec.structs.replace(
             settings, raft={name: value for name, value in settings.raft.items() if name != "thrifty"}
         )
 
     home = Home(tmp_path)
     home.found(of_an_older_release)
-    assert changed_settings(tmp_path, home.settings(), founding_settings(**made), {"config": config})[1] == ()
+    assert changed_settings(tmp_path, home.settings(), new_settings(**made), {"config": config})[1] == ()
 
 
 def test_masters_draw_time_outs_of_which_two_fit_into_twice_the_greatest(tmp_path):
-    raft = af.RaftConfig(**founding_settings(**USUAL).raft)
+    raft = af.RaftConfig(**new_settings(**USUAL).raft)
     assert 2 * raft.election_spread[1] * raft.election_timeout <= 2 * raft.election_timeout - 0.2
