@@ -73,7 +73,7 @@ class ProcessHost(Host):
     """To be set before it is used."""
 
     def _is_process(self, node_id: NodeId) -> bool:
-        return node_id not in self.hosted and node_id in self.processes.nodes
+        return node_id not in self.hosted and node_id in self.processes.ids
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
