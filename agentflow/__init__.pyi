@@ -4,7 +4,7 @@ from .agents import AgentStats as AgentStats
 from .agents import DeadLetter as DeadLetter
 from .agents import MessageType as MessageType
 from .check.linearizable import check_linearizable as check_linearizable
-from .check.linearizable_nodes import linearizable as linearizable
+from .check.linearizable import linearizable as linearizable
 from .check.properties import always as always
 from .check.properties import eventually as eventually
 from .check.properties import never as never

@@ -1,60 +1,68 @@
-"""Judges: pure functions that read what happened and return a `Verdict`.
+"""Correctness checkers: pure functions that read what happened and return a `Verdict`.
 
-A run leaves a trace (`core.record`), and clients leave a history. A judge reads them and says `ok`, `violated` with the
-first bad thing and its evidence, or `unknown`. No judge reads a clock, draws a random number or opens anything.
+A run leaves a trace (`core.record`), and clients leave a history of operations. A checker reads one of
+them and returns
+`ok`, `violated` with the first violation and its evidence, or `unknown`. Checkers never read a clock,
+draw a random number
+or do I/O. In the API a checker is called a *judge*, and the property that it checks a *promise*.
 
-- `judge_raft`: Raft's safety, acknowledged commands, fresh reads, and liveness after faults. `raft_panel` does the same
-  while the run goes on.
-- `check_linearizable`: one order that explains what clients saw, for registers, keys and your own models.
-- `judge_once`: a command that was sent twice took effect once. `judge_tables` says so of all masters, with whether their
-  tables agree and whether workers did what is called done there.
-- `judge_running`, `judge_addresses`, `judge_links`: nodes that a user wrote raise nothing, and send only to nodes that
-  exist and that are their neighbours.
-- `always`, `never`, `eventually`, `linearizable`: properties of one's own. `Asking` asks them about one `State` of the nodes after
-  another.
-- `judge_decisions`: what nodes gave to `ctx.decide` agrees, and was proposed.
-- `judge_scheduling`, `judge_messaging`: tasks end once, agents get their messages in order.
-- `ddmin`: fewer faults that still fail.
+- `judge_raft`: Raft's safety properties, durability of acknowledged commands, fresh reads, and liveness
+  after faults.
+  `raft_panel` checks the same incrementally, during a run.
+- `check_linearizable`: whether a history is linearizable, for registers, key-value stores and custom models.
+- `judge_once`: a retried command took effect once. `judge_tables` adds that the masters' states agree,
+  and that workers
+  ran the tasks that are recorded as completed.
+- `judge_running`, `judge_addresses`, `judge_links`: custom nodes raise no exception, and send only to
+  existing neighbours.
+- `always`, `never`, `eventually`, `linearizable`: user-defined properties. `PropertyMonitor` evaluates
+  them on each `State`
+  of a run.
+- `judge_decisions`: agreement and validity of the values passed to `ctx.decide`.
+- `judge_scheduling`, `judge_messaging`: tasks complete once, and agents handle their messages in order.
+- `ddmin`: shrinks a failing fault schedule.
 
-A trace of Raft, from `judge_raft` in `raft.py`:
+How `judge_raft` (in `raft.py`) checks a trace, in linear time:
 
-1. `Panel.feed` passes each record to `RaftView.update`, which follows every master's disk, log and role (`NodeView`,
-   `LogView`) and names the fact that the record tells.
-2. Each `Judge` that lists this fact in `facts` gets it in `look`, and calls `blame` if its promise is broken. The
-   judges are in `raft_safety.py`, `raft_disks.py` and `raft_service.py`. A new one is a class there, named in
-   `raft.SAFETY`.
-3. `Panel.finish` sums up their verdicts. The time it takes is linear in the trace.
+1. `Panel.feed` passes each record to `RaftView.update`, which reconstructs every master's disk, log and
+   role (`NodeView`,
+   `LogView`) and classifies the record as a *fact*, such as `commit` or `vote`.
+2. Each `Judge` that lists this fact in `facts` receives it in `look`, and calls `blame` on a violation.
+   To add a checker,
+   write a subclass in `raft_safety.py` or `raft_service.py` and list it in `raft.SAFETY`.
+3. `Panel.finish` combines the verdicts.
 
-A history, from `check_linearizable`:
+How `check_linearizable` checks a history:
 
-1. `history_rows.py` reads tables, with `history_columns.py` and `history_events.py`; `own_history.py` reads the requests
-   of nodes, with `history_requests.py`. `history_meaning.py` interprets the answers for the model, and `by_key` splits
-   the operations.
-2. `OrderSearch` looks for an order of each key's operations, in turns and within a budget of steps. `key_values.py`,
-   with `appends.py` and `intervals.py`, makes it fast for keys and registers; other models use `ModelProblem`.
-3. Where there is no order, `explain.explained` looks for the few operations that show it.
+1. `history_tables.py` reads it from a table, or `node_history.py` from the requests to custom nodes.
+   `history_meaning.py`
+   translates results and errors into the model's terms, and `by_key` groups the operations.
+2. `OrderSearch` looks for a linearization of each key's operations. The searches take turns within a
+   budget of steps.
+   `key_values.py` prunes the search for registers and keys; other models use `ModelProblem`.
+3. If there is no linearization, `explain.explained` finds a few operations that show why.
 """
 
+from agentflow.check.custom_nodes import judge_addresses, judge_links, judge_running
 from agentflow.check.history import Failed, History, Invoked, Operation, Returned, Uncertain
 from agentflow.check.judge import Judge, Panel
-from agentflow.check.linearizable import check_linearizable
-from agentflow.check.linearizable_nodes import linearizable
-from agentflow.check.masters_tables import Held, judge_tables
+from agentflow.check.linearizable import check_linearizable, linearizable
+from agentflow.check.masters_tables import Held, judge_once, judge_tables
 from agentflow.check.messaging import MailFact, MessagingJudge, judge_messaging
 from agentflow.check.models import ANY, KeyValue, Model, Register
-from agentflow.check.once import judge_once
-from agentflow.check.own_nodes import judge_addresses, judge_links, judge_running
 from agentflow.check.properties import Property, agreement, always, eventually, never, validity
 from agentflow.check.raft import judge_raft, raft_panel
-from agentflow.check.raft_disks import DiskKeeps, OneVote, PersistBeforeSpeaking
 from agentflow.check.raft_safety import (
     AppliedOnce,
     CommitMonotone,
     CommitStored,
+    DiskKeeps,
     ElectionSafety,
     LeaderAppendOnly,
     LeaderCompleteness,
     LogMatching,
+    OneVote,
+    PersistBeforeSpeaking,
     StateMachineSafety,
 )
 from agentflow.check.raft_service import AcknowledgedKept, LivesAfterHealing, ReadsFresh

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
-from agentflow.check.own_view import OwnView, event_words
+from agentflow.check.node_events import NodeEvents, describe_moment
 from agentflow.check.properties import agreement, validity
 from agentflow.check.state import State
 from agentflow.check.verdict import Verdict, violated
@@ -21,7 +21,7 @@ __all__ = ["DECISIONS", "checked_decisions", "judge_decisions"]
 DECISIONS: Final = {"agreement": agreement, "validity": validity}
 """What can be asked of decisions, by name."""
 
-_TELLING: Final = frozenset({"ask", "answer", "decide"})
+_RELEVANT_KINDS: Final = frozenset({"ask", "answer", "decide"})
 
 
 def checked_decisions(names: Any) -> tuple[str, ...]:
@@ -69,10 +69,10 @@ def judge_decisions(
     >>> judge_decisions(trace, "ab", {}.get)[0]
     <Verdict violated: agreement: a decided 'x', and b decided 'y' at t=0.2 s>
     """
-    records = [record for record in records if record.kind in _TELLING]
+    records = [record for record in records if record.kind in _RELEVANT_KINDS]
     if all(record.kind != "decide" for record in records):
         return []
-    view, names = OwnView(nodes), dict.fromkeys(nodes)
+    view, names = NodeEvents(nodes), dict.fromkeys(nodes)
     verdicts = {name: Verdict(name) for name in which}
     first: Record | None = None
     for record in records:
@@ -87,15 +87,15 @@ def judge_decisions(
         state = State(names, decided=decided, asked=view.asked, now=record.time)
         for name, verdict in verdicts.items():
             if not verdict.is_violated and (complaint := DECISIONS[name].complaint(state)):
-                verdicts[name] = _blame(name, complaint, first, record, look(record.cause))
+                verdicts[name] = _violation(name, complaint, first, record, look(record.cause))
     return list(verdicts.values())
 
 
-def _blame(name: str, complaint: str, first: Record, record: Record, cause: Record | None) -> Verdict:
-    words = f"{complaint} {event_words(record if cause is None else cause)}"
+def _violation(name: str, complaint: str, first: Record, record: Record, cause: Record | None) -> Verdict:
+    text = f"{complaint} {describe_moment(record if cause is None else cause)}"
     evidence = [record]
     if name == "agreement":
         evidence = [first, record]
         if first.node == record.node:
-            words += "\nIf one run is to have several decisions, check(decisions=()) does not compare them."
-    return violated(name, words, record, evidence, node=record.node, decided=record.payload)
+            text += "\nIf one run is to have several decisions, check(decisions=()) does not compare them."
+    return violated(name, text, record, evidence, node=record.node, decided=record.payload)

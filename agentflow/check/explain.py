@@ -51,28 +51,28 @@ def explained(promise: str, key: Any, part: Sequence[Operation], model: Model, s
     low, high = -1, len(ends) - 1
     while high - low > 1:
         middle = (low + high) // 2
-        if trials.has_none(_cut(part, ends[middle])):
+        if trials.is_violation(_prefix(part, ends[middle])):
             high = middle
         else:
             low = middle
-    prefix = _cut(part, ends[high])
-    original = {id(cut): each for cut, each in zip(prefix, _begun(part, ends[high]), strict=True)}
+    prefix = _prefix(part, ends[high])
+    original = {id(cut): each for cut, each in zip(prefix, _invoked_by(part, ends[high]), strict=True)}
     culprit = next(each for each in prefix if each.returned == ends[high])
-    core = _few_reads(prefix, culprit, trials)
-    shown = [original[id(each)] for each in core if _is_about(each, culprit, core, trials.reads)]
+    core = _minimize_reads(prefix, culprit, trials)
+    shown = [original[id(each)] for each in core if _is_relevant(each, culprit, core, trials.reads)]
     where = "" if key is None else f"key {brief(key)}: "
-    words = f"{where}{culprit} has no place in any order"
+    text = f"{where}{culprit} has no place in any order"
     facts: dict[str, Any] = {"steps": steps, "key": key, "core": tuple(core)}
-    before = search_for(_cut(part, ends[high - 1]) if high else [], model)
+    before = search_for(_prefix(part, ends[high - 1]) if high else [], model)
     before.advance(trials.budget)
     if before.verdict:
         order = facts["order"] = tuple(before.operations[op] for op in before.order)
         state = facts["state"] = _final_state(order, model)
-        words += f"; {_have_one(len(order))}, which leaves {brief(state)}"
-    doomed = search_for(core, model).problem.doomed
-    if doomed:
-        words += f": {doomed}"
-    return violated(promise, words, original[id(culprit)], shown, **facts)
+        text += f"; {_have_one(len(order))}, which leaves {brief(state)}"
+    contradiction = search_for(core, model).problem.contradiction
+    if contradiction:
+        text += f": {contradiction}"
+    return violated(promise, text, original[id(culprit)], shown, **facts)
 
 
 def _have_one(count: int) -> str:
@@ -90,7 +90,7 @@ class _Trials:
         self.reads = reads_of(model)
         self._left = EFFORT
 
-    def has_none(self, operations: Sequence[Operation]) -> bool:
+    def is_violation(self, operations: Sequence[Operation]) -> bool:
         """Say whether these surely have no order."""
         if self._left <= 0:
             return False
@@ -100,20 +100,20 @@ class _Trials:
         return search.verdict is False
 
 
-def _begun(operations: Iterable[Operation], instant: float) -> list[Operation]:
+def _invoked_by(operations: Iterable[Operation], instant: float) -> list[Operation]:
     return [each for each in operations if each.invoked <= instant]
 
 
-def _cut(operations: Iterable[Operation], instant: float) -> list[Operation]:
+def _prefix(operations: Iterable[Operation], instant: float) -> list[Operation]:
     """Return the history as it stood at an instant: what had not returned by then had no answer."""
     replace = msgspec.structs.replace
     return [
         each if each.returned <= instant else replace(each, returned=FOREVER, result=None)
-        for each in _begun(operations, instant)
+        for each in _invoked_by(operations, instant)
     ]
 
 
-def _few_reads(prefix: list[Operation], culprit: Operation, trials: _Trials) -> list[Operation]:
+def _minimize_reads(prefix: list[Operation], culprit: Operation, trials: _Trials) -> list[Operation]:
     """Leave out reads that the violation does without.
 
     Only reads can go: without a read there are more orders, without a change there may be fewer.
@@ -122,18 +122,24 @@ def _few_reads(prefix: list[Operation], culprit: Operation, trials: _Trials) -> 
     rest = [each for each in prefix if each.function not in trials.reads or each is culprit]
 
     def still_bad(kept: Sequence[Operation]) -> bool:
-        return len(kept) == len(others) or trials.has_none([*rest, *kept])
+        return len(kept) == len(others) or trials.is_violation([*rest, *kept])
 
     kept = {id(each) for each in (*rest, *ddmin(others, still_bad))}
     return [each for each in prefix if id(each) in kept]
 
 
-def _is_about(each: Operation, culprit: Operation, core: list[Operation], reads: frozenset[str]) -> bool:
+def _is_relevant(each: Operation, culprit: Operation, core: list[Operation], reads: frozenset[str]) -> bool:
     """Say whether an operation belongs on the picture: a read that is needed, or a change beside one."""
     if each is culprit or each.function in reads:
         return not each.is_pending
-    seers = (seer for seer in core if seer is culprit or (seer.function in reads and not seer.is_pending))
-    return any(each.invoked <= seer.returned and seer.invoked <= each.returned for seer in seers)
+    observers = (
+        observer
+        for observer in core
+        if observer is culprit or (observer.function in reads and not observer.is_pending)
+    )
+    return any(
+        each.invoked <= observer.returned and observer.invoked <= each.returned for observer in observers
+    )
 
 
 def _final_state(order: Iterable[Operation], model: Model) -> Any:

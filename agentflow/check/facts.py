@@ -1,44 +1,36 @@
-"""The base of the judges that are told plain facts, about messages or tasks, instead of a trace."""
+"""Helpers for the checkers that read plain facts about tasks or messages instead of a trace."""
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from agentflow.check.verdict import Verdict, kept, violated
 from agentflow.errors import InvalidConfig
 
+__all__ = ["check_kind", "record_violation", "summarize"]
 
-class FactJudge:
-    """Judges several promises while facts come in, and keeps the first violation of each.
 
-    Parameters
-    ----------
-    whole : bool
-        Whether the facts are complete from the beginning. If not, nothing is blamed that an earlier fact could
-        explain, and a promise that is not broken is unknown.
-    """
+def check_kind(kind: str, known: Collection[str], subject: str) -> None:
+    """Raise `InvalidConfig` for an unknown kind of fact."""
+    if kind not in known:
+        raise InvalidConfig(
+            f"there is no fact {kind!r} about {subject}; choose one of {', '.join(sorted(known))}",
+            field="kind",
+        )
 
-    subject: ClassVar[str]
-    """What the facts are about, in the plural."""
-    kinds: ClassVar[frozenset[str]]
-    promises: ClassVar[tuple[str, ...]]
 
-    def __init__(self, *, whole: bool = True) -> None:
-        self.whole = whole
-        self.bad: dict[str, Verdict] = {}
+def record_violation(
+    violations: dict[str, Verdict], promise: str, fact: Any, text: str, *evidence: Any
+) -> None:
+    """Add a violation of a property, unless it already has one."""
+    violations.setdefault(promise, violated(promise, f"{text} (t={fact.time:g} s)", fact, evidence))
 
-    def _check_kind(self, fact: Any) -> None:
-        if fact.kind not in self.kinds:
-            kinds = ", ".join(sorted(self.kinds))
-            raise InvalidConfig(
-                f"there is no fact {fact.kind!r} about {self.subject}; take one of {kinds}", field="kind"
-            )
 
-    def _blame(self, promise: str, fact: Any, words: str, *evidence: Any) -> None:
-        text = f"{words} (t={fact.time:g} s)"
-        self.bad.setdefault(promise, violated(promise, text, fact, evidence))
-
-    def _sum_up(self) -> Verdict:
-        parts = [self.bad.get(promise, kept(promise, whole=self.whole)) for promise in self.promises]
-        bad = [part for part in parts if part.is_violated]
-        return Verdict.combine(parts, bad[0].promise if len(bad) == 1 else self.subject)
+def summarize(
+    violations: Mapping[str, Verdict], promises: Iterable[str], subject: str, *, whole: bool
+) -> Verdict:
+    """Combine the verdicts on all properties. If exactly one is violated, the result is named after it."""
+    parts = [violations.get(promise, kept(promise, whole=whole)) for promise in promises]
+    bad = [part for part in parts if part.is_violated]
+    return Verdict.combine(parts, bad[0].promise if len(bad) == 1 else subject)

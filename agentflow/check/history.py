@@ -29,8 +29,9 @@ from typing import Any
 import msgspec
 
 from agentflow._util import numeric
+from agentflow._util.text import plural, short_repr
 from agentflow.check.history_fields import Caveats, fields_of, one_of
-from agentflow.check.history_rows import blank, instant, rows_of
+from agentflow.check.history_tables import blank, instant, rows_of
 from agentflow.check.models import KeyValue
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
@@ -38,7 +39,7 @@ from agentflow.errors import InvalidConfig, Refused
 FOREVER = float("inf")
 """The return time of an operation whose outcome is unknown."""
 
-_TOLD = frozenset({"invoke", "return", "fail", "info"})
+_OPERATION_KINDS = frozenset({"invoke", "return", "fail", "info"})
 """The kinds of record that describe operations."""
 
 
@@ -140,18 +141,9 @@ class Operation(msgspec.Struct, frozen=True):
         return f"{self.process}: {asked}{where} {told} [{self.invoked:g}, {until}]"
 
 
-def brief(value: Any, limit: int = 40) -> str:
-    """Return the repr of a value in at most about `limit` characters, keeping both ends.
-
-    Examples
-    --------
-    >>> brief("x" * 100, 20)
-    "'xxxxxxxx...xxxxxxx'"
-    """
-    text = repr(value)
-    if len(text) <= limit:
-        return text
-    return f"{text[: limit // 2 - 1]}...{text[-(limit // 2 - 2) :]}"
+def brief(value: Any) -> str:
+    """Return a short repr of a value. It keeps both ends, because strings built by appends differ at the end."""
+    return short_repr(value, 39, keep_end=True)
 
 
 class History:
@@ -248,18 +240,18 @@ class History:
         self, process: Hashable, result: Any = None, *, op: Hashable = None, at: float | None = None
     ) -> None:
         """Record that the open operation of `process` returned."""
-        index, operation = self._question(process, op)
+        index, operation = self._open_operation(process, op)
         self._operations[index] = msgspec.structs.replace(operation, result=result, returned=self._at(at))
         del self._open[process, op]
 
     def fails(self, process: Hashable, *, op: Hashable = None) -> None:
         """Record that the open operation of `process` failed without taking effect."""
-        self._operations[self._question(process, op)[0]] = None
+        self._operations[self._open_operation(process, op)[0]] = None
         del self._open[process, op]
 
     def unknown(self, process: Hashable, *, op: Hashable = None) -> None:
         """Record that `process` gave up: its operation may have happened, or may yet."""
-        self._question(process, op)
+        self._open_operation(process, op)
         del self._open[process, op]
 
     def _at(self, at: float | None) -> float:
@@ -270,7 +262,7 @@ class History:
         self._clock = at + 1
         return at
 
-    def _question(self, process: Hashable, op: Hashable) -> tuple[int, Operation]:
+    def _open_operation(self, process: Hashable, op: Hashable) -> tuple[int, Operation]:
         index = self._open.get((process, op))
         if index is None:
             number = "" if op is None else f" number {op!r}"
@@ -308,7 +300,7 @@ class History:
         first = None
         for record in records:
             first = record.seq if first is None else first
-            if record.kind in _TOLD:
+            if record.kind in _OPERATION_KINDS:
                 history.feed(record)
         history.whole = not first if whole is None else whole
         return history
@@ -316,7 +308,7 @@ class History:
     def feed(self, record: Record) -> None:
         """Add one record of a trace; see `from_records`."""
         kind, payload = record.kind, record.payload
-        if kind not in _TOLD or payload is None:
+        if kind not in _OPERATION_KINDS or payload is None:
             return
         if isinstance(payload, Mapping):
             payload = self._completed(record, fields_of(payload))
@@ -359,7 +351,7 @@ class History:
     def __repr__(self) -> str:
         pending = sum(each.is_pending for each in self)
         keys = len(self.partition())
-        return f"<History {len(self)} operations, {pending} pending, {keys} key{'s' * (keys != 1)}>"
+        return f"<History {len(self)} operations, {pending} pending, {plural(keys, 'key')}>"
 
     def partition(self) -> dict[Any, list[Operation]]:
         """Return the operations of each key, keys in order of first use.

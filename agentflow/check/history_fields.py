@@ -14,8 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util import numeric
+from agentflow._util.text import short_repr
 from agentflow.core.record import word_of
-from agentflow.core.value_copies import brief
 from agentflow.errors import InvalidConfig
 
 __all__ = [
@@ -115,7 +115,7 @@ def fields_of(value: Any, known: Iterable[str] = ()) -> dict[str, Any]:
         words = words_of(name) or str(name)
         if words in fields and fields[words] != item:
             raise InvalidConfig(
-                f"{brief(value)} has {name!r} twice, with different values; remove one", field=words
+                f"{short_repr(value)} has {name!r} twice, with different values; remove one", field=words
             )
         fields[words] = item
     return fields
@@ -140,7 +140,7 @@ def one_of(fields: Mapping[str, Any], names: Iterable[str]) -> list[Any]:
     for name in filled[1:]:
         if fields[name] != fields[filled[0]]:
             raise InvalidConfig(
-                f"{brief(fields, 100)} has both {filled[0]!r} and {name!r}, which mean the same; remove one",
+                f"{short_repr(fields, 100)} has both {filled[0]!r} and {name!r}, which mean the same; remove one",
                 field=name,
             )
     return [fields[name] for name in (filled or found)[:1]]

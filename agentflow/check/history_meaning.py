@@ -59,7 +59,7 @@ class Interpretation:
             for operation in given:
                 self._add_key_value(operation)
         else:
-            self._add_own(given)
+            self._add_custom(given)
 
     def without_unclear(self) -> list[Operation]:
         """Return the operations as they are if every unclear error was definite."""
@@ -114,7 +114,7 @@ class Interpretation:
 
     # --- models of the user's own -------------------------------------------------------------------------
 
-    def _add_own(self, given: list[Operation]) -> None:
+    def _add_custom(self, given: list[Operation]) -> None:
         failures = {
             at: failure
             for at, each in enumerate(given)
@@ -129,7 +129,8 @@ class Interpretation:
                 failures = {
                     at: failure
                     for at, failure in failures.items()
-                    if given[at].function != function or not _is_models_own(given[at].result, failure, answer)
+                    if given[at].function != function
+                    or not _is_model_answer(given[at].result, failure, answer)
                 }
         for at, operation in enumerate(given):
             if at in failures:
@@ -166,7 +167,7 @@ def _cas_outcome(operation: Operation) -> Any:
     )
 
 
-def _is_models_own(result: Any, failure: Failure, answer: Any) -> bool:
+def _is_model_answer(result: Any, failure: Failure, answer: Any) -> bool:
     """Whether a result that looks like an error is for the model to judge, given one answer of the model."""
     if numeric.own(result) is False or (type(answer) is type(result) and answer == result):
         return True

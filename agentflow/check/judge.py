@@ -54,8 +54,8 @@ class Judge:
         """
         if self.view.begins is None or self.verdict.outcome is not Outcome.OK:
             return self.verdict
-        words = f"the trace begins at {self.view.begins:g} s, its oldest records are missing; nothing breaks it since"
-        return Verdict(self.promise, Outcome.UNKNOWN, words)
+        text = f"the trace begins at {self.view.begins:g} s, its oldest records are missing; nothing breaks it since"
+        return Verdict(self.promise, Outcome.UNKNOWN, text)
 
     def blame(self, explanation: str, record: Record, *evidence: Record | None, **facts: Any) -> None:
         """Note that `record` breaks the promise."""

@@ -12,11 +12,16 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, NoReturn
 
+import msgspec
+
 from agentflow.check.explain import explained, search_for
 from agentflow.check.history import History, Operation, brief, by_key
 from agentflow.check.history_meaning import Interpretation
 from agentflow.check.models import KeyValue, Model, Register
+from agentflow.check.node_history import history_of_asked
+from agentflow.check.properties import Property
 from agentflow.check.search import OrderSearch
+from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, kept, violated
 from agentflow.errors import InvalidConfig
 
@@ -98,26 +103,26 @@ def check_linearizable(
         history = History(history)
     if not history.whole:
         return kept(PROMISE, whole=False)
-    meant = Interpretation(history, model)
-    turns = _Turns(by_key(meant.operations), model, steps, memory_mb * 1e6, enough)
-    turns.run()
-    if meant.unclear and turns.bad is None and not (turns.given_up or turns.waiting):
+    interpreted = Interpretation(history, model)
+    searches = _RoundRobin(by_key(interpreted.operations), model, steps, memory_mb * 1e6, enough)
+    searches.run()
+    if interpreted.unclear and searches.bad is None and not (searches.given_up or searches.waiting):
         # An order exists if the unclear errors were indefinite. The verdict stands only if it does not rest on that.
-        turns = _Turns(by_key(meant.without_unclear()), model, steps, memory_mb * 1e6, enough)
-        turns.run()
-        if turns.bad is not None:
-            _refuse_unclear([each for each in meant.unclear.values() if each.key == turns.bad[0]])
-    if turns.bad is not None:
-        key, part = turns.bad
+        searches = _RoundRobin(by_key(interpreted.without_unclear()), model, steps, memory_mb * 1e6, enough)
+        searches.run()
+        if searches.bad is not None:
+            _refuse_unclear([each for each in interpreted.unclear.values() if each.key == searches.bad[0]])
+    if searches.bad is not None:
+        key, part = searches.bad
         if explain:
-            return explained(PROMISE, key, part, model, turns.steps)
-        words = f"{'' if key is None else f'key {brief(key)}: '}no order explains what was seen"
-        return violated(PROMISE, words, None, part, steps=turns.steps, key=key, core=tuple(part))
-    facts: dict[str, Any] = {"steps": turns.steps, "orders": turns.orders}
-    if turns.given_up or turns.waiting:
-        keys = [key for key, _ in (*turns.given_up, *turns.waiting)]
+            return explained(PROMISE, key, part, model, searches.steps)
+        text = f"{'' if key is None else f'key {brief(key)}: '}no order explains what was seen"
+        return violated(PROMISE, text, None, part, steps=searches.steps, key=key, core=tuple(part))
+    facts: dict[str, Any] = {"steps": searches.steps, "orders": searches.orders}
+    if searches.given_up or searches.waiting:
+        keys = [key for key, _ in (*searches.given_up, *searches.waiting)]
         some = ", ".join(brief(key) for key in keys[:5]) + (", ..." if len(keys) > 5 else "")
-        why = f"not decided within {turns.steps} steps" + (f" for keys {some}" if keys != [None] else "")
+        why = f"not decided within {searches.steps} steps" + (f" for keys {some}" if keys != [None] else "")
         return Verdict(PROMISE, Outcome.UNKNOWN, why, facts=facts | {"undecided": keys})
     return Verdict(PROMISE, facts=facts)
 
@@ -132,11 +137,11 @@ def _refuse_unclear(operations: list[Operation]) -> NoReturn:
     )
 
 
-class _Turns:
+class _RoundRobin:
     """Runs one search per key, round-robin, with a growing number of steps per turn."""
 
-    first_portion = 1_000
-    largest_portion = 64_000
+    first_budget = 1_000
+    largest_budget = 64_000
 
     def __init__(
         self,
@@ -158,7 +163,7 @@ class _Turns:
         self._enough = enough or (lambda: False)
 
     def run(self) -> None:
-        portion = self.first_portion
+        budget = self.first_budget
         while self.waiting and self.bad is None:
             queue, self.waiting = self.waiting, []
             for at, (key, search) in enumerate(queue):
@@ -167,15 +172,15 @@ class _Turns:
                     return
                 if not isinstance(search, OrderSearch):
                     search = search_for(search, self._model)
-                self._turn(key, search, portion)
+                self._turn(key, search, budget)
                 if self.bad is not None:
                     return
             self._bound_memory()
-            portion = min(2 * portion, self.largest_portion)
+            budget = min(2 * budget, self.largest_budget)
 
-    def _turn(self, key: Any, search: OrderSearch, portion: int) -> None:
+    def _turn(self, key: Any, search: OrderSearch, budget: int) -> None:
         before = search.steps
-        search.advance(min(portion, self._limit - self.steps))
+        search.advance(min(budget, self._limit - self.steps))
         self.steps += search.steps - before
         if search.verdict is None:
             self.waiting.append((key, search))
@@ -193,3 +198,57 @@ class _Turns:
             largest.forget()
             self.given_up.append((key, largest))
             self.waiting = [pair for pair in self.waiting if pair[1] is not largest]
+
+
+# --- linearizability as a property of nodes -----------------------------------------------------------------
+
+
+class LinearizabilityCheck(msgspec.Struct, frozen=True):
+    """The function behind the property: whether some order of the requests explains the answers."""
+
+    model: Any
+    request: Callable[[Any], Any] | None
+    answer: Callable[[Any], Any] | None
+
+    __name__ = "linearizable"
+
+    def __call__(self, state: State) -> bool:
+        """Judge the requests and answers of a state."""
+        verdict = check_linearizable(history_of_asked(state.asked, self.request, self.answer), self.model)
+        assert not verdict.is_violated, verdict.explanation
+        if not verdict:
+            raise InvalidConfig(
+                f"linearizability was {verdict.explanation}; use fewer concurrent requests, or pass the history to "
+                "af.check_linearizable with more steps",
+                field="properties",
+            )
+        return True
+
+
+def linearizable(
+    model: Model | type[Model] | str = "register",
+    request: Callable[[Any], Any] | None = None,
+    answer: Callable[[Any], Any] | None = None,
+) -> Property:
+    """Declare that the requests and answers of the nodes' users are linearizable.
+
+    Parameters
+    ----------
+    model : Model, its class, or str
+        The object that the nodes implement together: `"register"`, `"kv"`, or a model of your own.
+    request, answer : callable, optional
+        Functions that translate requests and answers; see `Simulation.history`.
+
+    Examples
+    --------
+    >>> from agentflow import explore
+    >>> class Copy:
+    ...     value = None
+    ...     def on_local(self, msg, ctx):
+    ...         if msg != "read": self.value = msg[1]
+    ...         ctx.reply(self.value)
+    >>> asked = [("a", ("write", 1)), ("b", "read")]
+    >>> bool(explore({"a": Copy, "b": Copy}, asked, [linearizable("register")]))
+    False
+    """
+    return Property("always", LinearizabilityCheck(model, request, answer), is_ordered=True)

@@ -5,17 +5,21 @@ Law: the tables are compared with one another and with the trace, and never beli
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+import heapq
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
-from agentflow.check.once import judge_once
-from agentflow.check.scheduling import judge_scheduling
-from agentflow.check.task_facts import task_facts
-from agentflow.check.verdict import Verdict, kept, violated
-from agentflow.core.control.commands import AttemptState
+import msgspec
+
+from agentflow.check.scheduling import TaskFact, judge_scheduling
+from agentflow.check.verdict import Outcome, Verdict, kept, violated
+from agentflow.core.control.commands import AttemptState, ClientOp, KeyCas, KeySet, decode
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.raft.events import EntriesApplied
+from agentflow.core.raft.messages import NORMAL, Entry
 from agentflow.core.record import Record
-from agentflow.ids import AttemptId, Index, NodeId
+from agentflow.ids import AttemptId, Index, NodeId, RunId
 
 
 class Held(NamedTuple):
@@ -74,8 +78,8 @@ def _judge_replicas(masters: Mapping[NodeId, Held], last: Record | None) -> Verd
     for node_id, (applied, _, image) in masters.items():
         other, theirs = first.setdefault(applied, (node_id, image))
         if image != theirs:
-            words = f"{other} and {node_id} have applied the same {applied} entries and differ"
-            return violated(promise, words, last, nodes=(other, node_id))
+            text = f"{other} and {node_id} have applied the same {applied} entries and differ"
+            return violated(promise, text, last, nodes=(other, node_id))
     return Verdict(promise)
 
 
@@ -93,8 +97,8 @@ def _judge_executions(plane: Plane, records: Sequence[Record], *, whole: bool) -
         if record.kind == "execute":
             for attempt in record.payload:
                 if (other := done.get(attempt)) is not None:
-                    words = f"attempt {attempt} was begun by {other.node} and again by {record.node}"
-                    return violated(promise, words, record, (other,))
+                    text = f"attempt {attempt} was begun by {other.node} and again by {record.node}"
+                    return violated(promise, text, record, (other,))
                 done[attempt] = record
     for run in plane.runs.values():
         for row in run.history:
@@ -102,6 +106,175 @@ def _judge_executions(plane: Plane, records: Sequence[Record], *, whole: bool) -
             if begun is None and not whole:
                 continue
             if row.state is AttemptState.COMPLETED and (begun is None or begun.node != row.worker):
-                words = f"attempt {row.attempt} is completed by {row.worker}, which never began it"
-                return violated(promise, words, begun or (records[-1] if records else None))
+                text = f"attempt {row.attempt} is completed by {row.worker}, which never began it"
+                return violated(promise, text, begun or (records[-1] if records else None))
     return kept(promise, whole=whole)
+
+
+# --- each command takes effect once -------------------------------------------------------------------------
+
+PROMISE: Final = "each command takes effect once"
+_WRITES: Final = (KeySet, KeyCas)
+
+
+class _ReferenceStore:
+    """Keys as they must be after so many entries."""
+
+    def __init__(self) -> None:
+        self.keys: dict[str, Any] = {}
+        self.retried: dict[str, tuple[str, Record]] = {}
+        """For each key the last command that came again, in words, and where it was applied."""
+        self._done: set[tuple[NodeId, int]] = set()
+        self._floors: dict[NodeId, int] = {}
+
+    def take(self, entry: Entry, record: Record) -> None:
+        if entry.kind is NORMAL and entry.data:
+            for op in decode(entry.data).ops:
+                if isinstance(op, ClientOp):
+                    self._take(op, record)
+
+    def _take(self, op: ClientOp, record: Record) -> None:
+        command, name = op.command, (op.client, op.number)
+        if name in self._done or op.number < self._floors.get(op.client, 0):
+            if isinstance(command, _WRITES):
+                self.retried[command.key] = (f"command {op.number} of {op.client}", record)
+            return
+        self._done.add(name)
+        if op.floor > self._floors.get(op.client, 0):
+            self._floors[op.client] = op.floor
+        if isinstance(command, KeyCas) and self.keys.get(command.key) != command.expected:
+            return
+        if isinstance(command, _WRITES):
+            self.keys[command.key] = command.value
+
+
+def judge_once(
+    records: Iterable[Record], tables: Mapping[NodeId, tuple[Index, Mapping[str, Any]]]
+) -> Verdict:
+    """Compare the keys that masters hold with those that their entries come to.
+
+    Parameters
+    ----------
+    records : iterable of Record
+        The trace, complete from its beginning.
+    tables : mapping
+        For each master up to where it has applied the log, and the keys it holds.
+
+    Examples
+    --------
+    >>> judge_once([], {"m1": (0, {})}), judge_once([], {"m1": (0, {"x": 1})})
+    (<Verdict ok: each command takes effect once>, <Verdict violated: each command takes effect once: m1 holds x = 1 after entry 0, and its commands come to nothing there>)
+    """
+    applied: dict[Index, tuple[Entry, Record]] = {}
+    for record in records:
+        if record.kind == "apply" and isinstance(record.payload, EntriesApplied):
+            for entry in record.payload.entries:
+                if entry.index not in applied:
+                    applied[entry.index] = entry, record
+    store, index = _ReferenceStore(), 0
+    for node, (upto, held) in sorted(tables.items(), key=lambda table: table[1][0]):
+        while index < upto:
+            index += 1
+            if index not in applied:
+                return Verdict(PROMISE, Outcome.UNKNOWN, f"the trace does not tell what entry {index} was")
+            store.take(*applied[index])
+        for key in _differing(held, store.keys):
+            has = f"{node} holds {_describe_key(held, key)} after entry {upto}"
+            text = f"{has}, and its commands come to {_describe_key(store.keys, key)} there"
+            if key not in store.retried:
+                return violated(PROMISE, text, node=node, key=key)
+            command, record = store.retried[key]
+            return violated(PROMISE, f"{text}; {command} came again", record, node=node, key=key)
+    return Verdict(PROMISE)
+
+
+def _differing(held: Mapping[str, Any], wanted: Mapping[str, Any]) -> Iterator[str]:
+    pack = msgspec.msgpack.encode  # what is not equal to itself is still written alike
+    for key in sorted({*held, *wanted}):
+        if (key in held) != (key in wanted) or pack(held[key]) != pack(wanted[key]):
+            yield key
+
+
+def _describe_key(keys: Mapping[str, Any], key: str) -> str:
+    return f"{key} = {keys[key]!r}" if key in keys else "nothing"
+
+
+# --- the history of each task -------------------------------------------------------------------------------
+
+
+def task_facts(plane: Plane) -> Iterable[TaskFact]:
+    """Say what the masters' tables tell of every task, in order."""
+    started: dict[RunId, list[TaskFact]] = {run: [] for run in plane.runs}
+    for attempt, live in plane.live.items():
+        fact = TaskFact(
+            live.assigned, "started", live.run.id, live.run.ids[live.task], attempt, batch=live.batch
+        )
+        started[live.run.id].append(fact)
+    for run in plane.runs.values():
+        for task, name in enumerate(run.ids):
+            strict = run.option(task).when == "all_success"
+            ends = run.grafts[task].ends if task in run.grafts else ()
+            first = [each for each in run.dependencies[task] if each not in ends]
+            needs = tuple(run.ids[each] for each in first) if strict else ()
+            yield TaskFact(run.submitted_at, "submitted", run.id, name, deps=needs)
+        yield from _facts_of(run, started[run.id])
+
+
+_END = {StateCode.FAILED: "failed", StateCode.CANCELLED: "cancelled", StateCode.SKIPPED: "skipped"}
+
+
+def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
+    """Put the beginnings and ends of a run's attempts into the order in which the masters decided them.
+
+    Ends are kept in their order, and beginnings by their numbers. Between the two only the masters' time
+    tells, which may stand still; then an end comes as early as it can, for it may be what let others begin.
+    """
+    ends: list[TaskFact] = []
+    at = run.submitted_at
+    for row in run.history:
+        name = run.ids[row.task]
+        started.append(TaskFact(row.assigned, "started", run.id, name, row.attempt, batch=row.batch))
+        # What returned a workflow is not completed by that, but by the attempt that joins its ends.
+        expanded = row.task in run.grafts and run.grafts[row.task].attempt == row.attempt
+        done = row.state is AttemptState.COMPLETED and not expanded
+        mine = done and run.value[row.task] == row.attempt
+        at = max(at, row.assigned, run.settled_at[row.task] if mine else 0.0)
+        ends.append(TaskFact(at, "completed" if done else "lost", run.id, name, row.attempt))
+    for time, attempt, task in run.reopened:
+        # What stands for another run's task may have its value back in the same instant.
+        if task not in run.borrowed or run.settled_at[task] != time:
+            started.append(TaskFact(time, "reopened", run.id, run.ids[task], attempt))
+    # What is brought back is begun again by the attempts that follow.
+    started.sort(key=lambda fact: (fact.attempt, fact.kind != "started"))
+    over = [
+        TaskFact(run.settled_at[task], _END[StateCode(run.state[task])], run.id, name)
+        for task, name in enumerate(run.ids)
+        if StateCode(run.state[task]) in _END
+    ]
+    over.sort(key=lambda fact: fact.time)
+    taken = [
+        TaskFact(run.settled_at[task], "taken", run.id, name)
+        for task, name in enumerate(run.ids)
+        if run.value[task] >= 0 and not run.tries[task]
+    ]
+    # What ran again before it had ever run may have had a value that it took; nobody keeps since when.
+    first = {task: attempt for _, attempt, task in reversed(run.reopened)}
+    for row in run.history:
+        if row.attempt <= first.get(row.task, -1):
+            del first[row.task]
+    taken += [TaskFact(run.submitted_at, "taken", run.id, run.ids[task]) for task in first]
+    taken.sort(key=lambda fact: fact.time)
+    return heapq.merge(taken, _merged(started, ends), over, key=lambda fact: fact.time)
+
+
+def _merged(started: list[TaskFact], ends: list[TaskFact]) -> Iterable[TaskFact]:
+    begun: set[int] = set()
+    at = 0
+    for end in ends:
+        while at < len(started) and (started[at].time < end.time or end.attempt not in begun):
+            yield started[at]
+            if started[at].kind == "started":
+                begun.add(started[at].attempt)
+            at += 1
+        yield end
+    yield from started[at:]

@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable
 
 import msgspec
 
-from agentflow.check.facts import FactJudge
+from agentflow.check.facts import check_kind, record_violation, summarize
 from agentflow.check.verdict import Verdict
 from agentflow.ids import NodeId
 
@@ -39,7 +39,7 @@ class MailFact(msgspec.Struct, frozen=True):
     destination: NodeId = ""
 
 
-class MessagingJudge(FactJudge):
+class MessagingJudge:
     """Judges messages while facts come in."""
 
     subject = "messages"
@@ -47,7 +47,9 @@ class MessagingJudge(FactJudge):
     promises = ("sent before handled", "fifo per pair", "at most once", "answers to their own caller")
 
     def __init__(self, *, whole: bool = True) -> None:
-        super().__init__(whole=whole)
+        self.whole = whole
+        self.bad: dict[str, Verdict] = {}
+        """The first violation of each property."""
         self._sent: dict[tuple[Hashable, NodeId, NodeId], tuple[int, MailFact]] = {}
         self._count: dict[tuple[NodeId, NodeId], int] = {}
         self._handled: dict[tuple[Hashable, NodeId, NodeId], MailFact] = {}
@@ -57,7 +59,7 @@ class MessagingJudge(FactJudge):
 
     def feed(self, fact: MailFact) -> None:
         """Take the next fact."""
-        self._check_kind(fact)
+        check_kind(fact.kind, self.kinds, self.subject)
         if fact.kind == "sent":
             pair = fact.source, fact.destination
             self._count[pair] = number = self._count.get(pair, 0) + 1
@@ -73,27 +75,27 @@ class MessagingJudge(FactJudge):
 
     def finish(self) -> Verdict:
         """Return the verdict on all facts."""
-        return self._sum_up()
+        return summarize(self.bad, self.promises, self.subject, whole=self.whole)
 
     def _handle(self, fact: MailFact) -> None:
         pair = fact.source, fact.destination
         name = f"{fact.id} from {fact.source} to {fact.destination}"
         number, sent = self._sent.get((fact.id, *pair), (0, None))
         if sent is None and self.whole:
-            self._blame("sent before handled", fact, f"{name} was handled and never sent")
+            record_violation(self.bad, "sent before handled", fact, f"{name} was handled and never sent")
             return
         seen = () if sent is None else (sent,)
         before = self._handled.setdefault((fact.id, *pair), fact)
         if before is not fact:
-            self._blame("at most once", fact, f"{name} was handled twice", *seen, before)
+            record_violation(self.bad, "at most once", fact, f"{name} was handled twice", *seen, before)
             return
         if fact.kind == "handled aside":
             return
         last, overtaken_by = self._last.get(pair, (0, None))
         if number < last and overtaken_by is not None:
             # A message sent before the facts begin was sent before all the others.
-            words = f"{name} was handled after {overtaken_by.id}, which was sent later"
-            self._blame("fifo per pair", fact, words, *seen, overtaken_by)
+            text = f"{name} was handled after {overtaken_by.id}, which was sent later"
+            record_violation(self.bad, "fifo per pair", fact, text, *seen, overtaken_by)
         else:
             self._last[pair] = number, fact
 
@@ -103,16 +105,25 @@ class MessagingJudge(FactJudge):
         if asked is None and not self.whole:
             return
         if asked is None:
-            self._blame(promise, fact, f"{fact.destination} was answered {fact.id}, which no agent asked")
+            record_violation(
+                self.bad, promise, fact, f"{fact.destination} was answered {fact.id}, which no agent asked"
+            )
         elif asked.source != fact.destination:
-            words = f"{asked.source} asked {fact.id}, and {fact.destination} was given the answer"
-            self._blame(promise, fact, words, asked)
+            text = f"{asked.source} asked {fact.id}, and {fact.destination} was given the answer"
+            record_violation(self.bad, promise, fact, text, asked)
         elif asked.destination not in ("", fact.source):
-            words = f"{fact.destination} asked {asked.destination}, and was given an answer of {fact.source}"
-            self._blame(promise, fact, f"{words} to {fact.id}", asked)
+            text = f"{fact.destination} asked {asked.destination}, and was given an answer of {fact.source}"
+            record_violation(self.bad, promise, fact, f"{text} to {fact.id}", asked)
         elif closed is not None:
             why = "had given up" if closed.kind == "gave up" else "had an answer already"
-            self._blame(promise, fact, f"{fact.destination} {why} when {fact.id} was answered", asked, closed)
+            record_violation(
+                self.bad,
+                promise,
+                fact,
+                f"{fact.destination} {why} when {fact.id} was answered",
+                asked,
+                closed,
+            )
         else:
             self._closed[fact.id] = fact
 

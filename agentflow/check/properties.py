@@ -20,8 +20,7 @@ import msgspec
 
 from agentflow._util import numeric
 from agentflow._util.tracebacks import without_ours
-from agentflow.check.assertions import asserts_a_tuple, is_asserting
-from agentflow.check.property_results import Ambiguous, interpret
+from agentflow.check.property_results import Ambiguous, asserts_a_tuple, interpret, is_asserting
 from agentflow.check.state import State
 from agentflow.errors import InvalidConfig
 

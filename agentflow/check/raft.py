@@ -9,15 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 
 from agentflow.check.judge import Judge, Panel
-from agentflow.check.raft_disks import DiskKeeps, OneVote, PersistBeforeSpeaking
 from agentflow.check.raft_safety import (
     AppliedOnce,
     CommitMonotone,
     CommitStored,
+    DiskKeeps,
     ElectionSafety,
     LeaderAppendOnly,
     LeaderCompleteness,
     LogMatching,
+    OneVote,
+    PersistBeforeSpeaking,
     StateMachineSafety,
 )
 from agentflow.check.raft_service import AcknowledgedKept, LivesAfterHealing, ReadsFresh

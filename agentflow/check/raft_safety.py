@@ -12,7 +12,7 @@ from itertools import pairwise
 from agentflow.check.judge import Judge
 from agentflow.check.raft_view import NodeView, RaftView
 from agentflow.core.raft.events import LEADER
-from agentflow.core.raft.messages import Entry, Stored
+from agentflow.core.raft.messages import Entry, RaftMessageType, Stored
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term
 
@@ -171,28 +171,28 @@ class StateMachineSafety(Judge):
         if fact == "snapshot":
             index = record.payload.index
             if index < node.applied:
-                words = f"{node.id} had applied {node.applied} and went back to a snapshot at {index}"
-                self.blame(words, record, index=index)
+                text = f"{node.id} had applied {node.applied} and went back to a snapshot at {index}"
+                self.blame(text, record, index=index)
             return
         entries = record.payload.entries
         # A state machine that keeps its state may go on in its next life where it stopped.
         if entries and entries[0].index > (node.highest_applied if node.fresh else node.applied) + 1:
-            words = f"{node.id} applied {entries[0].index} after {node.applied}"
-            self.blame(words, record, index=entries[0].index)
+            text = f"{node.id} applied {entries[0].index} after {node.applied}"
+            self.blame(text, record, index=entries[0].index)
         for entry in entries:
             known, source = self._applied.setdefault(entry.index, (entry, record))
             agreed = self.view.committed.get(entry.index)
             if known is not entry and known != entry:
-                words = f"{source.node} and {node.id} applied different commands at {entry.index}"
+                text = f"{source.node} and {node.id} applied different commands at {entry.index}"
                 self.blame(
-                    f"{words}, of terms {known.term} and {entry.term}", record, source, index=entry.index
+                    f"{text}, of terms {known.term} and {entry.term}", record, source, index=entry.index
                 )
             elif entry.index > node.commit:
-                words = f"{node.id} applied {entry.index} and knows of commits up to {node.commit} only"
-                self.blame(words, record, index=entry.index)
+                text = f"{node.id} applied {entry.index} and knows of commits up to {node.commit} only"
+                self.blame(text, record, index=entry.index)
             elif agreed is not None and agreed.term != entry.term:
-                words = f"{node.id} applied an entry of term {entry.term} at {entry.index}, where one of term"
-                self.blame(f"{words} {agreed.term} is committed", record, agreed.record, index=entry.index)
+                text = f"{node.id} applied an entry of term {entry.term} at {entry.index}, where one of term"
+                self.blame(f"{text} {agreed.term} is committed", record, agreed.record, index=entry.index)
             else:
                 continue
             return
@@ -230,13 +230,13 @@ class AppliedOnce(Judge):
             return
         entries = record.payload.entries
         if entries and entries[0].index <= node.applied:
-            words = f"{node.id} applied {entries[0].index} again, after {node.applied}"
-            self.blame(words, record, index=entries[0].index)
+            text = f"{node.id} applied {entries[0].index} again, after {node.applied}"
+            self.blame(text, record, index=entries[0].index)
             return
         for before, after in pairwise(entries):
             if after.index != before.index + 1:
-                words = f"{node.id} applied {after.index} right after {before.index}"
-                self.blame(words, record, index=after.index)
+                text = f"{node.id} applied {after.index} right after {before.index}"
+                self.blame(text, record, index=after.index)
                 return
         if self._effects is None:
             return
@@ -263,15 +263,15 @@ class CommitMonotone(Judge):
             hard = record.payload.hard_state
             before = self.view.hard_before.commit
             if hard is not None and hard.commit < before:
-                words = f"{node.id} stores commit index {hard.commit} after {before}"
-                self.blame(words, record, index=hard.commit)
+                text = f"{node.id} stores commit index {hard.commit} after {before}"
+                self.blame(text, record, index=hard.commit)
             return
         index = record.payload.index
         if index < node.commit:
             self.blame(f"{node.id} went from commit index {node.commit} to {index}", record, index=index)
         elif index > node.log.last and not node.log.open:
-            words = f"{node.id} went to commit index {index}, and its log ends at {node.log.last}"
-            self.blame(words, record, index=index)
+            text = f"{node.id} went to commit index {index}, and its log ends at {node.log.last}"
+            self.blame(text, record, index=index)
 
 
 class CommitStored(Judge):
@@ -290,10 +290,8 @@ class CommitStored(Judge):
         agreed = view.committed.get(index)
         if agreed is not None:
             if agreed.term != term:
-                words = (
-                    f"{node.id} takes entry {index} of term {term} for committed, and {agreed.record.node}"
-                )
-                self.blame(f"{words} one of term {agreed.term}", record, agreed.record, index=index)
+                text = f"{node.id} takes entry {index} of term {term} for committed, and {agreed.record.node}"
+                self.blame(f"{text} one of term {agreed.term}", record, agreed.record, index=index)
             return
         if view.commit is not None and index <= view.commit.index:
             return
@@ -318,3 +316,111 @@ class CommitStored(Judge):
                     having=tuple(having),
                 )
                 return
+
+
+# --- durability (Raft thesis, section 3.8) ------------------------------------------------------------------
+
+APP_RESP, VOTE_RESP = RaftMessageType.APP_RESP.value, RaftMessageType.VOTE_RESP.value
+
+
+class OneVote(Judge):
+    """A node votes for at most one candidate in a term, also across crashes; its term never goes back.
+
+    A vote that neither reached the disk nor left the node may be forgotten by a crash.
+    """
+
+    promise = "one vote per term"
+    facts = frozenset({"start", "down", "persist", "persisted", "vote", "promise"})
+
+    def __init__(self, view: RaftView | None = None) -> None:
+        super().__init__(view)
+        self._durable: dict[tuple[NodeId, Term], tuple[NodeId, Record]] = {}
+        self._tentative: dict[NodeId, dict[Term, tuple[NodeId, Record]]] = {}
+
+    def look(self, fact: str, record: Record, node: NodeView | None) -> None:
+        """Compare a vote, meant, stored or sent, with the node's other votes."""
+        if node is None:
+            return
+        payload = record.payload
+        if fact == "vote":
+            if payload.granted and not payload.pre_vote:
+                self._add_tentative(record, payload.term, payload.candidate)
+        elif fact == "persist":
+            hard, before = payload.hard_state, self.view.hard_before.term
+            if hard is not None and hard.term < before:
+                text = f"{node.id} stores term {hard.term} after term {before}"
+                self.blame(text, record, term=hard.term)
+            elif hard is not None:
+                self._add_tentative(record, hard.term, hard.vote)
+        elif fact == "promise":
+            if record.type == VOTE_RESP and not payload.reject:
+                self._add_durable(record, payload.term, payload.to)
+        elif fact == "down":
+            if record.kind == "remove":
+                self._tentative.pop(node.id, None)
+                self._durable = {key: vote for key, vote in self._durable.items() if key[0] != node.id}
+        else:
+            if fact == "start":
+                self._tentative.pop(node.id, None)
+            self._add_durable(record, node.durable_hard.term, node.durable_hard.vote)
+
+    def _add_tentative(self, record: Record, term: Term, candidate: NodeId | None) -> None:
+        """Take a vote that a crash may still undo."""
+        if candidate is None:
+            return
+        mine = self._tentative.setdefault(record.node, {})
+        for other, source in (
+            mine.setdefault(term, (candidate, record)),
+            self._durable.get((record.node, term)) or (candidate, record),
+        ):
+            self._compare(record, term, candidate, other, source)
+
+    def _add_durable(self, record: Record, term: Term, candidate: NodeId | None) -> None:
+        """Take a vote that outlives a crash."""
+        if candidate is not None:
+            other, source = self._durable.setdefault((record.node, term), (candidate, record))
+            self._compare(record, term, candidate, other, source)
+
+    def _compare(self, record: Record, term: Term, candidate: NodeId, other: NodeId, source: Record) -> None:
+        if other != candidate:
+            text = f"{record.node} voted for {other} and for {candidate} in term {term}"
+            self.blame(text, record, source, term=term)
+
+
+class PersistBeforeSpeaking(Judge):
+    """Votes and acknowledgements leave only when what they promise is on disk (thesis 3.8)."""
+
+    promise = "persist before you speak"
+    facts = frozenset({"promise"})
+
+    def look(self, fact: str, record: Record, node: NodeView | None) -> None:
+        """Compare a promise with the sender's disk at the moment it leaves."""
+        kind, message = record.type, record.payload
+        if node is None or not node.vote_told:
+            return
+        if message.reject or message.term < node.durable_hard.term:
+            return
+        hard, disk = node.durable_hard, node.durable
+        if message.term > hard.term:
+            action = f"in term {message.term} while its disk holds term {hard.term}"
+        elif kind == VOTE_RESP and hard.vote != message.to:
+            action = f"its vote in term {message.term} while its disk holds a vote for {hard.vote}"
+        elif kind == APP_RESP and message.index > disk.last and not disk.open:
+            action = f"entries to {message.index} while its disk holds them to {disk.last}"
+        else:
+            return
+        word = "granted" if kind == VOTE_RESP else "acknowledged"
+        self.blame(f"{node.id} {word} {message.to} {action}", record, term=message.term)
+
+
+class DiskKeeps(Judge):
+    """A restarted node finds what its disk had confirmed."""
+
+    promise = "disks keep what they confirmed"
+    facts = frozenset({"start"})
+
+    def look(self, fact: str, record: Record, node: NodeView | None) -> None:
+        """Compare what a node starts from with what was confirmed to it before."""
+        assert node is not None
+        if node.lost:
+            self.blame(f"the disk of {node.id} has lost something: {node.lost}", record)

@@ -41,8 +41,8 @@ class AcknowledgedKept(Judge):
             who = (
                 "nothing was committed" if agreed is None else f"an entry of term {agreed.term} is committed"
             )
-            words = f"entry {index} of term {term} was acknowledged, where {who}"
-            self.blame(words, record, agreed.record if agreed else None, index=index, term=term)
+            text = f"entry {index} of term {term} was acknowledged, where {who}"
+            self.blame(text, record, agreed.record if agreed else None, index=index, term=term)
             return
         self._acknowledged[index] = term, record
         self._highest = max(self._highest, index)
@@ -58,16 +58,18 @@ class AcknowledgedKept(Judge):
         assert node is not None
         if fact == "apply":
             for entry in record.payload.entries:
-                told = self._acknowledged.get(entry.index)
-                if told is not None and told[0] != entry.term:
-                    words = f"entry {entry.index} of term {told[0]} was acknowledged, and {node.id} applied"
-                    self.blame(f"{words} one of term {entry.term} there", record, told[1], index=entry.index)
+                acknowledged = self._acknowledged.get(entry.index)
+                if acknowledged is not None and acknowledged[0] != entry.term:
+                    text = f"entry {entry.index} of term {acknowledged[0]} was acknowledged, and {node.id} applied"
+                    self.blame(
+                        f"{text} one of term {entry.term} there", record, acknowledged[1], index=entry.index
+                    )
                     return
         elif record.payload.role is LEADER and self._highest > node.log.base and not node.log.open:
             term, source = self._acknowledged[self._highest]
             if term < record.payload.term and node.log.term(self._highest) != term:
-                words = f"{node.id} leads term {record.payload.term} without entry {self._highest} of term"
-                self.blame(f"{words} {term}, which was acknowledged", record, source, index=self._highest)
+                text = f"{node.id} leads term {record.payload.term} without entry {self._highest} of term"
+                self.blame(f"{text} {term}, which was acknowledged", record, source, index=self._highest)
 
 
 class ReadsFresh(Judge):
@@ -134,7 +136,7 @@ class LivesAfterHealing(Judge):
         super().__init__(view)
         self._due = sorted((at + within, at) for at in healed)
         self._goals: dict[float, Index] = {}
-        self._well: set[float] = set()
+        self._recovered: set[float] = set()
         """After which healings all is as it should be, as far as the last fact tells."""
         self._next = -math.inf
         """Before this instant there is nothing to look for."""
@@ -144,7 +146,7 @@ class LivesAfterHealing(Judge):
         """Look whether all was well until now, and whether the time is up."""
         if record.time < self._next:
             return
-        for end, at in [each for each in self._due if each[1] in self._well]:
+        for end, at in [each for each in self._due if each[1] in self._recovered]:
             # Nothing changes between two facts.
             if record.time > at + self.within / 2:
                 self._due.remove((end, at))
@@ -153,17 +155,17 @@ class LivesAfterHealing(Judge):
             if at <= record.time and at not in self._goals:
                 self._goals[at] = self._committed()
         while self._due and record.time > self._due[0][0]:
-            self._judge(record)
-        self._well = {at for at, goal in self._goals.items() if not self._complaint(goal)}
+            self._check_deadline(record)
+        self._recovered = {at for at, goal in self._goals.items() if not self._problem(goal)}
         self._next = record.time if self._goals else min((at for _, at in self._due), default=math.inf)
 
     def finish(self, now: float) -> Any:
         """Judge what is due by now; what is not due yet cannot be told, unless all is well already."""
         last = Record(-1, now, "", "end")
         while self._due and now >= self._due[0][0] and not self.verdict.is_violated:
-            self._judge(last)
+            self._check_deadline(last)
         if not self.verdict.is_violated:
-            early = [at for _, at in self._due if at > now or self._complaint(self._goals.get(at, 0))]
+            early = [at for _, at in self._due if at > now or self._problem(self._goals.get(at, 0))]
             if early:
                 self.unknown(f"the trace ends at {now:g} s, less than {self.within:g} s after {early[0]:g} s")
         return super().finish(now)
@@ -171,27 +173,27 @@ class LivesAfterHealing(Judge):
     def _committed(self) -> Index:
         return self.view.commit.index if self.view.commit else 0
 
-    def _judge(self, record: Record) -> None:
+    def _check_deadline(self, record: Record) -> None:
         _, at = self._due.pop(0)
-        complaint = self._complaint(self._goals.pop(at, self._committed()))
+        problem = self._problem(self._goals.pop(at, self._committed()))
         begins = self.view.begins
-        if complaint and begins is not None and (at < begins or self.view.blind):
-            words = (
+        if problem and begins is not None and (at < begins or self.view.blind):
+            text = (
                 f"the trace begins at {begins:g} s, its oldest records are missing, and as far as it tells,"
             )
-            self.unknown(f"{words} {self.within:g} s after everything was healed at {at:g} s {complaint}")
-        elif complaint:
-            words = f"{self.within:g} s after everything was healed at {at:g} s, {complaint}"
-            states = {name: _standing(node) for name, node in self.view.nodes.items()}
+            self.unknown(f"{text} {self.within:g} s after everything was healed at {at:g} s {problem}")
+        elif problem:
+            text = f"{self.within:g} s after everything was healed at {at:g} s, {problem}"
+            states = {name: _describe_node(node) for name, node in self.view.nodes.items()}
             roles = [node.role_record for node in self.view.nodes.values()]
-            self.blame(words, record, *roles, healed=at, nodes=states)
+            self.blame(text, record, *roles, healed=at, nodes=states)
 
-    def _complaint(self, goal: Index) -> str:
+    def _problem(self, goal: Index) -> str:
         """Say what is not as it should be; empty if nothing is."""
         up = [node for node in self.view.nodes.values() if node.is_serving]
         leaders = [node for node in up if node.leading is not None]
         if not leaders:
-            return "there is no leader: " + "; ".join(_standing(node) for node in up)
+            return "there is no leader: " + "; ".join(_describe_node(node) for node in up)
         leader = max(leaders, key=lambda node: node.leading or 0)
         last = leader.log.term(leader.commit)
         if last != leader.leading:
@@ -203,7 +205,7 @@ class LivesAfterHealing(Judge):
         return ""
 
 
-def _standing(node: NodeView) -> str:
+def _describe_node(node: NodeView) -> str:
     state = node.role.value if node.alive else "down"
     return f"{node.id} {state} in term {node.hard.term}, log to {node.log.last}, commit {node.commit}"
 

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Container
 from typing import Any
 
-from agentflow.check.node_view import NodeView
 from agentflow.core.raft.events import (
+    FOLLOWER,
     LEADER,
     CommitAdvanced,
     ConfigChanged,
@@ -22,7 +22,7 @@ from agentflow.core.raft.events import (
     Started,
     Voted,
 )
-from agentflow.core.raft.messages import Entry, HardState, Message, RaftMessageType, Stored, Write
+from agentflow.core.raft.messages import ConfState, Entry, HardState, Message, RaftMessageType, Stored, Write
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term
 
@@ -312,3 +312,283 @@ class RaftView:
         if node.first_conf is None:
             node.first_conf = payload.conf
         return "config"
+
+
+# --- one master ---------------------------------------------------------------------------------------------
+
+
+class NodeView:
+    """One master."""
+
+    __slots__ = (
+        "alive",
+        "applied",
+        "commit",
+        "commit_told",
+        "conf",
+        "departed",
+        "durable",
+        "durable_hard",
+        "failed",
+        "first_conf",
+        "fresh",
+        "hard",
+        "has_run",
+        "highest_applied",
+        "id",
+        "leading",
+        "log",
+        "lost",
+        "orphans",
+        "partial",
+        "paused",
+        "role",
+        "role_record",
+        "state_told",
+        "vote_told",
+        "writes",
+    )
+
+    def __init__(self, node_id: NodeId, *, partial: bool = False) -> None:
+        self.id = node_id
+        self.partial = partial
+        """Whether it ran before the trace begins, and has not begun anew since."""
+        self.vote_told = not partial
+        """Whether `durable_hard` is what its disk holds, vote and all."""
+        self.commit_told = not partial
+        """Whether `commit` is what it knows of commits, and not merely no more than that."""
+        self.state_told = not partial
+        """Whether `highest_applied` is where its state machine was."""
+        self.alive = True
+        self.paused = False
+        self.has_run = False
+        self.departed = False
+        """Whether it was removed, disk and all."""
+        self.log = LogView(vague=partial, open=partial)
+        self.durable = LogView(vague=partial, open=partial)
+        self.hard = HardState()
+        self.durable_hard = HardState()
+        self.writes: deque[tuple[str, Write]] = deque()
+        """Writes under way."""
+        self.failed: deque[tuple[str, Write]] = deque()
+        """Writes of this life that failed: power may have been lost right after they reached the disk."""
+        self.orphans: deque[tuple[str, Write]] = deque()
+        """Writes under way when it went down: they may have reached the disk."""
+        self.role = FOLLOWER
+        self.role_record: Record | None = None
+        self.leading: Term | None = None
+        """The term it leads in."""
+        self.conf: ConfState | None = None
+        self.first_conf: ConfState | None = None
+        self.commit: Index = 0
+        self.applied: Index = 0
+        self.highest_applied: Index = 0
+        self.fresh = True
+        """Whether it has applied nothing in this life."""
+        self.lost: str = ""
+        """What its disk had confirmed and does not hold after the last restart."""
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether it is up and not paused."""
+        return self.alive and not self.paused
+
+    def stores(self, index: Index, term: Term) -> bool:
+        """Whether its disk has confirmed this entry, or a snapshot that covers it; or may have, unseen."""
+        disk = self.durable
+        return index <= disk.base or disk.open or disk.term(index) == term
+
+    def restart(self) -> None:
+        """Begin a new life with what the disk confirmed."""
+        self.alive, self.paused = True, False
+        self.role, self.leading = FOLLOWER, None
+        self.conf = self.first_conf
+        self.lost = ""
+        # A life that ended before it could say what it found leaves the question open.
+        self.orphans += self.failed + self.writes
+        self.writes, self.failed = deque(), deque()
+        self._reload()
+
+    def restart_from(self, found: Stored) -> None:
+        """Begin a new life with what the disk is seen to hold."""
+        self.restart()
+        self.lost = self._missing(found) if self.has_run else ""
+        self.has_run = True
+        self.partial, self.vote_told, self.commit_told = False, True, True
+        snapshot = found.snapshot
+        self.durable = LogView(snapshot.index, snapshot.term, found.entries)
+        self.durable_hard = found.hard_state
+        self.orphans.clear()
+        if snapshot.conf.voters:
+            self.conf = snapshot.conf
+        self._reload()
+
+    def match_disk(self, told: Started) -> None:
+        """Match what the node says it found on its disk with what was written in its last life.
+
+        A write may have reached the disk though the node did not learn of it before the crash.
+        """
+        found = (told.term, told.last_index, told.last_term)
+        disk, hard = self.durable.copy(), self.durable_hard
+        orphans, self.orphans = self.orphans, deque()
+        blind = not self.vote_told or self.durable.open
+        while (
+            orphans
+            and not blind
+            and (found != _position(hard, disk) or told.commit > max(hard.commit, disk.base))
+        ):
+            _, write = orphans.popleft()
+            disk.write(write)
+            hard = write.hard_state or hard
+        if found != _position(hard, disk):
+            if self.has_run and not blind and (told.last_index or told.term):
+                confirmed = _position(self.durable_hard, self.durable)
+                self.lost = "it had confirmed term {}, entries to {} of term {}".format(*confirmed)
+                self.lost += ", and holds term {}, entries to {} of term {}".format(*found)
+                return
+            # A disk that the trace has not seen, or a new one: it was changed on purpose.
+            disk = LogView(told.last_index, told.last_term, vague=told.last_index > 0)
+            hard = HardState(told.term, None, told.commit)
+            self.vote_told = told.term == 0
+        self.has_run = True
+        self.partial, self.commit_told = False, True
+        self.durable, self.durable_hard = disk, hard
+        self._reload()
+        if self.log.vague:
+            self.commit, self.applied = max(self.commit, told.commit), told.applied
+
+    def _reload(self) -> None:
+        self.log, self.hard = self.durable.copy(), self.durable_hard
+        self.applied = 0 if self.log.vague else self.log.base
+        self.commit = max(self.hard.commit, self.applied)
+        self.fresh = True
+        # The writes of a turn are recorded before its notes, so that of the first turn comes before `Started`.
+        for _, write in self.writes:
+            self.log.write(write)
+            self.hard = write.hard_state or self.hard
+
+    def _missing(self, found: Stored) -> str:
+        """Say what the disk had confirmed and does not hold any more; empty if it holds everything."""
+        disk, hard = self.durable, self.durable_hard
+        if found == Stored():
+            # A new disk, given on purpose.
+            return ""
+        if found.hard_state.term < hard.term:
+            return f"it had confirmed term {hard.term} and holds term {found.hard_state.term}"
+        if found.hard_state.term == hard.term and hard.vote not in (None, found.hard_state.vote):
+            return f"it had confirmed a vote for {hard.vote} in term {hard.term} and holds {found.hard_state.vote}"
+        now = LogView(found.snapshot.index, found.snapshot.term, found.entries)
+        if now.last < disk.last and found.hard_state.term == hard.term:
+            return f"it had confirmed entries to {disk.last} and holds them to {now.last}"
+        return ""
+
+
+def _position(hard: HardState, log: LogView) -> tuple[Term, Index, Term | None]:
+    return hard.term, log.last, log.term(log.last)
+
+
+# --- one log ------------------------------------------------------------------------------------------------
+
+
+class LogView:
+    """A log as its writes made it: everything after the snapshot at `base`.
+
+    Parameters
+    ----------
+    base, base_term : int
+        Where the snapshot ends; the term may be None where that is not known.
+    entries : tuple of Entry
+        What follows.
+    vague : bool
+        Whether what lies up to `base` was not seen, and may be entries as well as a snapshot.
+    open : bool
+        Whether no write was seen yet: there may be entries after `base` too.
+    """
+
+    __slots__ = ("base", "base_term", "entries", "open", "vague")
+
+    def __init__(
+        self,
+        base: Index = 0,
+        base_term: Term | None = 0,
+        entries: tuple[Entry, ...] = (),
+        *,
+        vague: bool = False,
+        open: bool = False,  # noqa: A002 - what it is
+    ) -> None:
+        self.base = base
+        self.base_term = base_term
+        self.entries = list(entries)
+        self.vague = vague
+        self.open = open
+
+    @property
+    def last(self) -> Index:
+        """The index of the last entry."""
+        return self.base + len(self.entries)
+
+    def term(self, index: Index) -> Term | None:
+        """Return the term of an entry; None if it is not there, or lies before the snapshot."""
+        at = index - self.base
+        if at <= 0:
+            return self.base_term if at == 0 else None
+        return self.entries[at - 1].term if at <= len(self.entries) else None
+
+    def write(self, write: Write) -> list[Entry]:
+        """Do what a disk does with a write; return the entries that are gone or were written over."""
+        removed: list[Entry] = []
+        if write.snapshot is not None:
+            removed = self._install(write.snapshot.index, write.snapshot.term)
+        if write.entries:
+            if self.vague:
+                removed += self._place(write.entries[0].index - 1)
+            first = write.entries[0].index - self.base - 1
+            # What a snapshot covers needs no entry any more.
+            entries = write.entries if first >= 0 else write.entries[-first:]
+            first = max(first, 0)
+            if first < len(self.entries):
+                removed += self.entries[first:]
+                del self.entries[first:]
+            self.entries.extend(entries)
+        if write.compact_to > self.base:
+            term = self.term(write.compact_to)
+            if term is not None:
+                del self.entries[: write.compact_to - self.base]
+                self.base, self.base_term, self.vague = write.compact_to, term, False
+        return removed
+
+    def _place(self, before: Index) -> list[Entry]:
+        """Make room for entries where some were not seen: what comes before them is there, whatever it is."""
+        removed: list[Entry] = []
+        if before < self.base:
+            removed, self.entries = self.entries, []
+        if before < self.base or (self.open and before > self.base):
+            self.base, self.base_term = before, None
+        elif self.open:
+            self.vague = False
+        self.open = False
+        return removed
+
+    def _install(self, index: Index, term: Term) -> list[Entry]:
+        if index <= self.base:
+            if self.term(index) == term and not self.open:
+                self.vague = False
+            elif self.vague:
+                # Whether the entries after it stay depends on one that was not seen.
+                self.base, self.base_term, self.open = index, term, True
+                self.entries.clear()
+            return []
+        if self.term(index) == term:
+            del self.entries[: index - self.base]
+            removed = []
+        else:
+            removed = [entry for entry in self.entries if entry.index > index]
+            self.entries.clear()
+        self.base, self.base_term = index, term
+        self.vague = self.open
+        return removed
+
+    def copy(self) -> LogView:
+        """Return an equal log of its own."""
+        entries = tuple(self.entries)
+        return LogView(self.base, self.base_term, entries, vague=self.vague, open=self.open)

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from agentflow.check.facts import FactJudge
+from agentflow.check.facts import check_kind, record_violation, summarize
 from agentflow.check.verdict import Verdict, violated
 from agentflow.ids import AttemptId, RunId, TaskId
 
@@ -58,12 +58,12 @@ class _Task:
         self.end: TaskFact | None = None
 
     @property
-    def told_of(self) -> bool:
+    def is_submitted(self) -> bool:
         """Whether its submission was seen, and with it all that followed."""
         return self.submitted.kind == "submitted"
 
 
-class SchedulingJudge(FactJudge):
+class SchedulingJudge:
     """Judges runs while facts come in.
 
     Examples
@@ -93,7 +93,9 @@ class SchedulingJudge(FactJudge):
     promises = ("submitted once", "inputs first", "attempts fenced", "completed once", "no task lost")
 
     def __init__(self, *, whole: bool = True) -> None:
-        super().__init__(whole=whole)
+        self.whole = whole
+        self.bad: dict[str, Verdict] = {}
+        """The first violation of each property."""
         self._tasks: dict[tuple[RunId, TaskId], _Task] = {}
         self._attempts: dict[AttemptId, TaskFact] = {}
         self._completed: set[AttemptId] = set()
@@ -102,14 +104,14 @@ class SchedulingJudge(FactJudge):
 
     def feed(self, fact: TaskFact) -> Verdict | None:
         """Take the next fact; return the violation if it makes one."""
-        self._check_kind(fact)
+        check_kind(fact.kind, self.kinds, self.subject)
         task = self._tasks.get((fact.run, fact.task))
         known = len(self.bad)
         if task is None and not self.whole and fact.kind != "submitted":
             task = self._tasks[fact.run, fact.task] = _Task(fact)
         if fact.kind == "submitted":
             # A task that failed or was cancelled may be submitted again.
-            if task is not None and task.told_of and (task.end is None or task.end.kind == "completed"):
+            if task is not None and task.is_submitted and (task.end is None or task.end.kind == "completed"):
                 self._blame("submitted once", fact, "was submitted twice", task.submitted)
             else:
                 self._tasks[fact.run, fact.task] = _Task(fact)
@@ -133,25 +135,25 @@ class SchedulingJudge(FactJudge):
         """Return the verdict on all facts; if `settled`, every run is over, so every task must have ended."""
         if settled:
             for (run, name), task in self._tasks.items():
-                if task.end is None and task.told_of:
+                if task.end is None and task.is_submitted:
                     newest = f"; its newest attempt is {task.newest}" if task.attempts else ""
-                    words = f"{run}/{name} was submitted and never ended{newest}"
+                    text = f"{run}/{name} was submitted and never ended{newest}"
                     evidence = (task.submitted, *task.attempts.values())
                     self.bad.setdefault(
-                        "no task lost", violated("no task lost", words, task.submitted, evidence)
+                        "no task lost", violated("no task lost", text, task.submitted, evidence)
                     )
-        return self._sum_up()
+        return summarize(self.bad, self.promises, self.subject, whole=self.whole)
 
     def _start(self, task: _Task, fact: TaskFact) -> None:
         other = self._attempts.setdefault(fact.attempt, fact)
         if other is not fact:
-            words = f"started as attempt {fact.attempt}, which is one of {other.run}/{other.task} already"
-            self._blame("attempts fenced", fact, words, other)
+            text = f"started as attempt {fact.attempt}, which is one of {other.run}/{other.task} already"
+            self._blame("attempts fenced", fact, text, other)
         if task.end is not None:
             self._blame("completed once", fact, f"was started after it was {task.end.kind}", task.end)
         for each in task.submitted.deps:
             dependency = self._tasks.get((fact.run, each))
-            if not self.whole and (dependency is None or not dependency.told_of):
+            if not self.whole and (dependency is None or not dependency.is_submitted):
                 continue
             newest = None if dependency is None else dependency.attempts.get(dependency.newest)
             if fact.batch and newest is not None and newest.batch == fact.batch:
@@ -164,22 +166,22 @@ class SchedulingJudge(FactJudge):
 
     def _report(self, task: _Task, fact: TaskFact) -> None:
         started = task.attempts.get(fact.attempt)
-        if started is None and not task.told_of:
+        if started is None and not task.is_submitted:
             # It was started before the facts begin, and so before all the others.
             started = task.attempts[fact.attempt] = fact
             task.newest = max(task.newest, fact.attempt)
         if started is None:
-            words = f"has a report of attempt {fact.attempt}, which was never started for it"
-            self._blame("attempts fenced", fact, words)
+            text = f"has a report of attempt {fact.attempt}, which was never started for it"
+            self._blame("attempts fenced", fact, text)
         elif fact.kind != "completed":
             task.over.add(fact.attempt)
         elif task.end is not None:
-            words = f"was completed by attempt {fact.attempt} after it was {task.end.kind}"
-            self._blame("completed once", fact, words, task.end)
+            text = f"was completed by attempt {fact.attempt} after it was {task.end.kind}"
+            self._blame("completed once", fact, text, task.end)
         elif fact.attempt != task.newest or fact.attempt in task.over:
             why = "given up" if fact.attempt in task.over else f"followed by attempt {task.newest}"
-            words = f"was completed by attempt {fact.attempt}, which had been {why}"
-            self._blame("attempts fenced", fact, words, started)
+            text = f"was completed by attempt {fact.attempt}, which had been {why}"
+            self._blame("attempts fenced", fact, text, started)
         else:
             task.end = fact
             self._completed.add(fact.attempt)
@@ -189,8 +191,8 @@ class SchedulingJudge(FactJudge):
                         "inputs first", fact, f"was completed before {before.task} in its batch", before
                     )
 
-    def _blame(self, promise: str, fact: TaskFact, words: str, *evidence: TaskFact) -> None:
-        super()._blame(promise, fact, f"{fact.run}/{fact.task} {words}", *evidence)
+    def _blame(self, promise: str, fact: TaskFact, text: str, *evidence: TaskFact) -> None:
+        record_violation(self.bad, promise, fact, f"{fact.run}/{fact.task} {text}", *evidence)
 
 
 def judge_scheduling(facts: Iterable[TaskFact], *, settled: bool = True, whole: bool = True) -> Verdict:

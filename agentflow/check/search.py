@@ -11,7 +11,7 @@ Law: every shortcut taken here keeps at least one order alive if there is one. T
 - Of operations that are alike, the one that must return first goes first: they can be swapped.
 - An operation without an end is never needed unless it changes the state, and a configuration that spent
   more of them than another with the same rest and state is not tried.
-- What a problem knows of its own (`settle`, `hopeless`, `is_idle`; see `Problem`).
+- What a problem knows of its own (`canonical`, `is_dead_end`, `is_idle`; see `Problem`).
 
 Nothing here recurses, and work is done in portions, so that many searches can take turns.
 """
@@ -36,22 +36,22 @@ class Problem(Protocol):
     """
 
     initial: Any
-    looks: Sequence[bool]
+    read_only: Sequence[bool]
     """Which operations never change the state."""
-    alike: Sequence[Hashable]
+    swap_keys: Sequence[Hashable]
     """Operations with equal marks can be swapped."""
-    doomed: str
+    contradiction: str
     """Why no order can exist, if that is plain from the outset; else empty."""
 
     def step(self, op: int, state: Any) -> Any:
         """Return the state after `op`, or None if it cannot take effect in this state."""
         ...
 
-    def settle(self, state: Any, taken: int, frontier: float) -> Any:
+    def canonical(self, state: Any, taken: int, frontier: float) -> Any:
         """Return one name for all states that the remaining operations cannot tell apart."""
         ...
 
-    def hopeless(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
+    def is_dead_end(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
         """Say whether no order of the rest can exist once `op` has led from `before` to `after`."""
         ...
 
@@ -70,9 +70,11 @@ class ModelProblem:
     def __init__(self, operations: Sequence[Operation], model: Model) -> None:
         reads = reads_of(model)
         self.initial: Any = (model.initial,)
-        self.looks: Sequence[bool] = [each.function in reads for each in operations]
-        self.alike: Sequence[Hashable] = [_mark(each, number) for number, each in enumerate(operations)]
-        self.doomed = ""
+        self.read_only: Sequence[bool] = [each.function in reads for each in operations]
+        self.swap_keys: Sequence[Hashable] = [
+            _swap_key(each, number) for number, each in enumerate(operations)
+        ]
+        self.contradiction = ""
         self._operations = operations
         self._apply = model.apply
 
@@ -87,11 +89,11 @@ class ModelProblem:
             return state if after is state[0] else (after,)
         return None
 
-    def settle(self, state: Any, taken: int, frontier: float) -> Any:
+    def canonical(self, state: Any, taken: int, frontier: float) -> Any:
         """Nothing is known about a user's states."""
         return state
 
-    def hopeless(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
+    def is_dead_end(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
         """Nothing is known about what lies ahead."""
         return False
 
@@ -104,14 +106,14 @@ class ModelProblem:
         return self._operations[op].returned
 
 
-def _mark(operation: Operation, number: int) -> Hashable:
+def _swap_key(operation: Operation, number: int) -> Hashable:
     ended = operation.returned != FOREVER
-    mark = (operation.function, operation.argument, operation.result if ended else None, ended)
+    key = (operation.function, operation.argument, operation.result if ended else None, ended)
     try:
-        hash(mark)
+        hash(key)
     except TypeError:
         return number
-    return mark
+    return key
 
 
 class OrderSearch:
@@ -139,14 +141,14 @@ class OrderSearch:
     def __init__(self, operations: Sequence[Operation], problem: Problem) -> None:
         self.operations = operations
         self.problem = problem
-        self.verdict: bool | None = False if problem.doomed else None
+        self.verdict: bool | None = False if problem.contradiction else None
         self.order: list[int] = []
         self.steps = 0
         self.size_bytes = 0
         self._taken = 0
         self._optional = sum(each.is_pending for each in operations)
         self._optional_bits = (1 << self._optional) - 1
-        self._alike = problem.alike
+        self._swap_keys = problem.swap_keys
         self._link(operations)
         self._seen: dict[Any, list[int]] = {}
         # A frame is the state, the operations still to try there, how many were taken to get there, and
@@ -199,7 +201,7 @@ class OrderSearch:
         self._taken |= 1 << op
         self.order.append(op)
 
-    def _give_back(self, length: int) -> None:
+    def _backtrack(self, length: int) -> None:
         before, after, order = self._before, self._after, self.order
         while len(order) > length:
             op = order.pop()
@@ -218,7 +220,7 @@ class OrderSearch:
             return
         limit = self.steps + steps
         frames, order, problem = self._frames, self.order, self.problem
-        step, hopeless = problem.step, problem.hopeless
+        step, is_dead_end = problem.step, problem.is_dead_end
         while self.steps < limit:
             if self._next is not None:
                 state, candidates = self._open(self._next)
@@ -235,46 +237,46 @@ class OrderSearch:
                 if after is None:
                     continue
                 self._take(op)
-                if hopeless(op, state, after, self._taken, self._frontier):
-                    self._give_back(base)
+                if is_dead_end(op, state, after, self._taken, self._frontier):
+                    self._backtrack(base)
                     continue
                 self._next = after
                 break
             else:
                 frames.pop()
                 if not frames:
-                    self._give_back(0)
+                    self._backtrack(0)
                     self.verdict = False
                     self._seen.clear()
                     return
-                self._give_back(frames[-1][2])
+                self._backtrack(frames[-1][2])
 
     def _open(self, state: Any) -> tuple[Any, list[int] | None]:
         """Do what needs no choice; return the state, and the choices, last one best (None: all done)."""
         problem = self.problem
-        looks, step, is_idle = problem.looks, problem.step, problem.is_idle
+        read_only, step, is_idle = problem.read_only, problem.step, problem.is_idle
         what, after = self._what, self._after
         optional = self._optional
         while True:
             choices: list[int] = []
             length = len(self.order)
-            settled = problem.settle(state, self._taken, self._frontier)
+            canonical = problem.canonical(state, self._taken, self._frontier)
             at = after[0]
             while (op := what[at]) >= 0:
-                if looks[op]:
-                    if step(op, settled) is not None:
+                if read_only[op]:
+                    if step(op, canonical) is not None:
                         self._take(op)
-                elif is_idle(op, settled, self._taken):
+                elif is_idle(op, canonical, self._taken):
                     if op >= optional:
                         self._take(op)
                 else:
                     choices.append(op)
                 at = after[at]
             if at == self._end:
-                return settled, None
-            state = settled
+                return canonical, None
+            state = canonical
             self._frontier = frontier = self._when[at]
-            if len(self.order) == length or problem.settle(state, self._taken, frontier) == state:
+            if len(self.order) == length or problem.canonical(state, self._taken, frontier) == state:
                 break
         if not choices or self._known(state):
             return state, []
@@ -284,9 +286,9 @@ class OrderSearch:
         """Sort by urgency, the most urgent last, and keep one of those that are alike."""
         if len(choices) == 1:
             return choices
-        rank, alike = self._rank, self._alike
+        rank, swap_keys = self._rank, self._swap_keys
         choices.sort(key=rank.__getitem__, reverse=True)
-        choices = list({alike[op]: op for op in choices}.values())
+        choices = list({swap_keys[op]: op for op in choices}.values())
         urgency, taken = self.problem.urgency, self._taken
         return sorted(choices, key=lambda op: (urgency(op, taken), rank[op]), reverse=True)
 

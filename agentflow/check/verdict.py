@@ -114,20 +114,20 @@ class Verdict(Viewable):
         """
         parts = tuple(verdicts)
         name = promise or ", ".join(dict.fromkeys(part.promise for part in parts)) or "nothing"
-        worst = min(parts, key=_gravity, default=None)
+        worst = min(parts, key=_severity, default=None)
         if worst is None or worst.outcome is Outcome.OK:
             return cls(name, parts=parts)
-        words = f"{worst.promise}: {worst.explanation}" if name != worst.promise else worst.explanation
-        return replace(worst, promise=name, explanation=words, parts=parts)
+        text = f"{worst.promise}: {worst.explanation}" if name != worst.promise else worst.explanation
+        return replace(worst, promise=name, explanation=text, parts=parts)
 
     def __bool__(self) -> bool:
         return self.outcome is Outcome.OK
 
     def __repr__(self) -> str:
-        words = self.explanation.split("\n", 1)[0]
-        if len(words) > 160:
-            words = words[:157] + "..."
-        return f"<Verdict {self.outcome}: {self.promise}{': ' if words else ''}{words}>"
+        text = self.explanation.split("\n", 1)[0]
+        if len(text) > 160:
+            text = text[:157] + "..."
+        return f"<Verdict {self.outcome}: {self.promise}{': ' if text else ''}{text}>"
 
     @property
     def is_violated(self) -> bool:
@@ -137,7 +137,7 @@ class Verdict(Viewable):
     @property
     def worst(self) -> Verdict:
         """The part that was violated first; itself if there is none."""
-        return min(self.violations(), key=_gravity, default=self)
+        return min(self.violations(), key=_severity, default=self)
 
     def violations(self) -> list[Verdict]:
         """Return the violated parts, each by itself; itself if it has no parts.
@@ -306,11 +306,11 @@ def kept(promise: str, *, whole: bool = True) -> Verdict:
     """
     if whole:
         return Verdict(promise)
-    words = "nothing breaks it in the records there are, but the oldest are missing"
-    return Verdict(promise, Outcome.UNKNOWN, words)
+    text = "nothing breaks it in the records there are, but the oldest are missing"
+    return Verdict(promise, Outcome.UNKNOWN, text)
 
 
-def _gravity(verdict: Verdict) -> tuple[int, float]:
+def _severity(verdict: Verdict) -> tuple[int, float]:
     """Order verdicts by how bad they are, then by when it happened."""
     rank = {Outcome.VIOLATED: 0, Outcome.UNKNOWN: 1, Outcome.OK: 2}[verdict.outcome]
     return rank, getattr(verdict.first_bad, "seq", 0)

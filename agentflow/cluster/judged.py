@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from agentflow.agents.mail_facts import mail_facts
 from agentflow.check import History, Verdict, check_linearizable, judge_messaging, raft_panel
-from agentflow.check.common_things import warn_of_sharing
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.masters_tables import Held, judge_tables
-from agentflow.check.own_history import own_history
+from agentflow.check.node_history import history_of_trace
+from agentflow.check.shared_state import warn_of_sharing
 from agentflow.check.verdict import Reproduction
 from agentflow.cluster.bad_moment import BadMoment, located
 from agentflow.cluster.own_nodes import OwnNodes
@@ -115,7 +115,7 @@ class Judged(OwnNodes, TableSource):
         >>> check_linearizable(sim.history(), "register")
         <Verdict violated: linearizable: ...>
         """
-        return own_history(self.records(), self._deployment.own.makers, request, answer)
+        return history_of_trace(self.records(), self._deployment.own.makers, request, answer)
 
     def _judgements(self, decisions: Sequence[str], steps: int) -> list[Verdict]:
         """Ask every judge."""

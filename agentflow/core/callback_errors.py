@@ -6,25 +6,29 @@ Law: frames of agentflow's are left out, so what a reader sees is code that can 
 from __future__ import annotations
 
 import copy
+import difflib
 import inspect
 import traceback
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from agentflow.core.callback_names import meant_by
+from agentflow._util.other_names import by_other_name
+from agentflow.core.context import Context
 
-__all__ = ["Slip", "slip_of"]
+__all__ = ["ErrorReport", "report_error"]
 
-Slip: TypeAlias = dict[str, str]
+ErrorReport: TypeAlias = dict[str, str]
 """The payload of an `error` record: `error`, type and message in a line; `traceback`; `doing`, when it was raised;
 and `line`, that of the author's own which raised it, where there is one."""
 
 _CORE: Final = __file__.removesuffix("callback_errors.py")
-_OURS: Final = (_CORE, "runtime".join(_CORE.rsplit("core", 1)))
+_INTERNAL: Final = (_CORE, "runtime".join(_CORE.rsplit("core", 1)))
 """The folders of the machine that calls a callback, and of its guard."""
 
 
-def slip_of(error: BaseException, doing: str, call: Callable[..., Any] | None = None, form: str = "") -> Slip:
+def report_error(
+    error: BaseException, doing: str, call: Callable[..., Any] | None = None, signature: str = ""
+) -> ErrorReport:
     """Report an exception.
 
     Parameters
@@ -43,47 +47,100 @@ def slip_of(error: BaseException, doing: str, call: Callable[..., Any] | None = 
     >>> try:
     ...     [].pop()
     ... except IndexError as error:
-    ...     slip = slip_of(error, "on timer 'next'")
-    >>> slip["error"], slip["doing"]
+    ...     report = report_error(error, "on timer 'next'")
+    >>> report["error"], report["doing"]
     ('IndexError: pop from empty list', "on timer 'next'")
     """
-    told = traceback.TracebackException.from_exception(error)
-    _leave_out_ours(told)
-    said = f"{type(error).__name__}: {error}".removesuffix(": ")
-    said += f"; {advice}" if (advice := meant_by(error)) else ""
-    frames = list(told.stack)
-    if not frames and call is not None and (place := _place_of(call)) is not None:
+    formatted = traceback.TracebackException.from_exception(error)
+    _remove_internal_frames(formatted)
+    summary = f"{type(error).__name__}: {error}".removesuffix(": ")
+    summary += f"; {advice}" if (advice := suggest_attribute(error)) else ""
+    frames = list(formatted.stack)
+    if not frames and call is not None and (place := _definition_frame(call)) is not None:
         # The call itself failed: what can be mended is how the function is written.
         frames = [place]
-        told.stack = traceback.StackSummary.from_list(frames)
-        if isinstance(error, TypeError) and "argument" in said and form:
-            said += f"; write {form}"
-    slip = {"error": said, "traceback": "".join(told.format()), "doing": doing}
+        formatted.stack = traceback.StackSummary.from_list(frames)
+        if isinstance(error, TypeError) and "argument" in summary and signature:
+            summary += f"; write {signature}"
+    report = {"error": summary, "traceback": "".join(formatted.format()), "doing": doing}
     if frames:
         last = frames[-1]
-        slip["line"] = f"{last.name}, line {last.lineno}: {last.line}"
-    return slip
+        report["line"] = f"{last.name}, line {last.lineno}: {last.line}"
+    return report
 
 
-def _leave_out_ours(told: traceback.TracebackException) -> None:
-    told.stack = traceback.StackSummary.from_list(list(_theirs(told.stack)))
-    for other in (told.__cause__, told.__context__):
+def _remove_internal_frames(formatted: traceback.TracebackException) -> None:
+    formatted.stack = traceback.StackSummary.from_list(list(_user_frames(formatted.stack)))
+    for other in (formatted.__cause__, formatted.__context__):
         if other is not None:
-            _leave_out_ours(other)
+            _remove_internal_frames(other)
 
 
-def _theirs(frames: Iterable[traceback.FrameSummary]) -> Iterable[traceback.FrameSummary]:
+def _user_frames(frames: Iterable[traceback.FrameSummary]) -> Iterable[traceback.FrameSummary]:
     within = False
     for frame in frames:
         # What we call to copy a value is as little the author's as we are.
-        within = frame.filename.startswith(_OURS) or (within and frame.filename == copy.__file__)
+        within = frame.filename.startswith(_INTERNAL) or (within and frame.filename == copy.__file__)
         if not within:
             yield frame
 
 
-def _place_of(call: Callable[..., Any]) -> traceback.FrameSummary | None:
+def _definition_frame(call: Callable[..., Any]) -> traceback.FrameSummary | None:
     function = call.__init__ if isinstance(call, type) else inspect.unwrap(call)  # type: ignore[misc]
     code = getattr(getattr(function, "__func__", function), "__code__", None)
-    if code is None or code.co_filename.startswith(_OURS):
+    if code is None or code.co_filename.startswith(_INTERNAL):
         return None
     return traceback.FrameSummary(code.co_filename, code.co_firstlineno, code.co_name)
+
+
+# --- suggestions for missing attributes ---------------------------------------------------------------------
+
+_CTX_SYNONYMS: Final = by_other_name(
+    {
+        "ctx.id": "node_id me my_id name own_id pid self",
+        "ctx.peers": "others neighbors neighbours",
+        "[ctx.id, *ctx.peers]": "nodes all all_nodes node_ids everyone members processes",
+        "len(ctx.peers) + 1": "n size node_count num_nodes cluster_size",
+        "(len(ctx.peers) + 1) // 2 + 1": "majority quorum quorum_size",
+        "ctx.send(to, msg)": "send_to sendto unicast send_message",
+        "ctx.broadcast(msg)": "multicast bcast send_all send_to_all broadcast_all",
+        "ctx.reply(msg)": "answer respond reply_to",
+        "ctx.set_timer(name, seconds)": "after call_later schedule set_timeout start_timer timer sleep wait",
+        "ctx.cancel_timer(name)": "clear_timer clear_timeout stop_timer",
+        "ctx.now": "time clock current_time get_time",
+        "ctx.random": "rng rand",
+        "ctx.log(text)": "print logger info debug",
+        "self.stable": "stable storage disk persist persistent state",
+    }
+)
+
+_CTX_ATTRIBUTES: Final = frozenset(
+    {"broadcast", "cancel_timer", "decide", "id", "now", "peers", "reply", "send", "set_timer"}
+)
+"""What a node has in `ctx`, and its author may look for in `self`. Not `log`: many algorithms have one of their own."""
+
+
+def suggest_attribute(error: BaseException) -> str:
+    """Say what to write in place of an attribute that is not there; nothing if that is not clear.
+
+    Examples
+    --------
+    >>> import random
+    >>> try:
+    ...     Context("a", ("b",), random.Random(1), 0.0).nodes
+    ... except AttributeError as error:
+    ...     suggest_attribute(error)
+    'use [ctx.id, *ctx.peers]'
+    """
+    if not isinstance(error, AttributeError) or not error.name:
+        return ""
+    name, owner = error.name, error.obj
+    if isinstance(owner, Context):
+        return f"use {found}" if (found := _CTX_SYNONYMS.get(name) or _closest_name(owner, name)) else ""
+    is_node = any(each.startswith("on_") for each in dir(type(owner)))
+    return f"use ctx.{name}" if is_node and name in _CTX_ATTRIBUTES else ""
+
+
+def _closest_name(ctx: Any, name: str) -> str:
+    known = [each for each in dir(ctx) if not each.startswith("_")]
+    return "".join(f"ctx.{each}" for each in difflib.get_close_matches(name, known, 1, 0.75))

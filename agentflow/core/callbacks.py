@@ -34,7 +34,8 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Mapp
 from enum import Enum
 from typing import Any
 
-from agentflow.core.callback_errors import Slip, slip_of
+from agentflow._util.text import short_repr
+from agentflow.core.callback_errors import ErrorReport, report_error
 from agentflow.core.callback_guard import CallbackStopped, Guard
 from agentflow.core.context import ATOMS, Context, plain_copy, state_of
 from agentflow.core.machine import (
@@ -53,7 +54,6 @@ from agentflow.core.machine import (
 )
 from agentflow.core.record import word_of
 from agentflow.core.stable import Stable, remembering, restored
-from agentflow.core.value_copies import brief
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -118,7 +118,7 @@ class CallbackMachine:
         """Whether a callback has run since `stable` was last compared with the disk."""
         self._written = 0
         self._durable = 0
-        self._unsaid: list[tuple[int, Answer]] = []
+        self._held_answers: list[tuple[int, Answer]] = []
         self._answers: list[Effect] = []
 
     @classmethod
@@ -194,7 +194,9 @@ class CallbackMachine:
             source = state.source = event.source
             message = event.message
             if type(message) in ATOMS:
-                handler = getattr(self.node, "on_message", None) or self._named("on_message", "a message")
+                handler = getattr(self.node, "on_message", None) or self._named_handler(
+                    "on_message", "a message"
+                )
             else:
                 message = plain_copy(message)
                 handler = self._handler(message)
@@ -203,23 +205,23 @@ class CallbackMachine:
             try:
                 result = self._guard.call(handler, (message, source, ctx))
                 if result is not None:
-                    _refuse_to_wait(handler, result)
+                    _reject_async_result(handler, result)
             except (Exception, SystemExit) as error:
-                self._slipped("on_message", handler, (message, source), error)
+                self._handle_error("on_message", handler, (message, source), error)
         elif isinstance(event, Woken):
-            self._ring(now)
+            self._fire_due_timers(now)
         elif isinstance(event, Local):
             ctx.request = event.token
-            handler = self._named("on_local", "a request of its user")
+            handler = self._named_handler("on_local", "a request of its user")
             self._call("on_local", handler, plain_copy(event.request))
             ctx.request = None
         elif isinstance(event, Persisted):
             self._durable = max(self._durable, event.id)
-            due = [answer for after, answer in self._unsaid if after <= self._durable]
-            self._unsaid = [entry for entry in self._unsaid if entry[0] > self._durable]
+            due = [answer for after, answer in self._held_answers if after <= self._durable]
+            self._held_answers = [entry for entry in self._held_answers if entry[0] > self._durable]
             self._answers += due
         elif isinstance(event, PersistFailed):
-            self._break(_unkept(f"self.stable could not be kept: {event.reason}"))
+            self._fail(_storage_error(f"self.stable could not be kept: {event.reason}"))
         elif isinstance(event, Stalled):
             state.timers = {name: at + event.seconds for name, at in state.timers.items()}
         state.source = None
@@ -247,7 +249,7 @@ class CallbackMachine:
             if isinstance(effect, Send):
                 out.append(Send(effect.to, effect.message, self._written))
             elif isinstance(effect, Answer):
-                self._unsaid.append((self._written, effect))
+                self._held_answers.append((self._written, effect))
             else:
                 out.append(effect)
         return out
@@ -263,7 +265,7 @@ class CallbackMachine:
         if (write and self.broken) or refusal is not None:
             self._state.effects = [effect for effect in self._state.effects if isinstance(effect, Note)]
         if refusal is not None and not self.broken:
-            self._break(_unkept(f"{type(refusal).__name__}: {refusal}"))
+            self._fail(_storage_error(f"{type(refusal).__name__}: {refusal}"))
         if self.broken or not write:
             return []
         self._written += 1
@@ -284,7 +286,7 @@ class CallbackMachine:
             key=lambda each: (each[0], str(each[1])),
         )
 
-    def _ring(self, now: float) -> None:
+    def _fire_due_timers(self, now: float) -> None:
         timers = self._state.timers
         for at, name in self.due(now):
             # A timer that rang before it may have moved or cancelled this one.
@@ -295,7 +297,7 @@ class CallbackMachine:
     def fire(self, name: str, now: float) -> None:
         """Call `on_timer` for one timer, which the caller has already removed from `timers`."""
         self.ctx.now = self._state.now = now
-        self._call("on_timer", self._named("on_timer", f"timer {name!r}"), name)
+        self._call("on_timer", self._named_handler("on_timer", f"timer {name!r}"), name)
 
     def _handler(self, message: Any) -> Callable[..., Any]:
         """Return what handles a message: the handler of its type, or the general one."""
@@ -303,9 +305,9 @@ class CallbackMachine:
         handler: Callable[..., Any] | None = getattr(node, f"on_{kind}", None) if kind else None
         if handler is None:
             handler = getattr(node, "on_message", None)
-        return self._named("on_message", "a message", kind) if handler is None else handler
+        return self._named_handler("on_message", "a message", kind) if handler is None else handler
 
-    def _named(self, name: str, what: str, kind: str = "") -> Callable[..., Any]:
+    def _named_handler(self, name: str, what: str, kind: str = "") -> Callable[..., Any]:
         handler: Callable[..., Any] | None = getattr(self.node, name, None)
         if handler is not None:
             return handler
@@ -325,24 +327,24 @@ class CallbackMachine:
         """Call one of the node's own functions; `name` says which kind of callback it is."""
         self._ran = True
         try:
-            _refuse_to_wait(handler, self._guard.call(handler, (*args, self.ctx)))
+            _reject_async_result(handler, self._guard.call(handler, (*args, self.ctx)))
         except (Exception, SystemExit) as error:
-            self._slipped(name, handler, args, error)
+            self._handle_error(name, handler, args, error)
 
-    def _slipped(
+    def _handle_error(
         self, name: str, handler: Callable[..., Any], args: tuple[Any, ...], error: BaseException
     ) -> None:
         form = signature(name, getattr(handler, "__name__", name))
         if isinstance(error, CallbackStopped):
             # How far the callback got depends on the computer, so none of it may show: a run must be repeatable.
-            self.node = _Absent()
+            self.node = _Placeholder()
             self._state.effects, self._state.timers = [], {}
-        self._break(slip_of(error, _when(name, args), handler, form))
+        self._fail(report_error(error, _when(name, args), handler, form))
 
-    def _break(self, slip: Slip) -> None:
+    def _fail(self, report: ErrorReport) -> None:
         """Say a last word; the host takes the node down for it."""
         self.broken = True
-        self._state.effects.append(Note("error", slip))
+        self._state.effects.append(Note("error", report))
 
 
 def signature(callback: str, name: str = "") -> str:
@@ -356,7 +358,7 @@ def signature(callback: str, name: str = "") -> str:
     return f"{name or callback}({', '.join(['self', *ARGUMENTS[callback]])})"
 
 
-def _refuse_to_wait(handler: Callable[..., Any], result: Any) -> None:
+def _reject_async_result(handler: Callable[..., Any], result: Any) -> None:
     """Raise if what a callback returned shows that it has not run yet."""
     if isinstance(result, Coroutine | Generator | AsyncGenerator):
         if isinstance(result, Coroutine):
@@ -388,15 +390,15 @@ def _when(name: str, args: tuple[Any, ...]) -> str:
     """Say on what a callback was called."""
     if name == "on_message":
         kind = _type_of(args[0])
-        return f"on {repr(kind) if kind else brief(args[0])} from {args[1]}"
+        return f"on {repr(kind) if kind else short_repr(args[0])} from {args[1]}"
     if name == "on_timer":
         return f"on timer {args[0]!r}"
     if name == "on_local":
-        return f"on {brief(args[0])} from its user"
+        return f"on {short_repr(args[0])} from its user"
     return "at its start" if name == "on_start" else "at its recovery"
 
 
-def _unkept(error: str) -> Slip:
+def _storage_error(error: str) -> ErrorReport:
     return {"error": error, "traceback": "", "doing": "when self.stable was written"}
 
 
@@ -434,13 +436,13 @@ def callbacks(
     def factory(
         node_id: NodeId, stored: Mapping[Any, Any] | None, incarnation: int, now: float
     ) -> CallbackMachine:
-        slip = None
+        report = None
         try:
             node = guard.call(make, ())
         except Exception as error:
-            node, slip = (
-                _Absent(),
-                slip_of(
+            node, report = (
+                _Placeholder(),
+                report_error(
                     error,
                     "when it was made",
                     make,
@@ -448,7 +450,7 @@ def callbacks(
                 ),
             )
         if not hasattr(node, "__dict__") or isinstance(node, type):
-            raise InvalidConfig(f"{brief(node)} cannot be a node; give a class with callbacks")
+            raise InvalidConfig(f"{short_repr(node)} cannot be a node; give a class with callbacks")
         guard.inspect(type(node))
         machine = CallbackMachine.start(
             node,
@@ -461,12 +463,12 @@ def callbacks(
             guard=guard,
             context=context,
         )
-        if slip is not None:
-            machine._break(slip)
+        if report is not None:
+            machine._fail(report)
         return machine
 
     return factory
 
 
-class _Absent:
+class _Placeholder:
     """Stands in for a node that could not be made, or that was stopped in the middle of a callback."""

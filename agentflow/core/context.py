@@ -13,7 +13,7 @@ from typing import Any, Final
 from agentflow._util import numeric
 from agentflow.core.machine import Answer, Effect, Note, Send
 from agentflow.core.stable import Remembered
-from agentflow.core.value_copies import Images
+from agentflow.core.value_copies import CopyMemo
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -115,11 +115,11 @@ class Context:
 
     def log(self, text: str, **facts: Any) -> None:
         """Put a line into the trace."""
-        self._state.effects.append(Note("log", {"text": text, **Images().of(facts)}))
+        self._state.effects.append(Note("log", {"text": text, **CopyMemo().of(facts)}))
 
     def decide(self, value: Any) -> None:
         """Put a decision into the trace, where judges look for it."""
-        self._state.effects.append(Note("decide", Images().of(value)))
+        self._state.effects.append(Note("decide", CopyMemo().of(value)))
 
 
 class ContextState:

@@ -16,7 +16,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow.core.value_copies import Images, alike, brief
+from agentflow._util.text import short_repr
+from agentflow.core.value_copies import CopyMemo, alike
 from agentflow.errors import InvalidConfig
 
 __all__ = [
@@ -104,9 +105,9 @@ def restored(values: Mapping[Any, Any]) -> dict[Any, Any]:
     >>> restored(values)["other"]
     0
     """
-    images = Images()
-    stable: dict[Any, Any] = images.of(values.get(_KIND, {}))
-    stable.update((key, images.of(value)) for key, value in values.items() if key != _KIND)
+    memo = CopyMemo()
+    stable: dict[Any, Any] = memo.of(values.get(_KIND, {}))
+    stable.update((key, memo.of(value)) for key, value in values.items() if key != _KIND)
     return stable
 
 
@@ -130,17 +131,21 @@ class Stable:
     """
 
     def __init__(self, kept: Mapping[Any, Any]) -> None:
-        images = Images()
-        for key, image in kept.items():
-            images.of(image, key)
+        memo = CopyMemo()
+        for key, saved in kept.items():
+            memo.of(saved, key)
         self.kept = dict(kept)
         """What the disk holds, or will when what was said to be written is."""
-        self._odd = images.odd
-        self._sharing = images.sharing()
+        self._needs_deep_compare = memo.needs_deep_compare
+        self._sharing = memo.sharing()
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Stable:
         twin = object.__new__(Stable)
-        twin.kept, twin._odd, twin._sharing = dict(self.kept), set(self._odd), dict(self._sharing)
+        twin.kept, twin._needs_deep_compare, twin._sharing = (
+            dict(self.kept),
+            set(self._needs_deep_compare),
+            dict(self._sharing),
+        )
         return twin
 
     def changes(self, stable: Any) -> Write:
@@ -153,7 +158,8 @@ class Stable:
         """
         if not isinstance(stable, dict):
             raise InvalidConfig(
-                f"self.stable is a dict of what is to survive a crash, not {brief(stable)}", field="stable"
+                f"self.stable is a dict of what is to survive a crash, not {short_repr(stable)}",
+                field="stable",
             )
         kept = self.kept
         write: Write = {}
@@ -162,10 +168,10 @@ class Stable:
             write[_KIND].clear()
         changed, new = {}, 0
         for key, value in dict.items(stable):
-            image = kept.get(key, _NONE)
-            if value is not image and (type(value) is not type(image) or not self._equals(key, value, image)):
+            saved = kept.get(key, _NONE)
+            if value is not saved and (type(value) is not type(saved) or not self._equals(key, value, saved)):
                 changed[key] = value
-                new += image is _NONE
+                new += saved is _NONE
         if len(kept) - (_KIND in kept) + new > dict.__len__(stable):
             write |= {key: Deleted() for key in kept if key not in stable and key != _KIND}
         if changed:
@@ -174,9 +180,9 @@ class Stable:
             written(kept, write)
         return write
 
-    def _equals(self, key: Any, value: Any, image: Any) -> bool:
+    def _equals(self, key: Any, value: Any, saved: Any) -> bool:
         try:
-            return alike(value, image) if key in self._odd else bool(value == image)
+            return alike(value, saved) if key in self._needs_deep_compare else bool(value == saved)
         except Exception:  # in doubt it has changed
             return False
 
@@ -184,48 +190,52 @@ class Stable:
         """Copy what changed, and with it what shares something with it."""
         for key in list(changed):
             changed |= {other: stable[other] for other in self._sharing.get(key, ()) if other in stable}
-        images = Images()
+        memo = CopyMemo()
         write, whole = {}, []
         for key, value in changed.items():
-            part = None if key in self._sharing or key in self._odd else _part(value, self.kept.get(key))
+            part = (
+                None
+                if key in self._sharing or key in self._needs_deep_compare
+                else _part(value, self.kept.get(key))
+            )
             try:
                 if part is None:
                     whole.append(key)
-                    write[key] = images.of(value, key)
+                    write[key] = memo.of(value, key)
                 else:
-                    write[key] = msgspec.structs.replace(part, items=images.of(part.items, key))
+                    write[key] = msgspec.structs.replace(part, items=memo.of(part.items, key))
             except Exception as error:
                 raise InvalidConfig(
                     f"self.stable[{key!r}] cannot be kept: {error}. Keep data there: numbers, text, dates, lists, "
                     "tuples, dicts, sets, dataclasses",
                     field=str(key),
                 ) from error
-        self._odd = self._odd.difference(whole) | images.odd
+        self._needs_deep_compare = self._needs_deep_compare.difference(whole) | memo.needs_deep_compare
         for key in whole:
             self._sharing.pop(key, None)
-        self._sharing |= images.sharing()
+        self._sharing |= memo.sharing()
         return write
 
 
 # --- long values ------------------------------------------------------------------------------------------
 
 
-def _part(value: Any, image: Any) -> Spliced | Updated | None:
+def _part(value: Any, saved: Any) -> Spliced | Updated | None:
     """Return what changed in a long value; None if it is to be written whole."""
     kind = type(value)
-    if kind is not type(image) or kind not in (list, dict, set) or len(image) < LONG:
+    if kind is not type(saved) or kind not in (list, dict, set) or len(saved) < LONG:
         return None
     if kind is list:
-        start = _common(value, image)
-        end = _common(value[start:][::-1], image[start:][::-1])
+        start = _common(value, saved)
+        end = _common(value[start:][::-1], saved[start:][::-1])
         items = value[start : len(value) - end]
-        return Spliced(start, len(image) - end, items) if len(items) <= len(image) // 2 else None
+        return Spliced(start, len(saved) - end, items) if len(items) <= len(saved) // 2 else None
     if kind is set:
-        part = Updated(value - image, image - value)
+        part = Updated(value - saved, saved - value)
     else:
-        changed = {key: item for key, item in value.items() if not _equal(item, image.get(key, _NONE))}
-        part = Updated(changed, [key for key in image if key not in value])
-    return part if len(part.items) + len(part.gone) <= len(image) // 2 else None
+        changed = {key: item for key, item in value.items() if not _equal(item, saved.get(key, _NONE))}
+        part = Updated(changed, [key for key in saved if key not in value])
+    return part if len(part.items) + len(part.gone) <= len(saved) // 2 else None
 
 
 def _equal(one: Any, other: Any) -> bool:
@@ -297,18 +307,18 @@ def remembering(node: Any) -> Iterator[None]:
         if (late := vars(node)["stable"]) is not kept and isinstance(late, dict):
             kept.replace(late)
             vars(node)["stable"] = kept
-        kept.look()
+        kept.mark_read()
 
 
-def _seen(name: str) -> Callable[..., Any]:
+def _reading_method(name: str) -> Callable[..., Any]:
     """Return a method of dict that looks at everything."""
     method = getattr(dict, name)
 
-    def look(self: Remembered, *args: Any) -> Any:
-        self.look()
+    def mark_read(self: Remembered, *args: Any) -> Any:
+        self.mark_read()
         return method(self, *args)
 
-    return look
+    return mark_read
 
 
 class Remembered(dict[Any, Any]):
@@ -326,41 +336,41 @@ class Remembered(dict[Any, Any]):
     {'promised': 7, 'starts': 2, 'new': 0}
     """
 
-    _unseen: frozenset[Any] = frozenset()
+    _unread: frozenset[Any] = frozenset()
 
     def __init__(self, kept: Mapping[Any, Any]) -> None:
         super().__init__(kept)
-        self._unseen = frozenset(kept)
+        self._unread = frozenset(kept)
 
-    def look(self, *keys: Any) -> None:
+    def mark_read(self, *keys: Any) -> None:
         """Take note that somebody has seen these, or all."""
-        if self._unseen:
-            self._unseen = self._unseen.difference(keys) if keys else frozenset()
+        if self._unread:
+            self._unread = self._unread.difference(keys) if keys else frozenset()
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        if key not in self._unseen:
+        if key not in self._unread:
             super().__setitem__(key, value)
 
     def __getitem__(self, key: Any) -> Any:
-        self.look(key)
+        self.mark_read(key)
         return super().__getitem__(key)
 
     def __delitem__(self, key: Any) -> None:
-        self.look(key)
+        self.mark_read(key)
         super().__delitem__(key)
 
     def __contains__(self, key: object) -> bool:
-        self.look(key)
+        self.mark_read(key)
         return super().__contains__(key)
 
     def get(self, key: Any, default: Any = None) -> Any:
         """Return a value."""
-        self.look(key)
+        self.mark_read(key)
         return super().get(key, default)
 
     def pop(self, key: Any, *default: Any) -> Any:
         """Remove a value and return it."""
-        self.look(key)
+        self.mark_read(key)
         return super().pop(key, *default)
 
     def update(self, *values: Any, **more: Any) -> None:
@@ -374,14 +384,14 @@ class Remembered(dict[Any, Any]):
 
     def replace(self, values: Mapping[Any, Any]) -> None:
         """Hold these values, as if `stable` were assigned: what nobody has looked at stays."""
-        for key in set(self._unseen.symmetric_difference(dict.keys(self))) - set(values):
+        for key in set(self._unread.symmetric_difference(dict.keys(self))) - set(values):
             super().__delitem__(key)
         self.update(values)
 
 
-_LOOKS: Final = (
+_READING_METHODS: Final = (
     *("__eq__", "__iter__", "__len__", "__or__", "__ror__", "clear", "copy"),
     *("items", "keys", "popitem", "setdefault", "values"),
 )
-for _name in _LOOKS:
-    setattr(Remembered, _name, _seen(_name))
+for _name in _READING_METHODS:
+    setattr(Remembered, _name, _reading_method(_name))

@@ -20,11 +20,11 @@ __all__ = ["SHAPES", "Topology", "checked_topology", "named_nodes", "neighbours"
 Topology: TypeAlias = str | Mapping[NodeId, tuple[NodeId, ...]]
 """A shape, or for each node those to whom it can send."""
 
-Place: TypeAlias = tuple[float, float]
+Point: TypeAlias = tuple[float, float]
 
 SHAPES: Final = ("complete", "ring", "line", "star", "tree", "grid")
 
-_MOVES: Final = 100_000
+_PAIR_BUDGET: Final = 100_000
 """How many pairs of nodes are looked at while the places of a graph are found."""
 
 
@@ -141,9 +141,9 @@ def _edges(shape: str, count: int) -> list[tuple[int, int]]:
     if shape == "tree":
         return [((at - 1) // 2, at) for at in numbers[1:]]
     if shape == "grid":
-        wide = _columns(count)
-        beside = [(at - 1, at) for at in numbers if at % wide]
-        return beside + [(at - wide, at) for at in numbers[wide:]]
+        width = _columns(count)
+        beside = [(at - 1, at) for at in numbers if at % width]
+        return beside + [(at - width, at) for at in numbers[width:]]
     if shape == "complete":
         return [(one, other) for one in numbers for other in numbers[one + 1 :]]
     closed = [(0, count - 1)] if shape == "ring" and count > 2 else []
@@ -154,7 +154,7 @@ def _columns(count: int) -> int:
     return max(1, math.ceil(math.sqrt(count)))
 
 
-def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Place]:
+def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Point]:
     """Say where each node stands: x to the right and y down, both from 0 to 1.
 
     Examples
@@ -164,7 +164,7 @@ def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Place]:
     """
     count = len(names)
     if not isinstance(topology, str):
-        found = _spread(neighbours(topology, names))
+        found = _stress_layout(neighbours(topology, names))
     elif topology == "tree":
         levels = [(at + 1).bit_length() - 1 for at in range(count)]
         found = [((at + 1.5) / 2**level - 1, float(level)) for at, level in enumerate(levels)]
@@ -177,51 +177,51 @@ def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Place]:
         found = [(0.0, 0.0), *_circle(count - 1)][:count]
     else:
         found = _circle(count)
-    return dict(zip(names, _fitted(found), strict=True))
+    return dict(zip(names, _fit_square(found), strict=True))
 
 
-def _circle(count: int) -> list[Place]:
+def _circle(count: int) -> list[Point]:
     """Around the middle, the first on top."""
     angles = [2 * math.pi * at / max(1, count) for at in range(count)]
     return [(math.sin(angle), -math.cos(angle)) for angle in angles]
 
 
-def _fitted(found: Sequence[Place]) -> list[Place]:
+def _fit_square(found: Sequence[Point]) -> list[Point]:
     """As large as the square allows, and in its middle."""
     if not found:
         return []
     left, top = (min(place[axis] for place in found) for axis in (0, 1))
-    wide, high = (max(place[axis] for place in found) - least for axis, least in ((0, left), (1, top)))
-    size = max(wide, high) or 1.0
-    dx, dy = (1 - wide / size) / 2, (1 - high / size) / 2
+    width, height = (max(place[axis] for place in found) - least for axis, least in ((0, left), (1, top)))
+    size = max(width, height) or 1.0
+    dx, dy = (1 - width / size) / 2, (1 - height / size) / 2
     return [(round((x - left) / size + dx, 4), round((y - top) / size + dy, 4)) for x, y in found]
 
 
-def _spread(links: Mapping[NodeId, Sequence[NodeId]]) -> list[Place]:
+def _stress_layout(links: Mapping[NodeId, Sequence[NodeId]]) -> list[Point]:
     """Place the nodes of a graph so that those far apart in it are far apart (Gansner, Koren, North 2004)."""
     names = list(links)
     count = len(names)
     apart = _distances(links)
     # Off the circle, or the nodes of a path would stay on it.
     found = [(x * (1 + 0.1 * at / count), y) for at, (x, y) in enumerate(_circle(count))]
-    for _ in range(max(4, min(300, _MOVES // max(1, count * count)))):
+    for _ in range(max(4, min(300, _PAIR_BUDGET // max(1, count * count)))):
         for i, (x, y) in enumerate(found):
             sum_x = sum_y = total = 0.0
             for j, (other_x, other_y) in enumerate(found):
                 if i == j:
                     continue
-                wished = apart[i][j]
-                pull = wished**-2
-                stretch = wished / (math.hypot(x - other_x, y - other_y) or 1e-9)
+                distance = apart[i][j]
+                pull = distance**-2
+                stretch = distance / (math.hypot(x - other_x, y - other_y) or 1e-9)
                 sum_x += pull * (other_x + (x - other_x) * stretch)
                 sum_y += pull * (other_y + (y - other_y) * stretch)
                 total += pull
             if total:
                 found[i] = (sum_x / total, sum_y / total)
-    return _level(found)
+    return _rotate_flat(found)
 
 
-def _level(found: Sequence[Place]) -> list[Place]:
+def _rotate_flat(found: Sequence[Point]) -> list[Point]:
     """Turn all of it so that its longest side lies flat."""
     count = len(found) or 1
     middle = [sum(place[axis] for place in found) / count for axis in (0, 1)]

@@ -23,7 +23,7 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["ATOMS", "Images", "alike", "brief", "is_constant"]
+__all__ = ["ATOMS", "CopyMemo", "alike", "is_constant"]
 
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes, type(...), range})
 _VALUES: Final = (
@@ -55,7 +55,7 @@ def is_constant(kind: type) -> bool:
     return kind in ATOMS or kind is object or library == "pyarrow" or issubclass(kind, (*_VALUES, *others))
 
 
-class Images(dict[int, Any]):
+class CopyMemo(dict[int, Any]):
     """Copies made together; as `copy.deepcopy` wants it, a dict from the number of an object to its copy.
 
     Attributes
@@ -66,10 +66,10 @@ class Images(dict[int, Any]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.odd: set[Hashable] = set()
+        self.needs_deep_compare: set[Hashable] = set()
         self._name: Hashable = None
         self._owners: dict[int, Hashable] = {}
-        self._met: list[tuple[Hashable, Hashable]] = []
+        self._shared_pairs: list[tuple[Hashable, Hashable]] = []
         self._originals: list[Any] = []
         """Kept, for the number of an object that is gone may become another's."""
 
@@ -83,11 +83,11 @@ class Images(dict[int, Any]):
 
         Examples
         --------
-        >>> images, row = Images(), [0]
-        >>> one, other = images.of([row, row], "one"), images.of({"row": row}, "other")
+        >>> memo, row = CopyMemo(), [0]
+        >>> one, other = memo.of([row, row], "one"), memo.of({"row": row}, "other")
         >>> one[0] is one[1] is other["row"], one[0] is row
         (True, False)
-        >>> images.sharing()["one"] == {"one", "other"}
+        >>> memo.sharing()["one"] == {"one", "other"}
         True
         """
         self._name = name
@@ -97,7 +97,7 @@ class Images(dict[int, Any]):
     def sharing(self) -> dict[Hashable, frozenset[Hashable]]:
         """Say which values share something with which others, by name."""
         groups: dict[Hashable, frozenset[Hashable]] = {}
-        for one, other in self._met:
+        for one, other in self._shared_pairs:
             group = groups.get(one, frozenset({one})) | groups.get(other, frozenset({other}))
             groups.update(dict.fromkeys(group, group))
         return groups
@@ -110,7 +110,7 @@ class Images(dict[int, Any]):
         """Return the copy of an object that was met before."""
         made = super().get(number, default)
         if made is not default and (owner := self._owners[number]) != self._name:
-            self._met.append((owner, self._name))
+            self._shared_pairs.append((owner, self._name))
         return made
 
     def _copy(self, value: Any) -> Any:
@@ -148,7 +148,7 @@ class Images(dict[int, Any]):
     def _object(self, value: Any, kind: type) -> Any:
         fields = _fields(kind)
         if fields is None:
-            self.odd.add(self._name)
+            self.needs_deep_compare.add(self._name)
         elif _is_frozen(kind) and self._unchanged(getattr(value, field) for field in fields):
             return value
         elif _is_plain(kind):
@@ -224,20 +224,3 @@ def _state(value: Any) -> Any:
         return reduced
     # A class, its arguments and the attributes; then iterators over the items of a list and of a dict.
     return [*reduced[:3], *(list(items) for items in reduced[3:5] if items is not None)]
-
-
-def brief(value: Any, most: int = 60) -> str:
-    """Write a value in a few letters of one line; one whose `repr` raises is called by its type.
-
-    Examples
-    --------
-    >>> brief(print), brief(list(range(100)), 20)
-    ('<built-in function print>', '[0, 1, 2, 3, 4, 5...')
-    """
-    try:
-        text = repr(value)
-    except Exception:
-        text = type(value).__name__
-    if "\n" in text:  # a table
-        text = " ".join(text.split())
-    return text if len(text) <= most else text[: most - 3] + "..."

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from agentflow.check.common_things import CommonThings
+from agentflow.check.shared_state import SharedState
 from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context
 from agentflow.core.fixed_draws import FixedDraws
@@ -49,7 +49,7 @@ class OwnNodes:
         self._draws: dict[NodeId, deque[float]] = {}
         self.makers: dict[NodeId, Maker] = {}
         self.topology: Topology = "complete"
-        self.common: dict[type, CommonThings] = {}
+        self.common: dict[type, SharedState] = {}
         self.observer: Callable[[CallbackMachine], None] | None = None
         self.guard = CallbackGuard(is_live=True)
 
@@ -112,4 +112,4 @@ class OwnNodes:
     def _look_after(self, make: Maker) -> None:
         """Take note of what the nodes of a class have in common, before one of them changes it."""
         if isinstance(make, type) and make not in self.common:
-            self.common[make] = CommonThings(make, has_globals=False)
+            self.common[make] = SharedState(make, has_globals=False)

@@ -80,16 +80,16 @@ def fuzzed(
     # Drawn even where they are given, so that everything else stays as it was.
     chosen = rng.choice((3, 5)), rng.choice((0, 1, 2, 3))
     count = chosen[0] if masters is None else masters
-    helpers = chosen[1] if workers is None else workers
-    sim = Simulation(masters=count, workers=helpers, seed=seed, health=HEALTH, judged=judged, **drawn)
+    worker_count = chosen[1] if workers is None else workers
+    sim = Simulation(masters=count, workers=worker_count, seed=seed, health=HEALTH, judged=judged, **drawn)
     sim.origin = (
         f"from agentflow.labs.fuzzing import fuzzed; sim = fuzzed({seed}, masters={count}, "
-        f"seconds={seconds!r}, nemesis={nemesis!r}, workers={helpers})"
+        f"seconds={seconds!r}, nemesis={nemesis!r}, workers={worker_count})"
     )
     sim.load(_keys(rng, until))
     if rng.random() < 0.3:
         sim.load(_keys(rng, until))
-    if helpers:
+    if worker_count:
         sim.load(WorkflowLoad(until=until, failing=rng.choice((0.0, 0.1, 0.5))))
     if rng.random() < 0.5 and drawn["config"].check_quorum:
         pace = rng.choice((0.3, 1.0))
@@ -103,7 +103,7 @@ def fuzzed(
         sim.nemesis(Nemesis(*kinds, every=(0.3 * pace, 1.6 * pace), seconds=(0.2, 4.0)), until=until)
     if rng.random() < 0.3:
         sim.load(LastWords(until))
-    if helpers and rng.random() < 0.4:
+    if worker_count and rng.random() < 0.4:
         sim.load(DataLoad(rng.randint(1, 3), rng.randint(1, 2), until=until))
     sim.run_to(seconds)
     sim.origin_ends = sim._recorder.here

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator
-from agentflow.check.common_things import SHARING, CommonThings, sharing_message
+from agentflow.check.shared_state import SHARING, SharedState, sharing_message
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome
@@ -110,7 +110,7 @@ class Audit:
         """Check the transitions until `is_over()`."""
         space = self._space
         self._note_changes()
-        again = [CommonThings(kind, has_globals=False) for kind in space.locals.runner.kinds]
+        again = [SharedState(kind, has_globals=False) for kind in space.locals.runner.kinds]
         is_small = sum(things.size for things in space.common) <= SMALL
         numpy_before, keeps_changing = _numpy_state(), False
         with quietly():

@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
+from agentflow._util.text import short_repr
 from agentflow.check.decisions import DECISIONS
 from agentflow.check.properties import Property
-from agentflow.core.value_copies import brief
 from agentflow.ids import NodeId
 from agentflow.model_checker.invariants import while_up
 from agentflow.model_checker.space import Event, Space
@@ -48,7 +48,7 @@ class Step(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         if self.kind == "tell":
-            return f"{self.node} is told {brief(self.what)}"
+            return f"{self.node} is told {short_repr(self.what)}"
         if self.kind == "timer":
             return f"timer {self.what!r} of {self.node} rings"
         if self.kind in ("crash", "stop"):
@@ -59,9 +59,9 @@ class Step(msgspec.Struct, frozen=True):
         if self.kind == "wait":
             return f"{self.what:.4g} s pass"
         if self.kind == "lose":
-            return f"{brief(self.what)} from {self.source} to {self.node} is lost"
+            return f"{short_repr(self.what)} from {self.source} to {self.node} is lost"
         again = ", and will arrive once more" if self.kind == "duplicate" else ""
-        return f"{self.node} receives {brief(self.what)} from {self.source}{again}"
+        return f"{self.node} receives {short_repr(self.what)} from {self.source}{again}"
 
 
 def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:

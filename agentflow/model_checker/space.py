@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, product
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.check.common_things import CommonThings
+from agentflow.check.shared_state import SharedState
 from agentflow.model_checker.invariants import Invariants
 from agentflow.model_checker.local_states import CRASH, RESTART, START, STOP, Action, LocalStates, Move
 from agentflow.model_checker.node_runner import NodeRunner
@@ -67,7 +67,7 @@ class Space:
 
     Parameters
     ----------
-    common : sequence of CommonThings, optional
+    common : sequence of SharedState, optional
         What the nodes could share, as it was before any of them ran.
     clock : callable
         Makes the values of `ctx.now`.
@@ -78,12 +78,12 @@ class Space:
         problem: Problem,
         model: Model | None = None,
         guard: CallbackGuard | None = None,
-        common: Sequence[CommonThings] | None = None,
+        common: Sequence[SharedState] | None = None,
         clock: Callable[[float], float] = float,
     ) -> None:
         self.problem, self.model = problem, model or Model()
         self.guard = guard or CallbackGuard()
-        self.common = common or [CommonThings(make) for make in dict.fromkeys(problem.nodes.values())]
+        self.common = common or [SharedState(make) for make in dict.fromkeys(problem.nodes.values())]
         self.observer = Observer(self.model, clock)
         shared = {address: value for things in self.common for address, value in things.objects.items()}
         runner = NodeRunner(problem, self.observer, shared, self.guard)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from agentflow._util.views import view
-from agentflow.labs.algorithms.algorithm import Algorithm, Lesson
-from agentflow.labs.algorithms.experiment import Experiment
+from agentflow.labs.algorithms.algorithm import Algorithm, Experiment, Lesson
 from agentflow.notebook.html import card, escape, folded, table
 
 __all__ = ["algorithm_html", "lesson_html"]

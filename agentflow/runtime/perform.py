@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from agentflow.core.callback_errors import slip_of
+from agentflow.core.callback_errors import report_error
 from agentflow.core.context import ATOMS
 from agentflow.core.machine import (
     Abandon,
@@ -257,7 +257,7 @@ class Performer:
                     on_crash()
                 except Exception as error:
                     beneath = error.__traceback__ and error.__traceback__.tb_next  # our own call is above it
-                    slip = slip_of(error.with_traceback(beneath), "when it went down")
+                    slip = report_error(error.with_traceback(beneath), "when it went down")
                     self._host.trace.append(now, seat.id, "error", cause, payload=slip)
             waiting, running = seat.inbox, seat.running
             seat.clear()

@@ -17,10 +17,10 @@ from types import FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.numeric import seconds
+from agentflow._util.text import short_repr
 from agentflow._util.tracebacks import Place, places_of
 from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.context import Context
-from agentflow.core.value_copies import brief
 from agentflow.runtime.node_code import waits_in
 from agentflow.runtime.thread_stacks import variables_in
 
@@ -162,7 +162,9 @@ class SlowCall:
 
 
 def _event_of(function: object, args: Sequence[object]) -> str:
-    parts = [f"{each.id} at {each.now}" if isinstance(each, Context) else brief(each, 200) for each in args]
+    parts = [
+        f"{each.id} at {each.now}" if isinstance(each, Context) else short_repr(each, 200) for each in args
+    ]
     return f"{getattr(function, '__qualname__', '')}({', '.join(parts)})"
 
 

@@ -16,8 +16,8 @@ import types
 from collections.abc import Iterator
 from typing import Any
 
+from agentflow._util.text import short_repr
 from agentflow.check import Property
-from agentflow.core.value_copies import brief
 from agentflow.errors import Refused
 
 __all__ = ["Definitions", "is_decorated", "lambda_text", "names_in"]
@@ -63,7 +63,7 @@ class Definitions:
             self.parts[name] = f"{name} = {value!r}"
         else:
             raise Refused(
-                f"{user} uses {name} = {brief(value)}, which cannot be written down; define it in a module and import it"
+                f"{user} uses {name} = {short_repr(value)}, which cannot be written down; define it in a module and import it"
             )
 
     def _import(self, line: str, own: str, name: str) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from agentflow.check import Property, Reproduction
 from agentflow.check.decisions import DECISIONS
-from agentflow.check.linearizable_nodes import Explained
+from agentflow.check.linearizable import LinearizabilityCheck
 from agentflow.errors import InvariantViolated
 from agentflow.runtime.nemesis import Fault
 from agentflow.simulation.definitions import is_decorated
@@ -88,7 +88,7 @@ def reproduction(
 
 def written_property(given: Property) -> str:
     """Write a property as a person gives it to `check`."""
-    if isinstance(given.claim, Explained):
+    if isinstance(given.claim, LinearizabilityCheck):
         claim = given.claim
         parts = [source_of(claim.model)]
         parts += [f"request={source_of(claim.request)}"] if claim.request else []

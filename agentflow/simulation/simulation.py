@@ -9,9 +9,9 @@ from agentflow._util.numeric import whole
 from agentflow._util.other_names import advising_arguments
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow.check import Property, State, Verdict
-from agentflow.check.common_things import warn_of_sharing
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import checked_properties
+from agentflow.check.shared_state import warn_of_sharing
 from agentflow.cluster.judged import STEPS
 from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_SIMULATION
 from agentflow.core.raft import RaftConfig

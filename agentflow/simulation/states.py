@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from agentflow.check import InFlight, State
-from agentflow.check.own_view import OwnView
+from agentflow.check.node_events import NodeEvents
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
@@ -28,7 +28,7 @@ class States:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._view = OwnView(world.nodes)
+        self._view = NodeEvents(world.nodes)
         self._seen = 0
         self._nodes: tuple[dict[NodeId, Any], tuple[NodeId, ...]] | None = None
         """Who is up and who is down, until a record tells of a life that began or ended."""

@@ -10,8 +10,8 @@ import math
 from collections.abc import Iterable
 
 from agentflow.check import Property, Verdict
-from agentflow.check.asking import Asking, End
-from agentflow.check.own_view import event_words
+from agentflow.check.node_events import describe_moment
+from agentflow.check.property_monitor import FinalState, PropertyMonitor
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.simulation.quiet import aloud
@@ -39,7 +39,7 @@ class Watching:
         self._states = States(world)
         self._held = 0
         self._looked_at = math.inf
-        self.asking = Asking(properties)
+        self.asking = PropertyMonitor(properties)
         self._error: Exception | None = None
 
     def look(self) -> None:
@@ -58,7 +58,7 @@ class Watching:
         except InvalidConfig as error:
             if error.__cause__ is None:
                 raise
-            words = f"{error}. It was asked {event_words(records[0])}"
+            words = f"{error}. It was asked {describe_moment(records[0])}"
             raise InvalidConfig(words, field="properties") from error.__cause__
 
     def look_again(self) -> None:
@@ -79,7 +79,9 @@ class Watching:
         self.look()
         if world.driver.now > self._looked_at:  # a property may read `state.now`
             self.asking.look(self._states.state(), ())
-        end = End(self._states.state(), still_broken(world), waits_of(world), wires_told(world), self._last)
+        end = FinalState(
+            self._states.state(), still_broken(world), waits_of(world), wires_told(world), self._last
+        )
         return self.asking.finish(end)
 
     def _last(self, time: float) -> Record | None:

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 import agentflow as af
 from agentflow.check import ANY, Asked, History, KeyValue, Operation, State, check_linearizable
-from agentflow.check.own_history import own_history
+from agentflow.check.node_history import history_of_trace
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 
@@ -298,14 +298,14 @@ def test_requests_and_answers_get_the_verdict_of_their_plain_form(calls, key, ca
     for each in calls:
         answer = {"ok": answers[0](each), "fail": answers[1], "info": answers[2]}[each.outcome]
         asked.append(Asked("a", request_of(each, key, cas), (answer,), each.start, each.end))
-    check(calls, lambda: check_linearizable(own_history(trace_of(asked), "a")), KEY_NAMES[key])
+    check(calls, lambda: check_linearizable(history_of_trace(trace_of(asked), "a")), KEY_NAMES[key])
     check(calls, lambda: af.linearizable("kv").holds(State({}, asked=tuple(asked))), KEY_NAMES[key])
 
 
 def judged(*exchanges, model="register", answer=None):
     """Judge requests that were answered one after another."""
     asked = [Asked("a", message, (said,), 2 * at, 2 * at + 1) for at, (message, said) in enumerate(exchanges)]
-    return check_linearizable(own_history(trace_of(asked), "a", answer=answer), model)
+    return check_linearizable(history_of_trace(trace_of(asked), "a", answer=answer), model)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 
 import agentflow as af
-from agentflow.check.linearizable_nodes import linearizable
+from agentflow.check.linearizable import linearizable
 from agentflow.core.context import state_of
 from agentflow.core.machine import Answer
 

@@ -525,9 +525,9 @@ mutant(
     "judge_remembers_votes_after_a_crash",
     "forgets durable votes at a crash",
     (
-        "agentflow.check.raft_disks",
-        '            if fact == "start":\n                self._meant.pop(node.id, None)\n',
-        '            if fact == "start":\n                self._meant.pop(node.id, None)\n                self._sure.clear()\n                return\n',
+        "agentflow.check.raft_safety",
+        '            if fact == "start":\n                self._tentative.pop(node.id, None)\n',
+        '            if fact == "start":\n                self._tentative.pop(node.id, None)\n                self._durable.clear()\n                return\n',
     ),
     killers=["tests/check/test_raft_safety.py::test_a_durable_vote_cast_again_after_a_crash_is_found"],
 )

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
+from agentflow._util.text import short_repr
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet, SubmitRun
-from agentflow.core.value_copies import brief
 
 __all__ = ["in_words", "key_call", "way_out"]
 
@@ -24,11 +24,11 @@ def in_words(command: ClientCommand) -> str:
     if isinstance(command, KeyGet):
         return f"{tag} {command.key}"
     if isinstance(command, KeySet):
-        return f"{tag} {command.key} = {brief(command.value, 40)}"
+        return f"{tag} {command.key} = {short_repr(command.value, 40)}"
     if isinstance(command, KeyCas):
-        return f"{tag} {command.key}: {brief(command.expected, 40)} → {brief(command.value, 40)}"
+        return f"{tag} {command.key}: {short_repr(command.expected, 40)} → {short_repr(command.value, 40)}"
     if isinstance(command, SubmitRun):
-        return f"{tag} {brief(command.name, 40)}"
+        return f"{tag} {short_repr(command.name, 40)}"
     return tag
 
 

@@ -1,20 +1,19 @@
-"""Textbook algorithms, each short enough for a slide, and what becomes of them without one of their rules.
+"""Textbook algorithms, each short enough for a slide, with lessons that show what fails without each of their rules.
 
 ::
 
     from agentflow.labs import algorithms
 
-    algorithms.overview()                                  # all of them
-    algorithms.paxos.node                                  # the class with callbacks
-    algorithms.paxos.simulation(seed=7)                    # a run of it
-    algorithms.paxos.explore()                             # every order of its messages
-    algorithms.paxos.rules                                 # what each rule is for
-    algorithms.paxos.without("durable promises").explore() # the shortest history that breaks it
+    algorithms.overview()                                  # a table of all algorithms
+    algorithms.paxos.node                                  # the node class
+    algorithms.paxos.simulation(seed=7)                    # one simulated run
+    algorithms.paxos.explore()                             # model checking: every order of events
+    algorithms.paxos.rules                                 # the purpose of each rule
+    algorithms.paxos.without("durable promises").explore() # a counterexample without that rule
 
-- `textbook`: a file for each algorithm: the class, its properties, its source, and a small subclass for each rule that
-  can be taken away.
-- `algorithm`: `Algorithm` and `Lesson`, which hold this together. `experiment`: how both run and are explored.
-- `facts`: sources and assumptions as data.
+- `textbook` has one file per algorithm: the node class, its properties, its publication, and for each
+  rule a small subclass that omits it.
+- `algorithm` has `Algorithm` and `Lesson`, and their base class `Experiment`, which simulates and explores them.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from agentflow.labs.algorithms.algorithm import Algorithm, Lesson
-from agentflow.labs.algorithms.overview import table_of
 from agentflow.labs.algorithms.textbook.abd_register import abd_register
 from agentflow.labs.algorithms.textbook.bully import bully
 from agentflow.labs.algorithms.textbook.causal_broadcast import causal_broadcast
@@ -63,11 +61,25 @@ __all__ = [
 
 
 def overview() -> pd.DataFrame:
-    """List all algorithms.
+    """Return a table of all algorithms, with their assumptions, the faults that they tolerate and their sources.
 
     Examples
     --------
     >>> overview().loc["paxos", "survives"]
     'lose, duplicate, crash'
     """
-    return table_of(globals())
+    import pandas as pd
+
+    rows = {
+        name: {
+            "algorithm": each.name,
+            "nodes": len(each.names),
+            "rules": len(each.rules),
+            "assumes": ", ".join(assumed.name for assumed in each.assumes),
+            "survives": ", ".join(each.survives),
+            "source": str(each.source),
+        }
+        for name, each in globals().items()
+        if isinstance(each, Algorithm)
+    }
+    return pd.DataFrame.from_dict(rows, orient="index").rename_axis("name")

@@ -1,21 +1,24 @@
-"""Exercises that grade themselves: write a class with callbacks, and see which test fails, under which seed and why.
+"""Self-grading exercises: write a node class, and see which test fails, with which seed and why.
 
 ::
 
     from agentflow.labs import exercises
 
-    exercises.get("paxos")              # the statement, and a class with gaps
+    exercises.get("paxos")              # the statement and a skeleton class
     exercises.check("paxos", Paxos)     # a DataFrame: test, points, passed, seed, hint
 
 The modules:
 
-- `exercise`, `trying`, `report`: what an exercise is, how a class is tried under seeds, and what a person sees of it.
-- `grader_side`, `student_side`, `values`: the student's class runs in a process of its own, which learns of one event at a
-  time. What it says comes back as data and is judged in the grader's process.
-- `student_limits`, `student_notebook`: what that process does not let a class do, and how it finds it.
-- `submissions`, `student_files`, `grading`: find students' files, copy or unpack them, and make a row for each student and test.
-- `assignment`, `nbgrader_score`: write an exercise as a notebook for nbgrader, and report the points of its test cells.
-- `course`: the exercises that come with agentflow.
+- `exercise`, `runner`, `report`: define an exercise, run its tests on a class, and display the results.
+- `grader_side`, `student_side`, `pickling`: the student's class runs in a separate process that receives
+  one event at a
+  time. Its effects come back as plain data and are checked in the grader's process.
+- `student_limits`, `student_notebook`: the resource limits of that process, and how it loads the class
+  from a notebook.
+- `submissions`, `student_files`, `grading`: find students' files, copy or unpack them, and grade them.
+- `nbgrader`: exports an exercise as an nbgrader assignment, and reports the points of its test cells.
+- `course`: the built-in exercises. Their tests control message delivery through `schedules`, and for
+  Paxos `ballots`.
 """
 
 import lazy_loader as _lazy_loader

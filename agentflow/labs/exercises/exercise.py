@@ -10,57 +10,35 @@ import inspect
 import os
 import re
 import textwrap
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
-
-import msgspec
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
+from agentflow.labs.exercises.nbgrader import source_notebook
+from agentflow.labs.exercises.runner import Grader, Outcome, Test
 from agentflow.labs.exercises.schedules import Counterexample
-from agentflow.labs.exercises.trying import Grader, Outcome
 from agentflow.user_files.text import read_text, trimmed
 
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
 
-__all__ = ["Exercise", "Test", "seeds_in"]
+__all__ = ["NAMES", "Exercise", "Part", "Test", "seeds_in"]
 
 
-class Test(msgspec.Struct, frozen=True):
-    """One thing that is asked of a student's class.
-
-    Parameters
-    ----------
-    name : str
-        What holds if it is passed: "two proposers agree".
-    scenario : callable
-        Takes the class and a seed. It returns a `Simulation` that it ran, which is then judged, or what `explore`
-        returned; it may assert things, with words that become the hint.
-    properties : sequence
-        What must hold of the simulation, besides that no node raises: see `agentflow.always`.
-    decisions : sequence of str
-        What is asked of `ctx.decide`, as in `Simulation.check`.
-    points : float
-        What it counts.
-    seeds : iterable of int
-        The seeds that students may know. A test of several is tried with the hidden ones too.
-    hint : str
-        What to think about; it follows what happened.
-    """
-
-    __test__ = False  # not one of pytest's
-
-    name: str
-    scenario: Callable[[Any, int], Any]
-    properties: Sequence[Any] = ()
-    decisions: Sequence[str] = ("agreement", "validity")
-    points: float = 1.0
-    seeds: Iterable[int] = range(5)
-    hint: str = ""
-
+NAMES: Final = (
+    "lamport_clock",
+    "ring_election",
+    "mutual_exclusion",
+    "causal_broadcast",
+    "two_phase_commit",
+    "paxos",
+    "register",
+    "lock_service",
+)
+"""The exercises in `course`, in teaching order."""
 
 Part: TypeAlias = tuple[str, Test, Sequence[int]]
 """A row of the table: its name, the test and the seeds."""
@@ -206,9 +184,6 @@ class Exercise:
             If there is a file already: a teacher may have worked in it. If students' notebooks could not find an exercise of your
             own, because it has no `name`.
         """
-        from agentflow.labs.exercises.assignment import notebook, written
-        from agentflow.labs.exercises.course import NAMES
-
         if not name and self.name not in NAMES:
             raise InvalidConfig(
                 f"students' notebooks could not find {self.name!r}; put it into a module, say week3.py, and give "
@@ -217,11 +192,19 @@ class Exercise:
             )
 
         target = path_of(path)
-        made = written(notebook(self, name or self.name, seeds_in(seeds)))
+        text = source_notebook(
+            name=self.name,
+            reference=name or self.name,
+            statement=self.statement,
+            skeleton=self.skeleton,
+            class_name=self.class_name,
+            tests=self.tests,
+            seeds=seeds_in(seeds),
+        )
         if target.exists():
             raise InvalidConfig(f"{target} is there already; delete it, or choose another name", field="path")
         target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_text(made, encoding="utf-8")
+        target.write_text(text, encoding="utf-8")
         return target
 
     def __repr__(self) -> str:

@@ -29,7 +29,7 @@ import agentflow
 from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Note, Send
 from agentflow.executors.pickling import pack
-from agentflow.labs.exercises.values import dumps_here, holds_things, loads_here
+from agentflow.labs.exercises.pickling import contains_opaque, dumps_in_grader, loads_in_grader
 from agentflow.simulation.node_states import NodesGone
 
 __all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess"]
@@ -37,13 +37,13 @@ __all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess"]
 SEEDS: Final = "AGENTFLOW_SEEDS"
 """The environment variable that names a teacher's file of seeds."""
 
-MANY: Final = 200
+FORGET_BATCH: Final = 200
 """Nodes that nobody needs any more are let go of by so many at once."""
 
-WAITS: Final = 5
+WALL_TIME_FACTOR: Final = 5
 """How many times as long as it may compute a callback may take: other programs want the processor too."""
 
-_BEGIN: Final = (
+_BOOTSTRAP: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); "
     "from agentflow.labs.exercises.student_side import serve; serve()"
 )
@@ -99,16 +99,16 @@ class StudentProcess:
         self._last = 0
         self._forgotten: list[int] = []
         self._due = float("inf")
-        self._why = ""
+        self._stop_reason = ""
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _BEGIN, json.dumps(_paths(folder))],
+            [sys.executable, "-c", _BOOTSTRAP, json.dumps(_paths(folder))],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env={name: value for name, value in os.environ.items() if name != SEEDS} | _ONE_THREAD,
         )
         self._ended = threading.Event()
-        self._watch = threading.Thread(target=self._look, name="agentflow-student", daemon=True)
+        self._watch = threading.Thread(target=self._watch_deadline, name="agentflow-student", daemon=True)
         self._watch.start()
         self._send(
             {
@@ -132,60 +132,64 @@ class StudentProcess:
         finally:
             if own:
                 cloudpickle.unregister_pickle_by_value(module)
-        self._ask("take", pickled, patience=self.limits.seconds)
+        self._request("take", pickled, timeout=self.limits.seconds)
 
     def look(self, cells: Sequence[str], name: str, file: Path) -> str:
         """Run the cells of a file there, in its folder, and load a class; return the reason if there is none."""
-        each = WAITS * self.limits.callback_seconds
-        wrong: str = self._ask("look", list(cells), name, str(file), each, patience=self.limits.seconds)
+        each = WALL_TIME_FACTOR * self.limits.callback_seconds
+        wrong: str = self._request("look", list(cells), name, str(file), each, timeout=self.limits.seconds)
         return wrong
 
     def shared(self) -> str:
         """Return the name of something that nodes shared since this was asked last, in place of messages."""
-        name: str = self._ask("shared")
+        name: str = self._request("shared")
         return name
 
     def node(self) -> Any:
         """Make a node that lives there: this method stands for the class."""
-        return _FarNode(self)
+        return _ProxyNode(self)
 
     # --- nodes --------------------------------------------------------------------------------------------
 
-    def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Place, Any]:
+    def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Checkpoint, Any]:
         """Begin a life of a node; return where it is and what it did."""
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
-        event = dumps_here((ctx.id, ctx.peers, life, state.now, state.random.getstate(), stable))
-        return _Place(self._last, self._forgotten, None, event), self._ask("advance", self._last, [event])
+        event = dumps_in_grader((ctx.id, ctx.peers, life, state.now, state.random.getstate(), stable))
+        return _Checkpoint(self._last, self._forgotten, None, event), self._request(
+            "advance", self._last, [event]
+        )
 
     def call(
-        self, place: _Place, kind: str, args: tuple[Any, ...], ctx: Context | None
-    ) -> tuple[_Place, Any]:
+        self, checkpoint: _Checkpoint, kind: str, args: tuple[Any, ...], ctx: Context | None
+    ) -> tuple[_Checkpoint, Any]:
         """Call a callback of a node; return where it is then and what it did."""
-        event = dumps_here(
+        event = dumps_in_grader(
             (kind, args, None if ctx is None else (state_of(ctx).now, ctx.peers, state_of(ctx).timers))
         )
-        number, place.number = place.number, None
+        number, checkpoint.number = checkpoint.number, None
         events = [event]
         if number is None:  # a copy has taken the node further
             number = self._last = self._last + 1
-            events = [*place.history(), event]
-        return _Place(number, self._forgotten, place, event), self._ask("advance", number, events)
+            events = [*checkpoint.history(), event]
+        return _Checkpoint(number, self._forgotten, checkpoint, event), self._request(
+            "advance", number, events
+        )
 
     # --- the conversation ---------------------------------------------------------------------------------
 
-    def _ask(self, *question: Any, patience: float | None = None) -> Any:
-        if len(self._forgotten) > MANY:
+    def _request(self, *request: Any, timeout: float | None = None) -> Any:
+        if len(self._forgotten) > FORGET_BATCH:
             gone = self._forgotten[:]
             del self._forgotten[: len(gone)]
-            self._ask("forget", gone)
-        if patience is None:
-            patience = WAITS * self.limits.callback_seconds
-        self._due = min(time.monotonic() + patience, self.until)
+            self._request("forget", gone)
+        if timeout is None:
+            timeout = WALL_TIME_FACTOR * self.limits.callback_seconds
+        self._due = min(time.monotonic() + timeout, self.until)
         try:
-            self._send(question)
+            self._send(request)
             size = self._read(4)
-            error, answer = loads_here(self._read(int.from_bytes(size, "big")))
+            error, answer = loads_in_grader(self._read(int.from_bytes(size, "big")))
         except (OSError, ValueError):
             raise Stopped(self._reason()) from None
         finally:
@@ -195,7 +199,7 @@ class StudentProcess:
         return answer
 
     def _send(self, value: Any) -> None:
-        data = dumps_here(value)
+        data = dumps_in_grader(value)
         inlet = self._process.stdin
         assert inlet is not None
         inlet.write(len(data).to_bytes(4, "big") + data)
@@ -210,23 +214,23 @@ class StudentProcess:
         return data
 
     def _reason(self) -> str:
-        if self._why:
-            return self._why
+        if self._stop_reason:
+            return self._stop_reason
         with contextlib.suppress(subprocess.TimeoutExpired):
             status = self._process.wait(1.0)
             how = f"by signal {-status}" if status < 0 else f"with status {status}"
             return f"the process of the nodes ended {how}; did a callback end it?"
         return "the process of the nodes closed its files"
 
-    def _look(self) -> None:
+    def _watch_deadline(self) -> None:
         """End the process when it takes too long to answer."""
         while not self._ended.wait(0.1):
             now = time.monotonic()
             if now > self._due:
-                self._why = (
+                self._stop_reason = (
                     f"the test took more than {self.limits.seconds:g} s"
                     if now > self.until
-                    else f"a callback did not return within {WAITS * self.limits.callback_seconds:g} s; "
+                    else f"a callback did not return within {WALL_TIME_FACTOR * self.limits.callback_seconds:g} s; "
                     "does it wait for something, or is it a loop without an end?"
                 )
                 self._process.kill()
@@ -234,7 +238,9 @@ class StudentProcess:
 
     def close(self) -> None:
         """End the process."""
-        self._why = "the check is over, and the nodes are gone; exercise.replay(...) makes the run again"
+        self._stop_reason = (
+            "the check is over, and the nodes are gone; exercise.replay(...) makes the run again"
+        )
         self._ended.set()
         self._process.kill()
         for file in (self._process.stdin, self._process.stdout):
@@ -257,7 +263,7 @@ _ONE_THREAD: Final = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "
 """Libraries that start a thread for each processor take much of the memory that a student may use."""
 
 
-class _Place:
+class _Checkpoint:
     """One state of a node in the student's process, and the events that led to it.
 
     A node and its copies share a place, so a copy costs nothing, and `explore` makes many. The first one to go on takes
@@ -265,7 +271,7 @@ class _Place:
     is exact for closures too.
     """
 
-    def __init__(self, number: int, forgotten: list[int], before: _Place | None, event: bytes) -> None:
+    def __init__(self, number: int, forgotten: list[int], before: _Checkpoint | None, event: bytes) -> None:
         self.number: int | None = number
         """The number of the student's object, as long as that is in this state."""
         self.is_shared: bool = before is not None and before.is_shared
@@ -275,10 +281,10 @@ class _Place:
     def history(self) -> list[bytes]:
         """Return all events of the node's life, the oldest first."""
         events = []
-        place: _Place | None = self
-        while place is not None:
-            events.append(place._event)
-            place = place._before
+        checkpoint: _Checkpoint | None = self
+        while checkpoint is not None:
+            events.append(checkpoint._event)
+            checkpoint = checkpoint._before
         return events[::-1]
 
     def __del__(self) -> None:
@@ -287,16 +293,16 @@ class _Place:
             self._forgotten.append(self.number)
 
 
-class _Far:
+class _ProxySlots:
     """Where a node really is: beside its attributes, which are the student's."""
 
-    __slots__ = ("_place", "_process")
+    __slots__ = ("_checkpoint", "_process")
 
     _process: StudentProcess
-    _place: _Place | None
+    _checkpoint: _Checkpoint | None
 
 
-class _FarNode(_Far):
+class _ProxyNode(_ProxySlots):
     """Stands for a node of the student's: it has the attributes that the other one has."""
 
     stable: dict[Any, Any]
@@ -306,16 +312,16 @@ class _FarNode(_Far):
 
     def __init__(self, process: StudentProcess) -> None:
         self._process = process
-        self._place = None
+        self._checkpoint = None
 
-    def __deepcopy__(self, memo: dict[int, Any]) -> _FarNode:
-        twin = object.__new__(type(self))
-        memo[id(self)] = twin
-        twin._process, twin._place = self._process, self._place
-        if self._place is not None:
-            self._place.is_shared = True
-        vars(twin).update(copy.deepcopy(vars(self), memo))
-        return twin
+    def __deepcopy__(self, memo: dict[int, Any]) -> _ProxyNode:
+        clone = object.__new__(type(self))
+        memo[id(self)] = clone
+        clone._process, clone._checkpoint = self._process, self._checkpoint
+        if self._checkpoint is not None:
+            self._checkpoint.is_shared = True
+        vars(clone).update(copy.deepcopy(vars(self), memo))
+        return clone
 
     def on_start(self, ctx: Context) -> None:
         """Begin a first life."""
@@ -326,8 +332,8 @@ class _FarNode(_Far):
         self._begin(ctx, 2)
 
     def _begin(self, ctx: Context, life: int) -> None:
-        self._place, done = self._process.begin(ctx, life, dict(self.stable.items()))
-        self._take_over(done, ctx)
+        self._checkpoint, done = self._process.begin(ctx, life, dict(self.stable.items()))
+        self._apply(done, ctx)
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:
         """Pass on a message."""
@@ -343,23 +349,23 @@ class _FarNode(_Far):
 
     def on_crash(self) -> None:
         """Pass on that the end has come."""
-        if self._place is not None:
-            self._place, _ = self._process.call(self._place, "crash", (), None)
+        if self._checkpoint is not None:
+            self._checkpoint, _ = self._process.call(self._checkpoint, "crash", (), None)
 
     def _call(self, kind: str, args: tuple[Any, ...], ctx: Context) -> None:
-        if self._place is not None:
-            self._place, done = self._process.call(self._place, kind, args, ctx)
-            self._take_over(done, ctx)
+        if self._checkpoint is not None:
+            self._checkpoint, done = self._process.call(self._checkpoint, kind, args, ctx)
+            self._apply(done, ctx)
 
-    def _take_over(self, done: Any, ctx: Context) -> None:
+    def _apply(self, done: Any, ctx: Context) -> None:
         """Do here what the node did there."""
-        said, timers, attributes, broken, printed = done
+        effects, timers, attributes, broken, printed = done
         if printed:
             self._process.printed.append(printed)
         state = state_of(ctx)
         state.timers.clear()  # in place: the machine may be iterating over the timers that are due
         state.timers.update(timers)
-        for kind, *args in said:
+        for kind, *args in effects:
             if kind == "send":
                 state.effects.append(Send(*args))
             elif kind == "answer":
@@ -367,12 +373,12 @@ class _FarNode(_Far):
             else:
                 state.effects.append(Note(*args))
         if broken:
-            self._place = None
+            self._checkpoint = None
         else:
             mine = vars(self)
             for name in [name for name in mine if name not in attributes]:
                 del mine[name]
             mine.update(attributes)
-            if self._place is not None and self._place.is_shared and holds_things(attributes):
+            if self._checkpoint is not None and self._checkpoint.is_shared and contains_opaque(attributes):
                 # What a closure holds is not visible here, so only equal histories prove equal states.
-                mine["_history"] = hashlib.blake2b(b"".join(self._place.history())).digest()
+                mine["_history"] = hashlib.blake2b(b"".join(self._checkpoint.history())).digest()

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
+from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
 from agentflow.labs.exercises.grader_side import Stopped, StudentProcess
+from agentflow.labs.exercises.runner import Grader, Outcome
 from agentflow.labs.exercises.student_files import copy_files, files_in, unpack
 from agentflow.labs.exercises.submissions import Submission, cells_of, needed_files, submissions
-from agentflow.labs.exercises.trying import Grader, Outcome
 from agentflow.observe.tables.cell_text import is_formula
 
 if TYPE_CHECKING:
@@ -65,8 +66,6 @@ def grade(folder: Any, exercise: str | Exercise, *, seeds: Any = None) -> pd.Dat
         also has a row for each test, with the reason as its hint.
     """
     import pandas as pd
-
-    from agentflow.labs.exercises.course import get
 
     chosen = exercise if isinstance(exercise, Exercise) else get(exercise)
     rows = [msgspec.structs.asdict(each) for each in grades(submissions(folder), chosen, seeds_in(seeds))]

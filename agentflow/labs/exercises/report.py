@@ -9,8 +9,8 @@ from typing import Any
 
 import pandas as pd
 
-from agentflow.labs.exercises.nbgrader_score import score_for
-from agentflow.labs.exercises.trying import Outcome
+from agentflow.labs.exercises.nbgrader import score_for
+from agentflow.labs.exercises.runner import Outcome
 from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.rewind import Past
 
@@ -58,7 +58,7 @@ class Report(pd.DataFrame):
 
         There it raises `AssertionError` after showing the score if points are missing; elsewhere it never raises.
         """
-        return score_for(self, sys._getframe(1))
+        return score_for(self.outcomes, sys._getframe(1))
 
     @property
     def possible(self) -> float:

@@ -103,22 +103,22 @@ class Schedule:
         return sent
 
 
-def slow_links(sim: Simulation, names: Sequence[str], chance: random.Random, steps: int) -> Iterator[None]:
+def slow_links(sim: Simulation, names: Sequence[str], rng: random.Random, steps: int) -> Iterator[None]:
     """Let time pass in short steps, and yield before each, while random links stall for a while.
 
     A link keeps the order of its messages and loses none. All links work again at the end.
     """
     links = list(itertools.permutations(names, 2))
     stalled: list[tuple[str, str]] = []
-    most = chance.randint(1, len(links) // 2)
+    most = rng.randint(1, len(links) // 2)
     for _ in range(steps):
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             if len(stalled) == most:
-                sim.release(*stalled.pop(chance.randrange(most)))
-            stalled.append(chance.choice([each for each in links if each not in stalled]))
+                sim.release(*stalled.pop(rng.randrange(most)))
+            stalled.append(rng.choice([each for each in links if each not in stalled]))
             sim.hold(*stalled[-1])
         yield
-        sim.run_for(chance.uniform(0, 0.06))
+        sim.run_for(rng.uniform(0, 0.06))
     sim.release()
 
 

@@ -20,12 +20,12 @@ from typing import Any, Final
 
 from agentflow.runtime.class_warnings import NO_INPUT, no_waiting
 
-__all__ = ["Output", "Stopped", "keep_memory_to", "limited", "set_limits"]
+__all__ = ["Output", "Stopped", "limit_memory", "limited", "set_limits"]
 
 _STARTS_PROCESSES: Final = frozenset(
     {"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.spawn", "os.system", "subprocess.Popen"}
 )
-_NOT_THEIRS: Final = (__file__, os.path.dirname(os.__file__))
+_INTERNAL_FILES: Final = (__file__, os.path.dirname(os.__file__))
 """Where the student's lines are not: a reader can mend only those."""
 
 
@@ -44,7 +44,7 @@ class Stopped(Exception):
     def __init__(self, words: str) -> None:
         super().__init__(words)
         frame: FrameType | None = sys._getframe(1)
-        while frame is not None and frame.f_code.co_filename.startswith(_NOT_THEIRS):
+        while frame is not None and frame.f_code.co_filename.startswith(_INTERNAL_FILES):
             frame = frame.f_back
         if frame is not None:
             name, number = frame.f_code.co_name, frame.f_lineno
@@ -94,7 +94,7 @@ def set_limits() -> None:
     """Begin to watch this process; it does nothing else than to run a student's code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     if sys.platform != "win32":
-        signal.signal(signal.SIGPROF, _too_long)
+        signal.signal(signal.SIGPROF, _on_cpu_limit)
     sys.addaudithook(_watch)
     time.sleep = _sleep  # type: ignore[assignment]
 
@@ -118,7 +118,7 @@ def _alarm(seconds: float) -> None:
         signal.setitimer(signal.ITIMER_PROF, seconds, seconds)
 
 
-def _too_long(number: int, frame: FrameType | None) -> None:
+def _on_cpu_limit(number: int, frame: FrameType | None) -> None:
     if _State.seconds:
         raise Stopped(f"it computed for more than {_State.seconds:g} s; is this a loop without an end?")
 
@@ -130,18 +130,18 @@ def _watch(event: str, args: tuple[Any, ...]) -> None:
         raise Stopped(NO_INPUT)
 
 
-_slept: Final = time.sleep
+_real_sleep: Final = time.sleep
 
 
 def _sleep(seconds: float) -> None:
     """Stand in for `time.sleep`, of which Python does not tell."""
     if threading.current_thread() is not threading.main_thread():
-        _slept(seconds)
+        _real_sleep(seconds)
     elif _State.seconds and not _State.may_sleep:
         raise Stopped(no_waiting("time.sleep"))
 
 
-def keep_memory_to(megabytes: int) -> None:
+def limit_memory(megabytes: int) -> None:
     """Let this process have so much more memory than it has, where the system can see to that."""
     if sys.platform != "linux":
         return

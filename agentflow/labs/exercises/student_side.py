@@ -12,13 +12,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from agentflow.check.common_things import CommonThings
+from agentflow.check.shared_state import SharedState
 from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import state_of
 from agentflow.core.machine import Answer, Local, Note, Received, Send
 from agentflow.core.stable import Stable, written
-from agentflow.labs.exercises.student_limits import Output, keep_memory_to, limited, set_limits, stopped_at
-from agentflow.labs.exercises.values import dumps_there, loads_there
+from agentflow.labs.exercises.pickling import dumps_in_student, loads_in_student
+from agentflow.labs.exercises.student_limits import Output, limit_memory, limited, set_limits, stopped_at
 
 __all__ = ["serve"]
 
@@ -38,15 +38,15 @@ class Nodes:
         self.seconds = seconds
         self.output = Output(output)
         self.make: Callable[[], Any] = dict
-        self.common = CommonThings(dict)
+        self.shared_state = SharedState(dict)
         self.machines: dict[int, CallbackMachine] = {}
 
     # --- the class ----------------------------------------------------------------------------------------
 
     def take(self, pickled: bytes) -> None:
         """Load the class from its pickle."""
-        self.make = loads_there(pickled)
-        self.common = CommonThings(self.make)
+        self.make = loads_in_student(pickled)
+        self.shared_state = SharedState(self.make)
 
     def look(self, cells: list[str], name: str, file: str, seconds: float) -> str:
         """Load the class from the cells of a file; return the reason if they do not define it."""
@@ -55,14 +55,14 @@ class Nodes:
         found, wrong = class_in(cells, name, Path(file), seconds, self.output)
         if found is not None:
             self.make = found
-            self.common = CommonThings(found)
+            self.shared_state = SharedState(found)
         return wrong
 
     def shared(self) -> str:
         """Return the name of a variable that all nodes share and one of them changed, and reset it."""
         self.output.forget()
-        name = self.common.changed()
-        self.common.restore()
+        name = self.shared_state.changed()
+        self.shared_state.restore()
         return name
 
     # --- what happens to a node ---------------------------------------------------------------------------
@@ -73,7 +73,7 @@ class Nodes:
         for event in events:
             handle: Callable[..., Any] = self._call if number in self.machines else self._begin
             random.seed(event)  # so a node that uses the module in place of ctx.random can be repeated too
-            done = handle(number, *loads_there(event))
+            done = handle(number, *loads_in_student(event))
             if number not in self.machines:  # it raised
                 break
         return done
@@ -85,12 +85,12 @@ class Nodes:
         peers: tuple[str, ...],
         life: int,
         now: float,
-        chance: Any,
+        rng_state: Any,
         stable: dict[Any, Any],
     ) -> Any:
         """Start or restart a node."""
         rng = random.Random()
-        rng.setstate(chance)
+        rng.setstate(rng_state)
         stored: dict[Any, Any] = {}
         if stable:
             written(stored, Stable({}).changes(stable))
@@ -135,20 +135,20 @@ class Nodes:
         machine = self.machines[number]
         state = state_of(machine.ctx)
         effects, state.effects = state.effects, []
-        said: list[tuple[Any, ...]] = []
+        encoded: list[tuple[Any, ...]] = []
         for effect in effects:
             if type(effect) is Send:
-                said.append(("send", effect.to, effect.message))
+                encoded.append(("send", effect.to, effect.message))
             elif type(effect) is Answer:
-                said.append(("answer", effect.token, effect.result))
+                encoded.append(("answer", effect.token, effect.result))
             elif type(effect) is Note:
                 if effect.kind == "error" and effect.payload["error"].startswith("Stopped: "):
                     effect.payload["line"] = stopped_at()
-                said.append(("note", effect.kind, effect.payload))
+                encoded.append(("note", effect.kind, effect.payload))
         if machine.broken:
             self.machines.pop(number)
         return (
-            said,
+            encoded,
             state.timers,
             {} if machine.broken else vars(machine.node),
             machine.broken,
@@ -166,42 +166,42 @@ def serve() -> None:
     with open(os.devnull, "r+b") as nowhere:
         for number in (0, 1, 2):
             os.dup2(nowhere.fileno(), number)
-    settings: dict[str, Any] = _heard(inlet) or {}
+    settings: dict[str, Any] = _read_request(inlet) or {}
     nodes = Nodes(settings["seconds"], settings["output"])
     sys.stdout = sys.stderr = nodes.output
     set_limits()
-    keep_memory_to(settings["megabytes"])
-    while (asked := _heard(inlet)) is not None:
+    limit_memory(settings["megabytes"])
+    while (asked := _read_request(inlet)) is not None:
         what, *args = asked
         try:
             answer = ("", getattr(nodes, what)(*args))
-            data = _told(answer)
+            data = _encode_response(answer)
         except BaseException as error:  # SystemExit too
-            data = dumps_there((f"{type(error).__name__}: {error}", None))
+            data = dumps_in_student((f"{type(error).__name__}: {error}", None))
         outlet.write(len(data).to_bytes(4, "big") + data)
         outlet.flush()
 
 
-def _heard(inlet: BinaryIO) -> Any:
+def _read_request(inlet: BinaryIO) -> Any:
     size = inlet.read(4)
-    return loads_there(inlet.read(int.from_bytes(size, "big"))) if size else None
+    return loads_in_student(inlet.read(int.from_bytes(size, "big"))) if size else None
 
 
-def _told(answer: tuple[str, Any]) -> bytes:
+def _encode_response(answer: tuple[str, Any]) -> bytes:
     """Serialize an answer. An attribute that cannot be serialized is replaced by the name of its type."""
     try:
-        return dumps_there(answer)
+        return dumps_in_student(answer)
     except Exception:
         if not isinstance(answer[1], tuple):
             raise
-        said, timers, attributes, broken, printed = answer[1]
+        encoded, timers, attributes, broken, printed = answer[1]
         shown = {name: value if _is_data(value) else repr(type(value)) for name, value in attributes.items()}
-        return dumps_there(("", (said, timers, shown, broken, printed)))
+        return dumps_in_student(("", (encoded, timers, shown, broken, printed)))
 
 
 def _is_data(value: Any) -> bool:
     try:
-        dumps_there(value)
+        dumps_in_student(value)
     except Exception:
         return False
     return True

@@ -4,7 +4,7 @@ import pytest
 
 import agentflow as af
 from agentflow.labs import algorithms
-from agentflow.labs.algorithms.algorithm import lasting
+from agentflow.labs.algorithms.algorithm import safety_properties
 from agentflow.labs.algorithms.textbook import raft
 
 ALL = {name: each for name, each in vars(algorithms).items() if isinstance(each, algorithms.Algorithm)}
@@ -55,7 +55,7 @@ def test_what_is_missing_is_noticed(name, rule):
 def test_a_story_of_raft_ends_well_with_all_rules(rule):
     lesson = algorithms.raft.without(rule)
     lesson.node = type("Whole", (raft.Midway,), {"story": lesson.node.story})
-    found = lesson.explore(seconds=0.3, properties=lasting(lesson.properties))
+    found = lesson.explore(seconds=0.3, properties=safety_properties(lesson.properties))
     assert found, str(found)
 
 

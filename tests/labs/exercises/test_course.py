@@ -10,7 +10,7 @@ from source_mutants import class_of, edited, mutants
 
 from agentflow.labs.exercises.course import NAMES, get
 from agentflow.labs.exercises.grader_side import Limits
-from agentflow.labs.exercises.trying import Grader
+from agentflow.labs.exercises.runner import Grader
 
 SOLUTIONS = Path(__file__).parent / "solutions"
 WRONG = [

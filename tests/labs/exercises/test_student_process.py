@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.labs.exercises.exercise import Test
 from agentflow.labs.exercises.grader_side import SEEDS, Limits, StudentProcess
-from agentflow.labs.exercises.trying import Grader
+from agentflow.labs.exercises.runner import Grader
 
 LIMITS = Limits(callback_seconds=0.5, seconds=60, megabytes=300, kilobytes=100)
 SECRET = 771_771

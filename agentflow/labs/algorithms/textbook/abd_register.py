@@ -7,8 +7,7 @@ copy is `(version, value)`, and a version `(number, name of the writer)`.
 from agentflow.check.history import Operation
 from agentflow.check.linearizable import check_linearizable
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import MAJORITY, Source
+from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
 
 
 class AbdRegister:

@@ -5,8 +5,7 @@ time-outs that do not err.
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import ACCURATE_TIMEOUTS, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import ACCURATE_TIMEOUTS, NO_LOSS, Algorithm, Source
 
 
 class Bully:

@@ -4,8 +4,7 @@ A post says what its author had read. Whoever has not read that much keeps it fo
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import NO_CRASH, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, Source
 
 
 class CausalBroadcast:

@@ -5,8 +5,7 @@ divides what was sent before the snapshot from what was sent after it.
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import FIFO, NO_CRASH, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import FIFO, NO_CRASH, NO_LOSS, Algorithm, Source
 
 
 class ChandyLamport:

@@ -4,8 +4,7 @@ Each node knows nothing but the one behind it. It does not even know how many th
 """
 
 from agentflow.check.properties import agreement, always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import NO_CRASH, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, Source
 
 
 class ChangRoberts:

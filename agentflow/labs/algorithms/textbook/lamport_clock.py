@@ -1,8 +1,7 @@
 """Lamport's clock: a number for each event, so that no effect has a smaller one than its cause."""
 
 from agentflow.check.properties import always
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import Source
+from agentflow.labs.algorithms.algorithm import Algorithm, Source
 
 
 class LamportClock:

@@ -5,8 +5,7 @@ at the same time, the addition stays.
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import NO_CRASH, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, Source
 
 
 class ObservedRemoveSet:

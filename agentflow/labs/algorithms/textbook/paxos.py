@@ -5,8 +5,7 @@ to know the value proposes one, and is told which was chosen.
 """
 
 from agentflow.check.properties import agreement, eventually, validity
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import MAJORITY, Source
+from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
 
 
 class Paxos:

@@ -6,8 +6,7 @@ Three slides: elections, the leader's log, the followers' logs. An entry of a lo
 import copy
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import MAJORITY, Source
+from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
 
 
 class Raft:

@@ -4,8 +4,7 @@ A node needs the word of all others. One that wants the lock itself, and asked e
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import NO_CRASH, NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, Source
 
 
 class RicartAgrawala:

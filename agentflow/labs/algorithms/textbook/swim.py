@@ -5,8 +5,7 @@ that before `gone`, and only the node itself can begin its next life.
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import ACCURATE_TIMEOUTS, Source
+from agentflow.labs.algorithms.algorithm import ACCURATE_TIMEOUTS, Algorithm, Source
 
 
 class Swim:

@@ -5,8 +5,7 @@ more. It waits for the coordinator, for ever if need be.
 """
 
 from agentflow.check.properties import always, eventually
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import NO_LOSS, Source
+from agentflow.labs.algorithms.algorithm import NO_LOSS, Algorithm, Source
 
 
 class TwoPhaseCommit:

@@ -1,8 +1,7 @@
 """Vector clocks: of two events, their clocks say which caused the other, or that neither did."""
 
 from agentflow.check.properties import always
-from agentflow.labs.algorithms.algorithm import Algorithm
-from agentflow.labs.algorithms.facts import Source
+from agentflow.labs.algorithms.algorithm import Algorithm, Source
 
 
 class VectorClock:

@@ -4,26 +4,15 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from agentflow.errors import InvalidConfig
-from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.exercise import NAMES, Exercise
 
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
 
 __all__ = ["NAMES", "check", "get", "names"]
-
-NAMES: Final = (
-    "lamport_clock",
-    "ring_election",
-    "mutual_exclusion",
-    "causal_broadcast",
-    "two_phase_commit",
-    "paxos",
-    "register",
-    "lock_service",
-)
 
 
 def names() -> list[str]:

@@ -103,22 +103,22 @@ def _answer(node: Any, seed: int) -> Simulation:
 
 def _conversation(node: Any, seed: int, names: str, twice: float) -> None:
     """Let all speak at random, and check each delivery; one link at a time is very slow, and copies come late."""
-    schedule, chance = Schedule(node, seed, names), random.Random(f"{seed}/{names}/{twice}")
+    schedule, rng = Schedule(node, seed, names), random.Random(f"{seed}/{names}/{twice}")
     sim = schedule.sim
     causes: dict[str, list[str]] = {}
     for step in range(150):
         if step % 30 == 0:
-            slow = tuple(chance.sample(names, 2))
+            slow = tuple(rng.sample(names, 2))
         ready = [each for each in schedule.held() if (each.source, each.destination) != slow]
-        if not ready or chance.random() < 0.1:
-            name = chance.choice([*names, slow[0]])
-            text = f"{name} says {chance.randrange(100)}.{len(causes)}"
+        if not ready or rng.random() < 0.1:
+            name = rng.choice([*names, slow[0]])
+            text = f"{name} says {rng.randrange(100)}.{len(causes)}"
             causes[text] = list(sim.node(name).delivered)
             schedule.tell(name, text)
         else:
-            message = chance.choice(ready)
+            message = rng.choice(ready)
             name = message.destination
-            if chance.random() < twice:
+            if rng.random() < twice:
                 schedule.deliver_copy(message)
             else:
                 schedule.deliver([message])

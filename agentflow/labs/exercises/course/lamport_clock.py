@@ -75,16 +75,16 @@ def _early_sender(node: Any, seed: int) -> None:
 
 def _many_events(node: Any, seed: int) -> None:
     """Check the clock after each event, while messages overtake each other."""
-    schedule, chance = Schedule(node, seed, "abc"), random.Random(seed)
+    schedule, rng = Schedule(node, seed, "abc"), random.Random(seed)
     sim = schedule.sim
     sent_at: dict[int, int] = {}
     for _ in range(80):
         held = schedule.held()
-        arrives = chance.choice(held) if held and chance.random() < 0.4 else None
-        who = chance.choice("aaabbc") if arrives is None else arrives.destination
+        arrives = rng.choice(held) if held and rng.random() < 0.4 else None
+        who = rng.choice("aaabbc") if arrives is None else arrives.destination
         before = sim.node(who).time
         if arrives is None:
-            to = chance.choice([None, *(each for each in "abc" if each != who)])
+            to = rng.choice([None, *(each for each in "abc" if each != who)])
             sent = schedule.tell(who, to)
             assert to in (None, *(each.destination for each in sent)), f"{who} sends no message to {to}"
         else:

@@ -134,14 +134,14 @@ def _late_answer(node: Any, seed: int, delay: float) -> None:
         sim = begin().run_to(asks)
         sim.tell("c", "lock")
         sim.run_to(alone.now + 1)
-        _judge(sim, f"an answer of the server to b is {delay:g} s late, and then b is cut off")
+        _check(sim, f"an answer of the server to b is {delay:g} s late, and then b is cut off")
 
 
 def _is_answer_held(sim: Simulation) -> bool:
     return any((each.source, each.destination) == ("a", "b") for each in sim.state.messages)
 
 
-def _judge(sim: Simulation, story: str) -> None:
+def _check(sim: Simulation, story: str) -> None:
     verdict = sim.check(one_holder)
     if not verdict:
         raise Counterexample(f"{verdict.explanation.splitlines()[0]} ({story})", sim)
@@ -168,7 +168,7 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
         sim.tell("b", "lock")
         end += " and asked again"
     sim.release("a", "b")
-    _judge(sim.run_for(1), f"an answer of the server reaches b after {end}")
+    _check(sim.run_for(1), f"an answer of the server reaches b after {end}")
 
 
 def _unlock_of_a_former_holder(node: Any, seed: int) -> None:
@@ -181,7 +181,7 @@ def _unlock_of_a_former_holder(node: Any, seed: int) -> None:
     _lock(sim, second, "and its holder is cut off", within=20)
     sim.release()
     sim.run_for(0.01).tell("d", "lock")
-    _judge(
+    _check(
         sim.run_for(3), f"{first} gives the lock back, and the server hears of it only when {second} has it"
     )
 

@@ -97,10 +97,10 @@ def _all(node: Any, seed: int) -> Simulation:
 
 def _one_link_stalls(node: Any, seed: int) -> Simulation:
     """Let all ask one after another while one link stalls; three seeds in a row cover every order and link."""
-    sim, chance = _nodes(node, seed), random.Random(seed)
+    sim, rng = _nodes(node, seed), random.Random(seed)
     cases = itertools.product(itertools.permutations("abc"), itertools.permutations("abc", 2))
     for order, link in list(cases)[seed % 3 :: 3]:
-        for name in chance.choice("abc") * chance.choice([0, 0, 2]):  # its clock runs ahead
+        for name in rng.choice("abc") * rng.choice([0, 0, 2]):  # its clock runs ahead
             sim.tell(name, "enter")
             _serve(sim, [name])
         sim.run_for(0.2).hold(*link)
@@ -114,17 +114,17 @@ def _one_link_stalls(node: Any, seed: int) -> Simulation:
 
 def _at_any_time(node: Any, seed: int) -> Simulation:
     """Let users come and go at random moments, while links stall."""
-    sim, chance = _nodes(node, seed).run_for(0), random.Random(seed)
+    sim, rng = _nodes(node, seed).run_for(0), random.Random(seed)
     wanting: list[str] = []
-    for _ in slow_links(sim, "abc", chance, steps=250):
-        name = chance.choice("abc")
+    for _ in slow_links(sim, "abc", rng, steps=250):
+        name = rng.choice("abc")
         if name not in wanting:
             assert not sim.node(name).inside, f"{name} is inside, though its user does not want to enter"
-            if chance.random() < 0.25:
+            if rng.random() < 0.25:
                 wanting.append(name)
                 sim.tell(name, "enter")
         elif sim.node(name).inside:
-            if chance.random() < 0.05:
+            if rng.random() < 0.05:
                 sim.run_for(20)  # nobody may lose patience and enter
             _leave(sim, name, wanting)
     _serve(sim, wanting)

@@ -93,14 +93,14 @@ def _one_is_down(node: Any, seed: int) -> Simulation:
 
 def _all_at_once(node: Any, seed: int) -> Simulation:
     """Let three users read and write, each as soon as it has its answer, and judge what they saw."""
-    sim, chance = _register(node, seed, reorder=0.5, reorder_ms=500), random.Random(seed)
+    sim, rng = _register(node, seed, reorder=0.5, reorder_ms=500), random.Random(seed)
     seen: list[Operation] = []
     asked: dict[str, Any] = {}
     left = dict.fromkeys("abc", 12)
     while left or asked:
         for name in [name for name in left if name not in asked]:
             left[name] -= 1
-            writes = chance.random() < (0.5 if name == "a" else 0.1)
+            writes = rng.random() < (0.5 if name == "a" else 0.1)
             value = len(seen) * 3 + "abc".index(name) + 1 if writes else None
             request = sim.tell(name, {"type": "write", "value": value} if writes else {"type": "read"})
             asked[name] = request, "write" if writes else "read", value, sim.now
@@ -112,7 +112,7 @@ def _all_at_once(node: Any, seed: int) -> Simulation:
             request, function, value, since = asked.pop(name)
             result = request.result if function == "read" else None
             seen.append(Operation(name, function, value, result, since, sim.now))
-        sim.run_for(chance.uniform(0.001, 0.05))
+        sim.run_for(rng.uniform(0.001, 0.05))
     verdict = check_linearizable(seen, "register")
     assert verdict, f"no order explains what the users saw: {verdict.explanation}"
     for play in (_half_written, _late_acknowledgement, _late_version, _two_at_once, _at_random):
@@ -127,11 +127,11 @@ class _Pairs:
 
     def __init__(self, node: Any, seed: int) -> None:
         self._schedule = Schedule(node, seed, "abc")
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.open: dict[str, tuple[Request, Operation]] = {}
         self._seen: list[Operation] = []
         self._late: dict[str, list[Record]] = {}
-        self._values = iter(self.chance.sample(range(1, 100), 99))
+        self._values = iter(self.rng.sample(range(1, 100), 99))
 
     def begin(self, name: str, function: str) -> None:
         """Let the user of a node read or write, unless it still waits for an answer."""
@@ -173,7 +173,7 @@ class _Pairs:
     def deliver_any(self) -> None:
         """Deliver a few messages of any age."""
         held = self._schedule.held()
-        self._deliver(self.chance.sample(held, min(len(held), 2)))
+        self._deliver(self.rng.sample(held, min(len(held), 2)))
 
     def judge(self) -> None:
         """Raise `Counterexample` unless the results are linearizable."""
@@ -201,7 +201,7 @@ def _half_written(pairs: _Pairs, a: str, b: str, c: str) -> None:
     """Stop a write when one node has the value; a read finds it there, and the next one looks elsewhere."""
     pairs.begin(a, "write")
     pairs.advance(a, b, 1)
-    if pairs.chance.random() < 0.5:
+    if pairs.rng.random() < 0.5:
         pairs.reach(a, b)
         pairs.run(b, "read", c)
         pairs.run(c, "read", a)
@@ -247,29 +247,29 @@ def _two_at_once(pairs: _Pairs, a: str, b: str, c: str) -> None:
 
 def _at_random(pairs: _Pairs, *names: str) -> None:
     """Interrupt writes at random points, and read in between."""
-    chance = pairs.chance
+    rng = pairs.rng
 
     def advance(name: str, round_trips: int) -> None:
         for _ in range(round_trips):
             if name in pairs.open:
-                other, third = chance.sample([each for each in names if each != name], 2)
-                if chance.random() < 0.5:
+                other, third = rng.sample([each for each in names if each != name], 2)
+                if rng.random() < 0.5:
                     pairs.catch_up(name)
-                if chance.random() < 0.3:
+                if rng.random() < 0.3:
                     pairs.deliver_any()
-                pairs.advance(name, other, 1, third=third if chance.random() < 0.3 else "")
+                pairs.advance(name, other, 1, third=third if rng.random() < 0.3 else "")
 
     for _ in range(6):
-        writers = chance.sample(names, chance.choice([1, 2]))
+        writers = rng.sample(names, rng.choice([1, 2]))
         for name in writers:
             pairs.begin(name, "write")
-            advance(name, chance.choice([1, 1, 2, ROUND_TRIPS]))
+            advance(name, rng.choice([1, 1, 2, ROUND_TRIPS]))
         for _ in range(3):
-            name = chance.choice([each for each in names if each not in pairs.open] or writers)
+            name = rng.choice([each for each in names if each not in pairs.open] or writers)
             pairs.begin(name, "read")
-            advance(name, chance.choice([1, *4 * [ROUND_TRIPS]]))
+            advance(name, rng.choice([1, *4 * [ROUND_TRIPS]]))
         for name in list(pairs.open):
-            advance(name, chance.choice([0, ROUND_TRIPS, ROUND_TRIPS]))
+            advance(name, rng.choice([0, ROUND_TRIPS, ROUND_TRIPS]))
 
 
 EXERCISE = Exercise(

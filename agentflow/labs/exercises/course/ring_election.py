@@ -87,20 +87,20 @@ def _one_begins(node: Any, seed: int) -> Simulation:
 
 
 def _all_begin(node: Any, seed: int) -> Simulation:
-    chance, order = random.Random(seed), sorted(RING)
+    rng, order = random.Random(seed), sorted(RING)
     sim = _election(node, seed, *RING)
     for _ in range(8):
         if not sim.check():
             break
         # Some nodes begin, one after another, and one link may stall for longer than any timeout.
-        sim, slow = _ring(node, seed), chance.randrange(len(RING))
+        sim, slow = _ring(node, seed), rng.randrange(len(RING))
         sim.hold(order[slow - 1], order[slow])
-        for each in chance.sample(RING, chance.randint(1, len(RING))):
+        for each in rng.sample(RING, rng.randint(1, len(RING))):
             sim.tell(each, "elect")
-            sim.run_for(chance.choice([0, 0.03, 0.3]))
-            if chance.random() < 0.3:
+            sim.run_for(rng.choice([0, 0.03, 0.3]))
+            if rng.random() < 0.3:
                 sim.release()
-        sim.run_for(chance.choice([0, 30])).release()
+        sim.run_for(rng.choice([0, 30])).release()
         _elected(sim)
     if seed == 0 and sim.check():
         every_order(node, RING, seed, [("b", "elect"), ("d", "elect")], greatest_wins, fifo=True, depth=20)

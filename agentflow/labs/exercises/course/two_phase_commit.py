@@ -45,7 +45,7 @@ class TwoPhaseCommit:
 """
 
 
-def _journey(node: Any, seed: int, *votes: str) -> Simulation:
+def _transaction(node: Any, seed: int, *votes: str) -> Simulation:
     sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
     for name, vote in zip("abc", votes, strict=True):
         if vote:
@@ -65,35 +65,35 @@ def _all_decide(sim: Simulation, *, only: str = "") -> Simulation:
 
 
 def _all_say_yes(node: Any, seed: int) -> Simulation:
-    return _all_decide(_journey(node, seed, "yes", "yes", "yes").run_for(4), only="commit")
+    return _all_decide(_transaction(node, seed, "yes", "yes", "yes").run_for(4), only="commit")
 
 
 def _one_says_no(node: Any, seed: int) -> Simulation:
     votes = ["yes", "yes", "yes"]
     votes[seed % 3] = "no"
-    return _all_decide(_journey(node, seed, *votes).run_for(30), only="abort")
+    return _all_decide(_transaction(node, seed, *votes).run_for(30), only="abort")
 
 
 def _one_is_silent(node: Any, seed: int) -> Simulation:
     votes = ["yes", "yes", "yes"]
     votes[seed % 3] = ""
-    return _all_decide(_journey(node, seed, *votes).run_for(30), only="abort")
+    return _all_decide(_transaction(node, seed, *votes).run_for(30), only="abort")
 
 
 def _one_is_cut_off(node: Any, seed: int) -> Simulation:
-    sim = _journey(node, seed, "yes", "yes", "yes")
+    sim = _transaction(node, seed, "yes", "yes", "yes")
     sim.run_for(random.Random(seed).uniform(0, 0.1))
     sim.partition({"c"}, {"a", "b"})
     sim.run_for(20)
     sim.heal()
     _all_decide(sim.run_for(30))
     if sim.check():
-        _troubles(node, seed, crashing="bc")
+        _random_faults(node, seed, crashing="bc")
     return sim
 
 
 def _coordinator_crashes(node: Any, seed: int) -> Simulation:
-    sim = _journey(node, seed, "yes", "yes", "yes")
+    sim = _transaction(node, seed, "yes", "yes", "yes")
     sim.run_for(random.Random(seed).uniform(0, 0.1))
     sim.partition({"c"}, {"a", "b"})
     sim.run_for(1)
@@ -103,39 +103,39 @@ def _coordinator_crashes(node: Any, seed: int) -> Simulation:
     sim.restart("a")
     _all_decide(sim.run_for(30))
     if sim.check():
-        _troubles(node, seed, crashing="a")
+        _random_faults(node, seed, crashing="a")
     return sim
 
 
-def _troubles(node: Any, seed: int, crashing: str) -> None:
+def _random_faults(node: Any, seed: int, crashing: str) -> None:
     """Play each kind of vote with a random cut, and with a crash while it lasts."""
-    chance = random.Random(f"{seed}/{crashing}")
+    rng = random.Random(f"{seed}/{crashing}")
     for kind in ("yes", "yes", "yes", "no", "no", "silent", "late", "late", "last"):
-        odd, cut, victim = chance.choice("abc"), chance.choice("bc"), chance.choice(crashing)
-        if kind != "yes" and chance.random() < 0.6:
-            odd = chance.choice([cut, victim])
-        sim = _journey(node, seed, *("yes" if name != odd else _VOTES[kind] for name in "abc"))
+        odd, cut, victim = rng.choice("abc"), rng.choice("bc"), rng.choice(crashing)
+        if kind != "yes" and rng.random() < 0.6:
+            odd = rng.choice([cut, victim])
+        sim = _transaction(node, seed, *("yes" if name != odd else _VOTES[kind] for name in "abc"))
         # Either all messages of a node are lost, or only those to it.
-        is_deaf = chance.random() < 0.4
-        if is_deaf:
+        is_one_way = rng.random() < 0.4
+        if is_one_way:
             sim.hold(destination=cut)
         else:
-            sim.run_for(chance.choice([0, 0, chance.uniform(0, 0.1)])).partition({cut}, set("abc") - {cut})
-        crash = chance.choice([chance.uniform(0, 0.1), 1, 3, 4.5, 6])
-        _crash(sim, victim, at=max(crash, sim.now), times=chance.choice([1, 1, 2]))
+            sim.run_for(rng.choice([0, 0, rng.uniform(0, 0.1)])).partition({cut}, set("abc") - {cut})
+        crash = rng.choice([rng.uniform(0, 0.1), 1, 3, 4.5, 6])
+        _crash(sim, victim, at=max(crash, sim.now), times=rng.choice([1, 1, 2]))
         if kind in ("late", "last"):
             sim.run_to(max(sim.now, 6.5) if kind == "late" else sim.now + 0.2)
-            if chance.random() < 0.7:
-                _mend(sim, cut)
+            if rng.random() < 0.7:
+                _heal(sim, cut)
             sim.tell(odd, "yes")
-        sim.run_for(chance.choice([0.2, 3, 25]))
-        _mend(sim, cut)
+        sim.run_for(rng.choice([0.2, 3, 25]))
+        _heal(sim, cut)
         sim.run_for(30)
         story = (
-            f"{odd} {_WORDS[kind]}; {f'messages to {cut} are lost' if is_deaf else f'{cut} is cut off'} for a while; "
+            f"{odd} {_WORDS[kind]}; {f'messages to {cut} are lost' if is_one_way else f'{cut} is cut off'} for a while; "
             f"{victim} restarts at {crash:.2g} s"
         )
-        _judge(sim, story, may_commit=kind not in ("no", "silent"))
+        _check(sim, story, may_commit=kind not in ("no", "silent"))
 
 
 _VOTES: Final = {"yes": "yes", "no": "no", "silent": "", "late": "", "last": ""}
@@ -156,7 +156,7 @@ def _crash(sim: Simulation, name: str, *, at: float, times: int) -> None:
         sim.run_for(0.1)
 
 
-def _mend(sim: Simulation, cut: str) -> None:
+def _heal(sim: Simulation, cut: str) -> None:
     """End the cut; what was held on the way to a node is lost."""
     for arrives, message in sim._world.driver.pending():
         if arrives == math.inf and message.source != cut:
@@ -165,7 +165,7 @@ def _mend(sim: Simulation, cut: str) -> None:
     sim.heal()
 
 
-def _judge(sim: Simulation, story: str, *, may_commit: bool) -> None:
+def _check(sim: Simulation, story: str, *, may_commit: bool) -> None:
     decided = sim.state.decided
     outcomes = {value: name for name, values in decided.items() for value in values}
     if len(outcomes) > 1:

@@ -35,24 +35,24 @@ def judge_running(records: Iterable[Record], look: Callable[[int], Record | None
 
     Examples
     --------
-    >>> slip = {"error": "KeyError: 'votes'", "doing": "on 'VOTE' from b", "line": "on_VOTE, line 9: x"}
-    >>> judge_running([Record(4, 0.25, "a", "error", payload=slip)], {}.get)
+    >>> report = {"error": "KeyError: 'votes'", "doing": "on 'VOTE' from b", "line": "on_VOTE, line 9: x"}
+    >>> judge_running([Record(4, 0.25, "a", "error", payload=report)], {}.get)
     <Verdict violated: no node fails: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE, line 9: x>
     """
     errors = [record for record in records if record.kind == "error"]
     if not errors:
         return Verdict(RUNNING)
     first = errors[0]
-    words = [_words(first), str(first.payload.get("traceback", "")).rstrip()]
-    told = {first.node}
+    text = [_describe(first), str(first.payload.get("traceback", "")).rstrip()]
+    reported = {first.node}
     for record in errors:
-        if record.node not in told:
-            words.append(_words(record))
-            told.add(record.node)
+        if record.node not in reported:
+            text.append(_describe(record))
+            reported.add(record.node)
     cause = look(first.cause)
     return violated(
         RUNNING,
-        "\n".join(filter(None, words)),
+        "\n".join(filter(None, text)),
         first,
         (first,) if cause is None else (cause, first),
         node=first.node,
@@ -61,11 +61,11 @@ def judge_running(records: Iterable[Record], look: Callable[[int], Record | None
     )
 
 
-def _words(record: Record) -> str:
-    slip: dict[str, Any] = record.payload
-    when = f"{slip['doing']} " if slip.get("doing") else ""
-    where = f", in {slip['line']}" if slip.get("line") else ""
-    return f"{record.node} raised {slip['error']} {when}at t={record.time:.6g} s{where}"
+def _describe(record: Record) -> str:
+    report: dict[str, Any] = record.payload
+    when = f"{report['doing']} " if report.get("doing") else ""
+    where = f", in {report['line']}" if report.get("line") else ""
+    return f"{record.node} raised {report['error']} {when}at t={record.time:.6g} s{where}"
 
 
 def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verdict:
@@ -93,11 +93,11 @@ def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verd
             lost.append(record)
     for record in lost:
         if record.destination not in names:
-            words = (
+            text = (
                 f"{record.source} sent a message {record.type!r} to {record.destination!r} at t={record.time:.6g} s, but no "
                 f"node ever had that name; there are: {', '.join(names)}"
             )
-            return violated(ADDRESSED, words, record, node=record.source, destination=record.destination)
+            return violated(ADDRESSED, text, record, node=record.source, destination=record.destination)
     return Verdict(ADDRESSED)
 
 
@@ -119,10 +119,10 @@ def judge_links(records: Iterable[Record], peers: Callable[[str], Collection[str
     """
     for record in records:
         if record.kind == "drop" and record.payload == "not a neighbour":
-            words = (
+            text = (
                 f"{record.source} sent a message {record.type!r} to {record.destination} at t={record.time:.6g} s, which "
                 f"is not a neighbour of {record.source} in the topology; ctx.peers are: "
                 f"{', '.join(peers(record.source)) or 'nobody'}"
             )
-            return violated(LINKED, words, record, node=record.source, destination=record.destination)
+            return violated(LINKED, text, record, node=record.source, destination=record.destination)
     return Verdict(LINKED)

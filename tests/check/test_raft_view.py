@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agentflow.check.log_view import LogView
+from agentflow.check.raft_view import LogView
 from agentflow.core.raft.messages import Entry, Snapshot, Write
 
 STEPS = st.lists(

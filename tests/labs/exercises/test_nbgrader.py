@@ -83,7 +83,7 @@ def test_a_test_cell_earns_what_the_class_deserves_whatever_the_notebook_configu
         "display(checked)\nchecked.score"
     )
     half = (
-        "from agentflow.labs.exercises.trying import Outcome\n"
+        "from agentflow.labs.exercises.runner import Outcome\n"
         "half = exercises.Report.of([Outcome('a', 0.5, 0.5), Outcome('b', 0.5, hint='no')])"
     )
     quiet = (

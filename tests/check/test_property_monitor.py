@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import agentflow as af
 from agentflow.check import State
-from agentflow.check.asking import nodes_told
+from agentflow.check.property_monitor import describe_nodes
 from agentflow.core.record import Record
 
 
@@ -14,15 +14,15 @@ class Idle:
 
 def test_of_many_nodes_the_one_at_which_it_happened_is_shown_first():
     state = State({f"n{number}": SimpleNamespace(term=number) for number in range(20)})
-    lines = nodes_told(state, event=Record(3, 0.5, "n15", "timer"))
+    lines = describe_nodes(state, event=Record(3, 0.5, "n15", "timer"))
     assert lines[0] == "  n15: term=15"
     assert lines[-1] == "  and 12 more"
-    assert nodes_told(state)[0] == "  n0: term=0"
+    assert describe_nodes(state)[0] == "  n0: term=0"
 
 
 def test_what_an_event_changed_is_not_cut_off():
     much = {f"field_{number}": "x" * 40 for number in range(9)}
-    (line,) = nodes_told(
+    (line,) = describe_nodes(
         State({"a": SimpleNamespace(**much, leads=True)}), before={"a": {**much, "leads": False}}
     )
     assert line.startswith("  a: leads=True (was False), field_0=")
@@ -31,7 +31,7 @@ def test_what_an_event_changed_is_not_cut_off():
 
 def test_of_a_long_log_what_has_changed_is_shown():
     log = [(number, f"op{number}") for number in range(40)]
-    (line,) = nodes_told(
+    (line,) = describe_nodes(
         State({"a": SimpleNamespace(log=[*log, (40, "x")])}),
         before={"a": {"log": [*log, (40, "y"), (41, "z")]}},
     )

@@ -22,7 +22,15 @@ from typing import Any, Final
 from agentflow.core.context import Context
 from agentflow.core.stable import Remembered
 
-__all__ = ["Shadow", "Thing", "dumps_here", "dumps_there", "holds_things", "loads_here", "loads_there"]
+__all__ = [
+    "Opaque",
+    "Shadow",
+    "contains_opaque",
+    "dumps_in_grader",
+    "dumps_in_student",
+    "loads_in_grader",
+    "loads_in_student",
+]
 
 _KNOWN: Final = {
     (kind.__module__, kind.__qualname__): kind
@@ -55,13 +63,13 @@ _CODE: Final = (type, types.FunctionType, types.BuiltinFunctionType, types.Metho
 
 # --- in the student's process -----------------------------------------------------------------------------
 
-_things: list[Any] = []
+_sent: list[Any] = []
 """Classes and functions that were sent by their number."""
 
 _numbers: dict[int, int] = {}
 
 
-class _There(pickle.Pickler):
+class _StudentPickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Enum):
             return type(value), (value.value,)
@@ -76,8 +84,8 @@ class _There(pickle.Pickler):
 
 def _number(value: Any) -> int:
     if id(value) not in _numbers:
-        _numbers[id(value)] = len(_things)
-        _things.append(value)
+        _numbers[id(value)] = len(_sent)
+        _sent.append(value)
     return _numbers[id(value)]
 
 
@@ -101,17 +109,17 @@ def _form(value: Any) -> tuple[str, tuple[Any, ...]]:
 
 
 def _original(number: int) -> Any:
-    return _things[number]
+    return _sent[number]
 
 
-def dumps_there(value: Any) -> bytes:
+def dumps_in_student(value: Any) -> bytes:
     """Write what goes to the grader; what cannot be sent raises."""
     buffer = io.BytesIO()
-    _There(buffer, protocol=5).dump(value)
+    _StudentPickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
-def loads_there(data: bytes) -> Any:
+def loads_in_student(data: bytes) -> Any:
     """Read what the grader says."""
     return pickle.loads(data)
 
@@ -119,7 +127,7 @@ def loads_there(data: bytes) -> Any:
 # --- in the grader's process ------------------------------------------------------------------------------
 
 
-class Thing:
+class Opaque:
     """A function, module or other thing of the student's program that is no data."""
 
     def __init__(self, number: int, name: str) -> None:
@@ -130,7 +138,7 @@ class Thing:
         """Refuse: it could run only in the student's process."""
         raise LookupError(f"{self.name} is only in the student's process")
 
-    def __deepcopy__(self, _: Any) -> Thing:
+    def __deepcopy__(self, _: Any) -> Opaque:
         return self
 
     def __repr__(self) -> str:
@@ -181,7 +189,7 @@ class Shadow:
 def _shadow(number: int, name: str, kind: str, form: tuple[Any, ...]) -> Any:
     """Make the counterpart of a class or function."""
     if kind == "thing":
-        return Thing(number, name)
+        return Opaque(number, name)
     made: Any
     if kind == "enum":
         functional: Any = Enum
@@ -193,11 +201,11 @@ def _shadow(number: int, name: str, kind: str, form: tuple[Any, ...]) -> Any:
         made = type(name, (Shadow,), {"_fields_in_order": form})
     else:
         made = type(name, (_KNOWN["builtins", kind],), {})
-    made._number_there = number
+    made._student_id = number
     return made
 
 
-class _Reader(pickle.Unpickler):
+class _GraderUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         """Return only what is known to do nothing."""
         if (module, name) == (__name__, "_shadow"):
@@ -207,47 +215,47 @@ class _Reader(pickle.Unpickler):
         raise pickle.UnpicklingError(f"{module}.{name} is not data")
 
 
-class _Writer(pickle.Pickler):
-    has_things = False
+class _GraderPickler(pickle.Pickler):
+    has_opaque = False
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, Thing):
-            self.has_things = True
+        if isinstance(value, Opaque):
+            self.has_opaque = True
             return _original, (value.number,)
-        if isinstance(value, type) and "_number_there" in vars(value):
-            return _original, (vars(value)["_number_there"],)
-        if isinstance(value, Enum) and "_number_there" in vars(type(value)):
+        if isinstance(value, type) and "_student_id" in vars(value):
+            return _original, (vars(value)["_student_id"],)
+        if isinstance(value, Enum) and "_student_id" in vars(type(value)):
             return type(value), (value.value,)
         return NotImplemented
 
 
-def dumps_here(value: Any) -> bytes:
+def dumps_in_grader(value: Any) -> bytes:
     """Write what goes to the student's process."""
     buffer = io.BytesIO()
-    _Writer(buffer, protocol=5).dump(value)
+    _GraderPickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
-def holds_things(value: Any) -> bool:
-    """Return whether a value holds a `Thing`, whose state is known only in the student's process."""
-    writer = _Writer(io.BytesIO(), protocol=5)
+def contains_opaque(value: Any) -> bool:
+    """Return whether a value holds a `Opaque`, whose state is known only in the student's process."""
+    writer = _GraderPickler(io.BytesIO(), protocol=5)
     writer.dump(value)
-    return writer.has_things
+    return writer.has_opaque
 
 
-def loads_here(data: bytes) -> Any:
+def loads_in_grader(data: bytes) -> Any:
     """Read what the student's process says; none of its code runs.
 
     Examples
     --------
-    >>> loads_here(dumps_there({"votes": {"a", "b"}})) == {"votes": {"a", "b"}}
+    >>> loads_in_grader(dumps_in_student({"votes": {"a", "b"}})) == {"votes": {"a", "b"}}
     True
     >>> import os
-    >>> loads_here(dumps_there([os.getcwd]))
+    >>> loads_in_grader(dumps_in_student([os.getcwd]))
     [<getcwd>]
-    >>> loads_here(pickle.dumps(os.getcwd))
+    >>> loads_in_grader(pickle.dumps(os.getcwd))
     Traceback (most recent call last):
     ...
     _pickle.UnpicklingError: posix.getcwd is not data
     """
-    return _Reader(io.BytesIO(data)).load()
+    return _GraderUnpickler(io.BytesIO(data)).load()

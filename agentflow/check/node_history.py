@@ -1,15 +1,18 @@
-"""Read what the user of a node asked as a function, a key and an argument.
+"""Build the history of what the users of nodes asked and were answered, from a trace or from a state.
 
-Law: no value is filled in. A request that lacks one, or that could be read in two ways, is refused.
+Law: a request that is not understood is an error, because a history without it could get the wrong verdict.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.text import short_repr
+from agentflow.check.history import History
+from agentflow.check.history_answers import failure_of, is_success
 from agentflow.check.history_fields import (
     CAS_FIELDS,
     Caveats,
@@ -19,12 +22,110 @@ from agentflow.check.history_fields import (
     one_of,
     words_of,
 )
-from agentflow.core.record import word_of
-from agentflow.core.value_copies import brief
+from agentflow.check.models import KeyValue
+from agentflow.check.state import Asked
+from agentflow.core.record import Record, word_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["Question", "questions_of"]
+__all__ = ["history_of_asked", "history_of_trace"]
+
+Translation = Callable[[Any], Any] | None
+
+
+def history_of_trace(
+    records: Iterable[Record],
+    nodes: Collection[NodeId],
+    request: Translation = None,
+    answer: Translation = None,
+) -> History:
+    """Return the operations of the nodes' users and of key-value clients in a trace.
+
+    Parameters
+    ----------
+    records : iterable of Record
+        The trace; the history is `whole` if it has its beginning.
+    nodes : collection of str
+        The nodes whose users count.
+    request, answer : callable, optional
+        As for `Simulation.history`.
+
+    Examples
+    --------
+    >>> trace = [
+    ...     Record(0, 0.0, "a", "ask", type="1", payload=("write", 3)),
+    ...     Record(1, 0.0, "b", "ask", type="2", payload={"type": "READ"}),
+    ...     Record(2, 0.1, "b", "answer", type="2", payload={"type": "VALUE", "value": 3}),
+    ... ]
+    >>> print(*history_of_trace(trace, "ab"), sep=", ")
+    a: write(3) outcome unknown [0, ...], b: read() -> 3 [1, 2]
+    """
+    records = list(records)
+    history = History(whole=not records or not records[0].seq)
+    asks = {
+        each.seq: (each.node, each.payload) for each in records if each.kind == "ask" and each.node in nodes
+    }
+    calls = _calls(asks, request, history.caveats)
+    waiting: dict[str, tuple[NodeId, str]] = {}
+    for record in records:
+        if record.kind == "ask" and record.seq in calls:
+            function, key, argument = calls[record.seq]
+            history.invoke(record.node, function, argument, key=key, op=record.type, at=record.seq)
+            waiting[record.type] = record.node, function
+        elif record.kind == "answer" and record.type in waiting:
+            node, function = waiting.pop(record.type)
+            history.returns(node, _result(record.payload, function, answer), op=record.type, at=record.seq)
+        else:
+            history.feed(record)
+    return history
+
+
+def history_of_asked(asked: Sequence[Asked], request: Translation, answer: Translation) -> History:
+    """Return the history of the requests of a `State`.
+
+    Examples
+    --------
+    >>> print(*history_of_asked([Asked("a", "read", (3,), began=0, ended=1)], None, None))
+    user of a: read() -> 3 [0, 1]
+    """
+    history = History()
+    messages = {number: (each.node, each.message) for number, each in enumerate(asked)}
+    calls = _calls(messages, request, history.caveats)
+    events = [(asked[number].began, False, number) for number in calls]
+    events += [(asked[number].ended, True, number) for number in calls if asked[number].answers]
+    for at, is_answer, number in sorted(events):
+        user, (function, key, argument) = f"user of {asked[number].node}", calls[number]
+        if is_answer:
+            history.returns(user, _result(asked[number].answers[0], function, answer), op=number, at=at)
+        else:
+            history.invoke(user, function, argument, key=key, op=number, at=at)
+    return history
+
+
+def _calls(
+    messages: Mapping[int, tuple[NodeId, Any]], request: Translation, caveats: Caveats
+) -> dict[int, Call]:
+    """Read numbered requests, except those that the user's translation leaves out."""
+    if request is not None:
+        translated = {number: (node, request(message)) for number, (node, message) in messages.items()}
+        messages = {number: each for number, each in translated.items() if each[1] is not None}
+    return dict(zip(messages, parse_requests(list(messages.values()), caveats), strict=True))
+
+
+def _result(reply: Any, function: str, answer: Translation) -> Any:
+    """Return the value of an answer, unless that would lose its report of an error or of a successful `cas`."""
+    if answer is not None:
+        value = answer(reply)
+        # `lambda reply: reply.get("value")` must not turn an error into a write that succeeded, or a read of None.
+        is_silent = value is None or (function in (*KeyValue.writes, "append") and not failure_of(value))
+        return reply if is_silent and not is_success(value) and failure_of(reply) else value
+    value = reply.get("value", reply) if isinstance(reply, dict) else getattr(reply, "value", reply)
+    if value is reply or failure_of(reply):
+        return reply
+    return reply if function == "cas" and is_success(reply) and not isinstance(value, bool) else value
+
+
+# --- parsing requests ---------------------------------------------------------------------------------------
 
 _VALUE_COUNTS: Final = {"read": 0, "get": 0, "write": 1, "put": 1, "set": 1, "append": 1, "cas": 2}
 """The functions of registers and keys, and how many values each takes."""
@@ -51,7 +152,7 @@ _REQUEST_ID: Final = re.compile(r"((msg|message|request|req|client) )?id|client|
 _ADVICE: Final = "give history(request) a function that returns such a thing, or None for what is no question"
 
 
-class Question(NamedTuple):
+class Call(NamedTuple):
     """A request in the terms of a model."""
 
     function: str
@@ -69,10 +170,10 @@ class _Request(NamedTuple):
     fields: Mapping[str, Any] | None = None
 
     def __str__(self) -> str:
-        return _described(self.message, self.node)
+        return _describe(self.message, self.node)
 
 
-def questions_of(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> list[Question]:
+def parse_requests(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> list[Call]:
     """Read all requests of a history, each given with the node that got it.
 
     A request that registers and keys do not know is read for a user's model, and noted in `caveats`.
@@ -85,24 +186,26 @@ def questions_of(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> li
     Examples
     --------
     >>> asked = [("a", {"type": "CAS", "key": "x", "from": 1, "to": 2}), ("a", ("add", "x", 5))]
-    >>> [tuple(each) for each in questions_of(asked, Caveats())]
+    >>> [tuple(each) for each in parse_requests(asked, Caveats())]
     [('cas', 'x', (1, 2)), ('add', 'x', 5)]
     """
-    requests = [_taken_apart(message, node) for node, message in messages]
-    known = [_built_in(each) for each in requests]
+    requests = [_split_request(message, node) for node, message in messages]
+    known = [_key_value_call(each) for each in requests]
     keys = [each.key for each in known if each is not None and each.key is not None]
-    questions = []
-    for request, question in zip(requests, known, strict=True):
-        if question is None:
-            caveats.object_to(_not_understood(request.message, request.node, _lack(request)), "request")
-        questions.append(question or _own(request, keys))
-    _check_keys(requests, questions)
+    calls = []
+    for request, call in zip(requests, known, strict=True):
+        if call is None:
+            caveats.object_to(
+                _not_understood(request.message, request.node, _missing_part(request)), "request"
+            )
+        calls.append(call or _custom_call(request, keys))
+    _check_keys(requests, calls)
     if not keys:
-        _check_other_fields([each for each, question in zip(requests, known, strict=True) if question])
-    return questions
+        _check_other_fields([each for each, call in zip(requests, known, strict=True) if call])
+    return calls
 
 
-def _taken_apart(message: Any, node: NodeId) -> _Request:
+def _split_request(message: Any, node: NodeId) -> _Request:
     parts = (message,) if isinstance(message, str | Enum) else message
     is_sequence = isinstance(parts, tuple | list)
     if is_sequence and hasattr(parts, "_fields"):
@@ -135,7 +238,7 @@ def _function(request: _Request) -> str:
     return words if words in _VALUE_COUNTS else _SYNONYMS.get(words, request.name)
 
 
-def _built_in(request: _Request) -> Question | None:
+def _key_value_call(request: _Request) -> Call | None:
     """Read a request to a register or a key; None if it is not a complete one."""
     function, fields, values = _function(request), request.fields, request.values
     count = _VALUE_COUNTS.get(function)
@@ -147,29 +250,29 @@ def _built_in(request: _Request) -> Question | None:
         if len(values) - count not in (0, 1):
             return None
         key, values = (values[0], values[1:]) if len(values) > count else (None, values)
-        return Question(function, key, _argument(values))
+        return Call(function, key, _argument(values))
     key = _argument(one_of(fields, _KEY_FIELDS))
     if count == 0:
-        return Question(function, key, None)
+        return Call(function, key, None)
     if count == 2 and (pair := cas_pair(fields)):
-        return Question(function, key, pair)
+        return Call(function, key, pair)
     value = one_of(fields, _VALUE_FIELDS)
     if not value or (count == 2 and not _is_pair(value[0])):
         return None
-    return Question(function, key, tuple(value[0]) if count == 2 else value[0])
+    return Call(function, key, tuple(value[0]) if count == 2 else value[0])
 
 
-def _own(request: _Request, keys: Sequence[Any]) -> Question:
+def _custom_call(request: _Request, keys: Sequence[Any]) -> Call:
     """Read a request to a user's model. Its first value is a key if it is a name, and the others have such keys."""
     function, values = _function(request), request.values
     if request.fields is None:
         has_key = bool(keys and values) and isinstance(values[0], str) and isinstance(keys[0], str)
         key, values = (values[0], values[1:]) if has_key else (None, values)
-        return Question(function, key, _argument(values))
+        return Call(function, key, _argument(values))
     key = _argument(one_of(request.fields, _KEY_FIELDS))
     others = [name for name in request.fields if name not in (*_KEY_FIELDS, *_VALUE_FIELDS)]
     if (value := one_of(request.fields, _VALUE_FIELDS)) and all(map(_REQUEST_ID.fullmatch, others)):
-        return Question(function, key, value[0])
+        return Call(function, key, value[0])
     names = request.message if isinstance(request.message, Mapping) else {}
     spelt = {words_of(name): name for name in names}
     rest = {
@@ -177,7 +280,7 @@ def _own(request: _Request, keys: Sequence[Any]) -> Question:
         for name, value in request.fields.items()
         if name not in (*_KEY_FIELDS, "msg id", "request id")
     }
-    return Question(function, key, rest if len(rest) > 1 else _argument(list(rest.values())))
+    return Call(function, key, rest if len(rest) > 1 else _argument(list(rest.values())))
 
 
 def _argument(values: Sequence[Any]) -> Any:
@@ -188,8 +291,8 @@ def _is_pair(value: Any) -> bool:
     return isinstance(value, tuple | list) and len(value) == 2
 
 
-def _check_keys(requests: Sequence[_Request], questions: Sequence[Question]) -> None:
-    by_kind = {question.key is None: each for each, question in zip(requests, questions, strict=True)}
+def _check_keys(requests: Sequence[_Request], calls: Sequence[Call]) -> None:
+    by_kind = {call.key is None: each for each, call in zip(requests, calls, strict=True)}
     if len(by_kind) > 1:
         raise InvalidConfig(
             f"{by_kind[False]} has a key and {by_kind[True]} has none, so it is unclear whether they are about the same "
@@ -210,7 +313,7 @@ def _check_other_fields(requests: Sequence[_Request]) -> None:
             )
 
 
-def _lack(request: _Request) -> str:
+def _missing_part(request: _Request) -> str:
     count = _VALUE_COUNTS.get(_function(request))
     if count is None:
         return f": registers and keys have no function {request.name!r}, which needs a model of your own"
@@ -221,12 +324,12 @@ def _lack(request: _Request) -> str:
     return ": it has no 'value'" if count == 1 else ": it needs 'from' and 'to', or 'old' and 'new'"
 
 
-def _described(message: Any, node: NodeId) -> str:
-    return f"{brief(message, 100)}{node and ' to '}{node}"
+def _describe(message: Any, node: NodeId) -> str:
+    return f"{short_repr(message, 100)}{node and ' to '}{node}"
 
 
 def _not_understood(message: Any, node: NodeId, why: str = "") -> str:
     return (
-        f"the request {_described(message, node)} is not understood{why}. Requests look like 'read', ('write', 3), "
+        f"the request {_describe(message, node)} is not understood{why}. Requests look like 'read', ('write', 3), "
         f"('set', 'x', 3) or {{'type': 'WRITE', 'value': 3}}; {_ADVICE}"
     )

@@ -24,7 +24,7 @@ from agentflow._util.user_code import is_library_module
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.context import ATOMS
 
-__all__ = ["SHARING", "CommonThings", "judge_sharing", "sharing_message", "warn_of_sharing"]
+__all__ = ["SHARING", "SharedState", "judge_sharing", "sharing_message", "warn_of_sharing"]
 
 SHARING = "nodes share only messages"
 
@@ -53,7 +53,7 @@ class _Watched(NamedTuple):
         return len(now) != len(self.first) or not all(map(operator.is_, now, self.first))
 
 
-class CommonThings:
+class SharedState:
     """The mutable state that all nodes made by one class or function can reach.
 
     Parameters
@@ -72,12 +72,12 @@ class CommonThings:
     --------
     >>> class Node:
     ...     votes = []
-    >>> things = CommonThings(Node)
+    >>> shared = SharedState(Node)
     >>> Node().votes.append("a")
-    >>> things.changed(), Node.votes
+    >>> shared.changed(), Node.votes
     ('votes', ['a'])
-    >>> things.restore()
-    >>> things.changed(), Node.votes
+    >>> shared.restore()
+    >>> shared.changed(), Node.votes
     ('', [])
     """
 
@@ -194,13 +194,13 @@ class CommonThings:
         return module.partition(".")[0] != "agentflow" and not is_library_module(module)
 
 
-def sharing_message(things: CommonThings, name: str) -> str:
+def sharing_message(shared: SharedState, name: str) -> str:
     """Explain that nodes share the variable `name`."""
-    kind = things.make.__name__ if isinstance(things.make, type) else "a class"
+    kind = shared.make.__name__ if isinstance(shared.make, type) else "a class"
     return f"all nodes of {kind} share one {name!r}, as they never could on several machines: make it in on_start"
 
 
-def judge_sharing(classes: Iterable[CommonThings]) -> Verdict:
+def judge_sharing(classes: Iterable[SharedState]) -> Verdict:
     """Check whether nodes have changed state that they all share.
 
     Examples
@@ -208,18 +208,18 @@ def judge_sharing(classes: Iterable[CommonThings]) -> Verdict:
     >>> class Node:
     ...     def __init__(self, votes=[]):
     ...         self.votes = votes
-    >>> things = CommonThings(Node)
+    >>> shared = SharedState(Node)
     >>> Node().votes.append("a")
-    >>> print(judge_sharing([things]).explanation)
+    >>> print(judge_sharing([shared]).explanation)
     all nodes of Node share one 'votes', as they never could on several machines: make it in on_start
     """
-    for things in classes:
-        if name := things.changed():
-            return violated(SHARING, sharing_message(things, name), shared=name)
+    for shared in classes:
+        if name := shared.changed():
+            return violated(SHARING, sharing_message(shared, name), shared=name)
     return Verdict(SHARING)
 
 
-def warn_of_sharing(classes: Iterable[CommonThings]) -> None:
+def warn_of_sharing(classes: Iterable[SharedState]) -> None:
     """Warn about shared state. It is no error, as it may only collect values for the user to look at."""
     verdict = judge_sharing(classes)
     if verdict.is_violated:

@@ -11,17 +11,18 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.check.own_view import event_words, happened
+from agentflow._util.text import short_repr
+from agentflow.check.node_events import describe_event, describe_moment
 from agentflow.check.properties import Property
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
-from agentflow.core.value_copies import alike, brief
+from agentflow.core.value_copies import alike
 from agentflow.ids import NodeId
 
-__all__ = ["Asking", "End", "nodes_told"]
+__all__ = ["FinalState", "PropertyMonitor", "describe_nodes"]
 
-OUTSIDE: Final = frozenset(
+EXTERNAL_EVENTS: Final = frozenset(
     {"ask", "start", "restart", "crash", "remove", "stop", "pause", "resume", "fault", "nemesis", "healed"}
 )
 """Kinds of record that tell of something done from outside: a request, a fault, its end."""
@@ -33,14 +34,14 @@ _NOTHING: Final[Mapping[Any, Any]] = {}
 NODES_SHOWN: Final = 8
 """Of so many nodes at most an explanation shows the attributes."""
 
-LETTERS: Final = 160
+LINE_WIDTH: Final = 160
 """Letters of the line of each."""
 
-LONGEST: Final = 100_000
+DIFF_LENGTH_MAX: Final = 100_000
 """Letters of a value that are looked through for a change."""
 
 
-class End(msgspec.Struct, frozen=True):
+class FinalState(msgspec.Struct, frozen=True):
     """How a run stands at its end, for the properties that wait for something.
 
     Parameters
@@ -64,7 +65,7 @@ class End(msgspec.Struct, frozen=True):
     last: Callable[[float], Record | None] = lambda time: None
 
 
-class Asking:
+class PropertyMonitor:
     """Asks some properties about every state of a run.
 
     Parameters
@@ -75,10 +76,10 @@ class Asking:
     Examples
     --------
     >>> from agentflow.check.properties import always, eventually
-    >>> asking = Asking([always(lambda state: state.now < 2), eventually(lambda state: state.now > 5, within=9)])
+    >>> asking = PropertyMonitor([always(lambda state: state.now < 2), eventually(lambda state: state.now > 5, within=9)])
     >>> for now in (1, 3):
     ...     asking.look(State({}, now=now), [Record(now, now, "a", "timer")])
-    >>> [str(verdict.outcome) for verdict in asking.finish(End(State({}, now=3)))]
+    >>> [str(verdict.outcome) for verdict in asking.finish(FinalState(State({}, now=3)))]
     ['violated', 'unknown']
     """
 
@@ -86,9 +87,13 @@ class Asking:
         self.properties = tuple(properties)
         self.broken: dict[int, Verdict] = {}
         """The verdicts on what is broken, by the property's place."""
-        self._asked = [place for place, each in enumerate(self.properties) if each.kind != "eventually"]
-        self._awaited = [place for place, each in enumerate(self.properties) if each.kind == "eventually"]
-        self._came: dict[int, float] = {}
+        self._safety = [
+            position for position, each in enumerate(self.properties) if each.kind != "eventually"
+        ]
+        self._liveness = [
+            position for position, each in enumerate(self.properties) if each.kind == "eventually"
+        ]
+        self._reached_at: dict[int, float] = {}
         self._since, self._why = 0.0, "the beginning"
         self._before: dict[NodeId, dict[str, Any]] = {}
         self._requests: Any = None
@@ -97,42 +102,42 @@ class Asking:
     @property
     def is_settled(self) -> bool:
         """Whether no later state can change anything."""
-        return not self._asked and not self._awaited
+        return not self._safety and not self._liveness
 
     def disturb(self, now: float, why: str) -> None:
         """Say that something was done from outside: what is awaited has its time from here on."""
         self._since, self._why = now, f"t={now:.6g} s{why and ', '}{why}"
-        self._came.clear()
+        self._reached_at.clear()
 
     def look(self, state: State, records: Sequence[Record]) -> None:
         """Ask about the state that some records have led to."""
         for record in records:
-            if record.kind in OUTSIDE and (record.kind != "start" or record.time):
-                self.disturb(record.time, happened(record))
-        is_silent = not self._hears(state)
-        for place in self._asked:
-            each = self.properties[place]
-            if each.is_ordered and is_silent:
+            if record.kind in EXTERNAL_EVENTS and (record.kind != "start" or record.time):
+                self.disturb(record.time, describe_event(record))
+        is_unchanged = not self._has_new_answer(state)
+        for position in self._safety:
+            each = self.properties[position]
+            if each.is_ordered and is_unchanged:
                 continue  # it is a search through all requests, and would find what it found before
             if complaint := each.complaint(state):
                 event = records[0] if records else None
-                said, *more = complaint.splitlines()
-                when = event_words(event) if event or not state.now else f"at t={state.now:.6g} s"
-                words = [f"{said} {when}", *more, *nodes_told(state, {}, self._before, event)]
-                self.broken[place] = violated(each.name, "\n".join(words), event)
+                first_line, *more = complaint.splitlines()
+                when = describe_moment(event) if event or not state.now else f"at t={state.now:.6g} s"
+                text = [f"{first_line} {when}", *more, *describe_nodes(state, {}, self._before, event)]
+                self.broken[position] = violated(each.name, "\n".join(text), event)
         if self.broken:
-            self._asked = [place for place in self._asked if place not in self.broken]
-        for place in self._awaited:
-            if place not in self._came and self.properties[place].holds(state):
-                self._came[place] = state.now
-        if self._asked:
+            self._safety = [position for position in self._safety if position not in self.broken]
+        for position in self._liveness:
+            if position not in self._reached_at and self.properties[position].holds(state):
+                self._reached_at[position] = state.now
+        if self._safety:
             self._before |= {
-                node_id: _image(state[node_id])
+                node_id: _copy_attributes(state[node_id])
                 for node_id in {each.node for each in records}
                 if node_id in state
             }
 
-    def _hears(self, state: State) -> bool:
+    def _has_new_answer(self, state: State) -> bool:
         """Whether a user was answered since the last look."""
         if state.asked is self._requests:
             return False
@@ -140,33 +145,33 @@ class Asking:
         self._answered = sum(bool(each.answers) for each in state.asked)
         return self._answered != before
 
-    def finish(self, end: End) -> list[Verdict]:
+    def finish(self, end: FinalState) -> list[Verdict]:
         """Return the verdict on each property; the run may go on afterwards."""
         return [
-            self._awaiting(place, each, end)
+            self._liveness_verdict(position, each, end)
             if each.kind == "eventually"
-            else self.broken.get(place, Verdict(each.name))
-            for place, each in enumerate(self.properties)
+            else self.broken.get(position, Verdict(each.name))
+            for position, each in enumerate(self.properties)
         ]
 
-    def _awaiting(self, place: int, each: Property, end: End) -> Verdict:
-        state, due, came = end.state, self._since + each.within, self._came.get(place)
-        if came is not None and (came <= due or end.broken):
+    def _liveness_verdict(self, position: int, each: Property, end: FinalState) -> Verdict:
+        state, due, reached_at = end.state, self._since + each.within, self._reached_at.get(position)
+        if reached_at is not None and (reached_at <= due or end.broken):
             return Verdict(each.name)
         limit = f"within {each.within:g} s of {self._why}"
-        if came is not None:
-            return violated(each.name, f"it came about at t={came:.6g} s, not {limit}", end.last(due))
-        told = [*nodes_told(state, end.waits), *end.wires]
+        if reached_at is not None:
+            return violated(each.name, f"it came about at t={reached_at:.6g} s, not {limit}", end.last(due))
+        parts = [*describe_nodes(state, end.waits), *end.wires]
         if end.broken or state.now < due:
             left = each.within if end.broken else due - state.now
             why = f"{end.broken}. Mend that and" if end.broken else "there is time left:"
-            words = f"it has not come about yet, and {why} run on for {left:.6g} s, then check again"
-            return Verdict(each.name, Outcome.UNKNOWN, "\n".join([words, *told]))
-        words = f"{each.complaint(state)} {limit}"
-        return violated(each.name, "\n".join([words, *told]), end.last(due))
+            text = f"it has not come about yet, and {why} run on for {left:.6g} s, then check again"
+            return Verdict(each.name, Outcome.UNKNOWN, "\n".join([text, *parts]))
+        text = f"{each.complaint(state)} {limit}"
+        return violated(each.name, "\n".join([text, *parts]), end.last(due))
 
 
-def nodes_told(
+def describe_nodes(
     state: State,
     waits: Mapping[NodeId, str] = _NOTHING,
     before: Mapping[NodeId, dict[str, Any]] = _NOTHING,
@@ -178,7 +183,7 @@ def nodes_told(
     --------
     >>> class Node:
     ...     def __init__(self): self.votes, self.term = 2, 1
-    >>> nodes_told(State({"a": Node()}, down=("b",)), before={"a": {"votes": 1, "term": 1}})
+    >>> describe_nodes(State({"a": Node()}, down=("b",)), before={"a": {"votes": 1, "term": 1}})
     ['  a: votes=2 (was 1), term=1', '  b is down']
     """
     lines, names = [], list(state)
@@ -186,17 +191,17 @@ def nodes_told(
         names.sort(key=lambda node_id: node_id != event.node)
     for node_id in names[:NODES_SHOWN]:
         node, was = state[node_id], before.get(node_id, {})
-        told = []
+        parts = []
         for name, value in _attributes(node).items():
             if name in was and not alike(was[name], value):
-                told.append(f"{name}={_change(was[name], value)}")
+                parts.append(f"{name}={_change(was[name], value)}")
             elif name != "stable" or value:
-                told.append(f"{name}={brief(value)}")
-        if sum(map(len, told)) > LETTERS:
-            told.sort(key=lambda each: " (was " not in each)  # what has changed must not be cut off
-        held = ", ".join(told)
+                parts.append(f"{name}={short_repr(value)}")
+        if sum(map(len, parts)) > LINE_WIDTH:
+            parts.sort(key=lambda each: " (was " not in each)  # what has changed must not be cut off
+        held = ", ".join(parts)
         wait = f"waits for {waits[node_id]}" if waits.get(node_id) else ""
-        held = held if len(held) <= LETTERS else f"{held[: LETTERS - 3]}..."
+        held = held if len(held) <= LINE_WIDTH else f"{held[: LINE_WIDTH - 3]}..."
         lines.append(f"  {node_id}: {'; '.join(filter(None, (held, wait)))}")
     if len(names) > NODES_SHOWN:
         lines.append(f"  and {len(names) - NODES_SHOWN} more")
@@ -213,9 +218,9 @@ def _change(before: Any, after: Any) -> str:
     >>> _change([*range(50), 7, 8], [*range(50), 9])
     '...49, 9] (was ...49, 7, 8])'
     """
-    new, old = brief(after), brief(before)
+    new, old = short_repr(after), short_repr(before)
     if new == old:
-        new, old = brief(after, LONGEST), brief(before, LONGEST)
+        new, old = short_repr(after, DIFF_LENGTH_MAX), short_repr(before, DIFF_LENGTH_MAX)
         same = next((at for at, (a, b) in enumerate(zip(new, old, strict=False)) if a != b), 0)
         begin = new.rfind(" ", 0, max(0, same - 2)) + 1
         new, old = (f"...{_cut(text[begin:])}" for text in (new, old))
@@ -233,7 +238,7 @@ def _attributes(node: Any) -> dict[str, Any]:
     return {name: value for name, value in getattr(node, "__dict__", {}).items() if not name.startswith("_")}
 
 
-def _image(node: Any) -> dict[str, Any]:
+def _copy_attributes(node: Any) -> dict[str, Any]:
     """Copy attributes as far as it costs next to nothing, for this is done after every event."""
     return {
         name: value.copy() if type(value) in _CONTAINERS else value

@@ -8,7 +8,12 @@ from enum import Enum, StrEnum
 import msgspec
 import pytest
 
-from agentflow.labs.exercises.values import dumps_here, dumps_there, loads_here, loads_there
+from agentflow.labs.exercises.pickling import (
+    dumps_in_grader,
+    dumps_in_student,
+    loads_in_grader,
+    loads_in_student,
+)
 
 Ballot = namedtuple("Ballot", "number name")
 
@@ -46,23 +51,23 @@ class Log(list):
     ],
 )
 def test_a_value_comes_back_to_the_student_as_it_was(value):
-    seen = loads_here(dumps_there(value))
-    back = loads_there(dumps_here(seen))
+    seen = loads_in_grader(dumps_in_student(value))
+    back = loads_in_student(dumps_in_grader(seen))
     assert back == value
     assert type(back) is type(value)
 
 
 def test_a_test_reads_attributes_of_a_class_that_only_the_student_has():
-    seen = loads_here(dumps_there(Vote(Ballot(3, "a"), {Kind.ASK})))
+    seen = loads_in_grader(dumps_in_student(Vote(Ballot(3, "a"), {Kind.ASK})))
     assert (seen.ballot.number, seen.ballot, [each.value for each in seen.kinds]) == (3, (3, "a"), ["ask"])
     assert type(seen) is not Vote
     assert repr(seen).startswith("Vote(ballot=Ballot(")
-    assert seen == loads_here(dumps_there(Vote(Ballot(3, "a"), {Kind.ASK})))
-    assert loads_here(dumps_there(Entry(7))).term == 7
+    assert seen == loads_in_grader(dumps_in_student(Vote(Ballot(3, "a"), {Kind.ASK})))
+    assert loads_in_grader(dumps_in_student(Entry(7))).term == 7
 
 
 def test_code_becomes_a_thing_that_cannot_be_called():
-    seen = loads_here(dumps_there({"later": print}))
+    seen = loads_in_grader(dumps_in_student({"later": print}))
     with pytest.raises(LookupError, match="print is only in the student's process"):
         seen["later"]()
 
@@ -74,6 +79,6 @@ class Attack:
 
 def test_a_pickle_that_calls_something_is_refused():
     with pytest.raises(pickle.UnpicklingError, match="eval is not data"):
-        loads_here(pickle.dumps(Attack()))
+        loads_in_grader(pickle.dumps(Attack()))
     with pytest.raises(LookupError):
-        loads_here(dumps_there(Attack()))
+        loads_in_grader(dumps_in_student(Attack()))

@@ -10,15 +10,15 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.text import short_repr
 from agentflow.check.state import Asked
 from agentflow.core.record import Record
-from agentflow.core.value_copies import brief
 from agentflow.ids import NodeId
 
-__all__ = ["OwnView", "event_words", "happened"]
+__all__ = ["NodeEvents", "describe_event", "describe_moment"]
 
 
-class OwnView:
+class NodeEvents:
     """Follows the requests, answers and decisions of some nodes.
 
     Parameters
@@ -33,7 +33,7 @@ class OwnView:
 
     Examples
     --------
-    >>> view = OwnView(["a"])
+    >>> view = NodeEvents(["a"])
     >>> view.take([Record(0, 0.0, "a", "ask", type="1", payload="x"), Record(1, 0.0, "a", "decide", payload="x")])
     >>> view.asked, view.decided
     ((Asked(node='a', message='x', answers=(), began=0, ended=-1),), {'a': ('x',)})
@@ -69,7 +69,7 @@ class OwnView:
                 self._asked = None
 
 
-_WORDS: Final = {
+_TEMPLATES: Final = {
     "deliver": "when {type!r} from {source} reached {node}",
     "timer": "when a timer of {node} rang",
     "ask": "when the user of {node} said {payload}",
@@ -84,36 +84,36 @@ _WORDS: Final = {
 }
 
 
-def happened(record: Record) -> str:
+def describe_event(record: Record) -> str:
     """Say what a record tells of, as part of a sentence; nothing for kinds that mean little to a reader.
 
     Examples
     --------
-    >>> happened(Record(0, 0.25, "b", "deliver", source="a", destination="b", type="VOTE"))
+    >>> describe_event(Record(0, 0.25, "b", "deliver", source="a", destination="b", type="VOTE"))
     "when 'VOTE' from a reached b"
     """
-    words = _WORDS.get(record.kind, "")
+    text = _TEMPLATES.get(record.kind, "")
     if record.kind == "timer" and record.type:
-        words = "when timer {type!r} of {node} rang"
+        text = "when timer {type!r} of {node} rang"
     if record.kind == "fault" and record.type == "network":
         # It tells what the wires are like from then on, so the end of a partition is one too.
-        wires = record.payload or {}
-        is_whole = wires.keys() <= {"latency_ms"}
-        words = f"when the network {'was cut' if 'partition' in wires else 'was whole again' if is_whole else 'changed'}"
-    return words.format(
-        node=record.node, source=record.source, type=record.type, payload=brief(record.payload)
+        network = record.payload or {}
+        is_healed = network.keys() <= {"latency_ms"}
+        text = f"when the network {'was cut' if 'partition' in network else 'was whole again' if is_healed else 'changed'}"
+    return text.format(
+        node=record.node, source=record.source, type=record.type, payload=short_repr(record.payload)
     )
 
 
-def event_words(record: Record | None) -> str:
+def describe_moment(record: Record | None) -> str:
     """Say at which instant and event something came about.
 
     Examples
     --------
-    >>> event_words(Record(7, 3.5, "b", "crash"))
+    >>> describe_moment(Record(7, 3.5, "b", "crash"))
     'at t=3.5 s, when b went down'
     """
     if record is None:
         return "from the beginning"
-    words = happened(record)
-    return f"at t={record.time:.6g} s{words and ', '}{words}"
+    text = describe_event(record)
+    return f"at t={record.time:.6g} s{text and ', '}{text}"

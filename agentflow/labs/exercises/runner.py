@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import msgspec
 
@@ -19,10 +19,40 @@ from agentflow.labs.exercises.grader_side import Limits, MissingAttribute, Stopp
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.simulation.simulation import Simulation
 
-if TYPE_CHECKING:
-    from agentflow.labs.exercises.exercise import Test
+__all__ = ["Grader", "Outcome", "Test"]
 
-__all__ = ["Grader", "Outcome"]
+
+class Test(msgspec.Struct, frozen=True):
+    """One thing that is asked of a student's class.
+
+    Parameters
+    ----------
+    name : str
+        What holds if it is passed: "two proposers agree".
+    scenario : callable
+        Takes the class and a seed. It returns a `Simulation` that it ran, which is then judged, or what `explore`
+        returned; it may assert things, with words that become the hint.
+    properties : sequence
+        What must hold of the simulation, besides that no node raises: see `agentflow.always`.
+    decisions : sequence of str
+        What is asked of `ctx.decide`, as in `Simulation.check`.
+    points : float
+        What it counts.
+    seeds : iterable of int
+        The seeds that students may know. A test of several is tried with the hidden ones too.
+    hint : str
+        What to think about; it follows what happened.
+    """
+
+    __test__ = False  # not one of pytest's
+
+    name: str
+    scenario: Callable[[Any, int], Any]
+    properties: Sequence[Any] = ()
+    decisions: Sequence[str] = ("agreement", "validity")
+    points: float = 1.0
+    seeds: Iterable[int] = range(5)
+    hint: str = ""
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -60,7 +90,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class _Failure(msgspec.Struct):
-    said: str
+    message: str
     sim: Any = None
     details: str = ""
 
@@ -119,9 +149,9 @@ class Grader:
             process.printed.clear()
             failure = self._try(test, process, seed)
             if failure is not None:
-                said = failure.said
-                end = "" if said.endswith((".", "?", "!")) else "."
-                hint = f"{said}{end} {test.hint}" if test.hint else said
+                message = failure.message
+                end = "" if message.endswith((".", "?", "!")) else "."
+                hint = f"{message}{end} {test.hint}" if test.hint else message
                 printed = "".join(process.printed)
                 return Outcome(name, test.points, 0.0, seed, hint, failure.details, failure.sim, printed)
         return Outcome(name, test.points, test.points)
@@ -130,8 +160,8 @@ class Grader:
         try:
             failure = self._run(test, process, seed)
             if name := process.shared():
-                words = f"all nodes share one {name!r}, as they never could on several machines: make it in on_start"
-                return _Failure(words, failure and failure.sim)
+                text = f"all nodes share one {name!r}, as they never could on several machines: make it in on_start"
+                return _Failure(text, failure and failure.sim)
             return failure
         except Stopped as error:
             self._end()
@@ -140,33 +170,35 @@ class Grader:
     @staticmethod
     def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
-            return _judged(test.scenario(process.node, seed), test)
+            return _check_result(test.scenario(process.node, seed), test)
         except Exception as error:
             sim = _sim_in(error)
             raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
             if raised is not None and raised.is_violated:  # which is why the test found something else
-                return _Failure(_first(raised.explanation), sim, raised.explanation)
+                return _Failure(_first_line(raised.explanation), sim, raised.explanation)
             if isinstance(error.__cause__, MissingAttribute):  # a property looked for it
                 return _Failure(str(error.__cause__), sim)
             if isinstance(error, AssertionError | AgentflowError | MissingAttribute):
-                return _Failure(_first(str(error)) or "an assertion of the test does not hold", sim)
+                return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim)
             # The test looks for what the class does not have, or is wrong itself.
-            words = f"the test could not go on: {type(error).__name__}: {error}"
-            return _Failure(_first(words), sim, "".join(traceback.format_exception(error)))
+            text = f"the test could not go on: {type(error).__name__}: {error}"
+            return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
 
 
-def _judged(made: Any, test: Test) -> _Failure | None:
+def _check_result(made: Any, test: Test) -> _Failure | None:
     """Judge what a scenario returned."""
     if isinstance(made, Simulation):
         verdict = made.check(*test.properties, decisions=test.decisions)
-        return None if verdict else _Failure(_first(verdict.explanation), made, verdict.explanation)
+        return None if verdict else _Failure(_first_line(verdict.explanation), made, verdict.explanation)
     if made is None or bool(made):
         return None
-    return _Failure(_first(str(getattr(made, "explanation", made))), getattr(made, "sim", None), str(made))
+    return _Failure(
+        _first_line(str(getattr(made, "explanation", made))), getattr(made, "sim", None), str(made)
+    )
 
 
-def _first(words: str) -> str:
-    return words.strip().partition("\n")[0]
+def _first_line(text: str) -> str:
+    return text.strip().partition("\n")[0]
 
 
 def _sim_in(error: BaseException) -> Any:

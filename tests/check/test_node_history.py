@@ -6,13 +6,13 @@ from enum import StrEnum
 import pytest
 
 from agentflow.check import check_linearizable
-from agentflow.check.own_history import own_history
+from agentflow.check.node_history import history_of_trace
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 
 
 def question_of(asked):
-    history = own_history([Record(0, 0.0, "a", "ask", type="1", payload=asked)], "a")
+    history = history_of_trace([Record(0, 0.0, "a", "ask", type="1", payload=asked)], "a")
     check_linearizable(history)
     return next((each.function, each.key, each.argument) for each in history)
 
@@ -62,7 +62,7 @@ def test_a_request_without_an_answer_may_have_happened_and_others_are_left_out_o
         Record(5, 0.1, "b", "answer", type="4", payload="it is 1"),
         Record(6, 0.1, "b", "answer", type="4", payload="it is 2"),
     ]
-    history = own_history(trace, "ab", lambda msg: None if msg == "join" else msg, lambda said: said[-1])
+    history = history_of_trace(trace, "ab", lambda msg: None if msg == "join" else msg, lambda said: said[-1])
     assert [str(each) for each in history] == [
         "a: write(1) outcome unknown [1, ...]",
         "b: read() -> '1' [4, 5]",

@@ -1,0 +1,570 @@
+"""Read a history from a pandas table, the rows of a csv file, or dicts; each row is an operation.
+
+Law: a row is read whole, or refused with its number and column. A blank end means that no answer came.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from agentflow._util import numeric
+from agentflow.check.history_answers import (
+    ERROR_FIELDS,
+    FLAG_FIELDS,
+    STATUS_FIELDS,
+    Failure,
+    failure_of,
+    is_success,
+)
+from agentflow.check.history_fields import (
+    CAS_FIELDS,
+    Caveats,
+    cas_pair,
+    could_be_key,
+    fields_of,
+    is_annotation,
+    words_of,
+)
+from agentflow.check.models import KeyValue
+from agentflow.core.scheduling.check_settings import nearest
+from agentflow.errors import InvalidConfig
+from agentflow.user_files.grids import grid_of, grid_of_records
+from agentflow.user_files.header import SEPARATORS, TITLE_ROWS_MAX, Layout
+from agentflow.user_files.tables import Fit, Table, read_table
+from agentflow.user_files.text import folded
+
+__all__ = ["blank", "instant", "rows_of"]
+
+_NOTHING: Final = frozenset({"", "nan", "nat", "none", "null", "na", "<na>"})
+"""What programs write into an empty cell."""
+
+_SPAN: Final = re.compile(r"(?:(-?\d+) days?,? ?)?(?:\+?(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
+
+
+def _column_of(heading: str) -> str | None:
+    name = re.sub(r"\.\d+$", "", folded(heading).lower())  # pandas reads a second `key` as `key.1`
+    return name if name in COLUMNS else None
+
+
+_LAYOUT: Final = Layout(
+    what="the history",
+    field="history",
+    name_of=_column_of,
+    required=("function", "invoked"),
+    numbers=("invoked", "returned"),
+    verbatim=("argument", "result", "key"),
+    values=("process", "argument", "result", "key"),
+    has_equal_duplicates=True,
+)
+
+
+def blank(value: Any) -> bool:
+    """Whether a time is missing.
+
+    Examples
+    --------
+    >>> [blank(value) for value in (None, float("nan"), "", " NaT ", 0)]
+    [True, True, True, True, False]
+    """
+    if isinstance(value, str):
+        return value.strip().lower() in _NOTHING
+    dated = getattr(getattr(value, "dtype", None), "kind", "") == "M" and value.ndim == 0
+    return numeric.is_blank(value) or (dated and bool(value != value))
+
+
+def instant(value: Any) -> float | None:
+    """Return a time as a number of seconds, however it is written; None if it is not a time.
+
+    Examples
+    --------
+    >>> instant("0.5"), instant("1970-01-01T00:00:02Z"), instant("0 days 00:01:00.5"), instant("soon")
+    (0.5, 2.0, 60.5, None)
+    """
+    if isinstance(value, str):
+        return _written(value.strip())
+    if isinstance(value, datetime):
+        return (value if value.tzinfo else value.replace(tzinfo=UTC)).timestamp()
+    dtype = getattr(value, "dtype", None)
+    if getattr(dtype, "kind", None) == "M" and dtype is not None:
+        return float((value - dtype.type(0, "s")) / (dtype.type(1, "s") - dtype.type(0, "s")))
+    found = numeric.seconds(value)
+    return None if found is None else float(found)
+
+
+def _written(text: str) -> float | None:
+    try:
+        return float(text)
+    except ValueError:
+        pass
+    try:
+        return instant(datetime.fromisoformat(text))
+    except ValueError:
+        pass
+    span = _SPAN.fullmatch(text)
+    if span is None or not text:
+        return None
+    days, hours, minutes, seconds = (float(part or 0) for part in span.groups())
+    return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+
+
+def rows_of(source: Any, caveats: Caveats) -> Iterator[tuple[str, Any]]:
+    """Yield each row with its place in words: an operation, or the fields of one.
+
+    Raises
+    ------
+    InvalidConfig
+        If a row is not an operation; `field` is the column.
+    """
+    if isinstance(source, str | bytes | Mapping) or not isinstance(source, Iterable):
+        raise InvalidConfig(
+            f"a history must be a pandas table or a list of operations or dicts, not {type(source).__name__}; "
+            "read a file with pandas.read_csv",
+            field="history",
+        )
+    grid = grid_of(source)
+    records = [] if grid is not None else [_plain(row) for row in source]
+    if records and all(map(_is_text_row, records)):
+        grid = grid_of_records(records)
+    if grid is not None:
+        caveats.has_blank_cells = True
+        if any(map(are_event_columns, grid.rows[: TITLE_ROWS_MAX + 1])):
+            table = read_table(grid, EVENT_LAYOUT)
+            rows = _read(paired(_placed(table)), is_text=True)
+        else:
+            rows = _read_table(read_table(grid, _LAYOUT, _fit))
+        yield from completed_rows(rows, caveats)
+        return
+    placed = [(f"row {number}", row) for number, row in enumerate(records)]
+    dicts = [(place, _renamed(place, row)) for place, row in placed if isinstance(row, Mapping)]
+    names = list(dict.fromkeys(name for _, row in dicts for name in row))
+    if are_event_columns(names):
+        dicts = paired(dicts)
+    elif dicts:
+        _check_columns(names)
+    yield from completed_rows(_read(dicts, is_text=False), caveats)
+    yield from ((place, row) for place, row in placed if not isinstance(row, Mapping))
+
+
+def _is_text_row(row: Any) -> bool:
+    """Whether a row is like those of `csv.DictReader`."""
+    return isinstance(row, Mapping) and all(
+        key is None or cell is None or isinstance(cell, str) for key, cell in row.items()
+    )
+
+
+def _renamed(place: str, row: Mapping[Any, Any]) -> dict[str, Any]:
+    """Return a dict with its keys spelt as the columns are."""
+    renamed: dict[str, Any] = {}
+    for key, cell in row.items():
+        name = _column_of(str(key)) or str(key)
+        if name not in renamed or numeric.is_blank(renamed[name]):
+            renamed[name] = cell
+        elif not numeric.is_blank(cell) and cell != renamed[name]:
+            both = " and ".join(repr(each) for each in row if _column_of(str(each)) == name)
+            raise InvalidConfig(f"{place} has both {both}, with different values; leave one out", field=name)
+    return renamed
+
+
+def _placed(table: Table) -> list[tuple[str, dict[str, Any]]]:
+    return [(f"row {label!r}", row) for label, row in zip(table.labels, table.records(), strict=False)]
+
+
+def _read_table(table: Table) -> list[tuple[str, dict[str, Any]]]:
+    if table.labels or (table.columns and not any(name in COLUMNS for name in table.columns)):
+        _check_columns(list(table.columns))
+    rows = _read(_placed(table), is_text=True)
+    fields = [row for _, row in rows]
+    _check_spellings(fields, ("key",))
+    if not any(row["function"] == "append" for row in fields):
+        _check_spellings(fields, ("argument", "result"))
+    return rows
+
+
+def _fit(table: Table) -> Fit:
+    """Judge a reading of a table by whether each row has a function and times."""
+    try:
+        rows = _read_table(table)
+    except InvalidConfig:
+        return Fit.INVALID
+    return Fit.CONFIRMED if all(isinstance(fields["function"], str) for _, fields in rows) else Fit.INVALID
+
+
+def _check_spellings(rows: Iterable[Mapping[str, Any]], names: tuple[str, ...]) -> None:
+    """Refuse texts that only look alike. The verdict depends on whether they are equal, and a cell cannot say."""
+    seen: dict[str, str] = {}
+    for fields in rows:
+        for name in names:
+            text = fields.get(name)
+            if isinstance(text, str) and (other := seen.setdefault(folded(text), text)) != text:
+                raise InvalidConfig(
+                    f"the history has {name}={text!a} and also {other!a}, which differ only in spaces or in how "
+                    "accents are stored; write them alike, or give a list of Operations if they do differ",
+                    field=name,
+                )
+
+
+def _plain(row: Any) -> Any:
+    """Turn a row of `itertuples` into a dict."""
+    return row._asdict() if isinstance(row, tuple) and hasattr(row, "_asdict") else row
+
+
+def _check_columns(given: list[Any]) -> None:
+    strange = [name for name in given if name not in COLUMNS]
+    missing = [name for name in COLUMNS if name not in given]
+    needed = {"function", "invoked"} | ({"argument", "result", "returned"} if strange else set())
+    lacking = [name for name in missing if name in needed]
+    if lacking:
+        raise InvalidConfig(
+            f"a history has the columns {', '.join(COLUMNS)}, but {', '.join(lacking)} "
+            f"{'is' if len(lacking) == 1 else 'are'} missing; there are: {', '.join(map(str, given))}. Rename the columns",
+            field=lacking[0],
+        )
+    # Without its keys, a history would be judged as that of one object.
+    if "key" in missing and (near := next((name for name in strange if nearest(name, ["key"])), None)):
+        raise InvalidConfig(
+            f"a history has no column {near!r}; did you mean 'key'? Rename it or drop it", field="key"
+        )
+
+
+def _read(given: Iterable[tuple[str, dict[str, Any]]], *, is_text: bool) -> list[tuple[str, dict[str, Any]]]:
+    """Validate the times of rows and restore the types of their values; blank rows are left out."""
+    rows = []
+    kinds: dict[str, str] = {}
+    for place, fields in given:
+        if all(blank(fields.get(name)) for name in COLUMNS):
+            continue
+        for name in ("function", "invoked"):
+            if blank(fields.get(name)):
+                raise InvalidConfig(f"{place} has no {name!r}; give one, or leave the row out", field=name)
+        for name in ("invoked", "returned"):
+            value = fields.get(name)
+            if not blank(value):
+                kinds.setdefault(_kind_of(place, name, value), place)
+        is_text = is_text or isinstance(fields["invoked"], str)
+        rows.append((place, {"process": place, **fields}))
+    if len(kinds) > 1:
+        first, second = list(kinds.items())[:2]
+        raise InvalidConfig(
+            f"{first[1]} has times as {first[0]} and {second[1]} as {second[0]}; use one form for all",
+            field="invoked",
+        )
+    if is_text:
+        _values_from_text([fields for _, fields in rows])
+    return rows
+
+
+def _kind_of(place: str, name: str, value: Any) -> str:
+    found = instant(value)
+    if found is None:
+        raise InvalidConfig(
+            f"{place}: {name}={value!r} is neither a number of seconds nor an instant such as 2024-05-17T09:30:00Z"
+            + ("; leave it empty where no answer came" if name == "returned" else ""),
+            field=name,
+        )
+    if found == float("inf"):
+        return "numbers"
+    text = value if isinstance(value, str) else ""
+    dated = isinstance(value, datetime) or getattr(getattr(value, "dtype", None), "kind", "") == "M"
+    return "instants" if dated or ("-" in text[1:8] and ":" in text) or text.count("-") == 2 else "numbers"
+
+
+def _values_from_text(rows: Collection[dict[str, Any]]) -> None:
+    """Turn texts back into values where a text file has lost the types; all or none, or 1 would differ from '1'."""
+    if any(fields["function"] == "append" for fields in rows):
+        return
+    cells = [
+        (fields, name)
+        for fields in rows
+        for name in fields
+        if name in ("argument", "result") or (fields["function"] == "cas" and words_of(name) in CAS_FIELDS)
+    ]
+    texts = [(fields, name) for fields, name in cells if isinstance(fields[name], str)]
+    lost = any(fields["function"] == "cas" for fields, _ in texts)
+    numbers = any(
+        numeric.number(fields[name]) is not None and not blank(fields[name]) for fields, name in cells
+    )
+    if lost or (numbers and texts):
+        for fields, name in texts:
+            fields[name] = _value(fields[name])
+
+
+def _value(text: str) -> Any:
+    try:
+        # Spreadsheets write TRUE and FALSE.
+        return ast.literal_eval(
+            text.strip().title() if text.strip().lower() in ("true", "false") else text.strip()
+        )
+    except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
+        return text
+
+
+# --- extra columns: outcomes and the values of a cas --------------------------------------------------------
+
+COLUMNS: Final = ("process", "function", "argument", "result", "invoked", "returned", "key")
+
+_ANSWERLESS: Final = KeyValue.reads | KeyValue.writes | {"append"}
+"""The functions for which a negative result is never an answer."""
+
+Row = dict[str, Any]
+
+
+def completed_rows(rows: Sequence[tuple[str, Row]], caveats: Caveats) -> list[tuple[str, Row]]:
+    """Return the rows with their places, reduced to the fields of an operation, without those that definitely failed.
+
+    Raises
+    ------
+    InvalidConfig
+        If a column could change the verdict and is not understood.
+    """
+    names = dict.fromkeys(name for _, row in rows for name in row if name not in COLUMNS)
+    columns = {name: [row.get(name) for _, row in rows] for name in names}
+    outcomes = [name for name, cells in columns.items() if _is_outcome(name, cells)]
+    has_keys = _has_keys(rows)
+    for name, cells in columns.items():
+        if name not in outcomes and words_of(name) not in CAS_FIELDS:
+            _check_ignorable(name, cells, has_keys=has_keys)
+    kept: list[tuple[str, Row]] = []
+    for place, row in rows:
+        _join_cas(row)
+        if all(_apply_outcome(place, row, name) for name in outcomes):
+            kept.append((place, {name: row[name] for name in COLUMNS if name in row}))
+    _object_to_gaps(kept, caveats)
+    if rows and not any("returned" in row for _, row in rows) and any("result" in row for _, row in rows):
+        raise InvalidConfig(
+            "the history has results but no column 'returned', so no operation would count as answered; add it",
+            field="returned",
+        )
+    return kept
+
+
+def _is_outcome(name: str, cells: Sequence[Any]) -> bool:
+    words = words_of(name)
+    if words in ("type", "kind", "state"):  # These may also classify the operations, or show the value.
+        return any(isinstance(cell, str) and (is_success(cell) or failure_of(cell)) for cell in cells)
+    return words in (*STATUS_FIELDS, *FLAG_FIELDS, *ERROR_FIELDS)
+
+
+def _has_keys(rows: Sequence[tuple[str, Row]]) -> bool:
+    places = {numeric.is_blank(row.get("key")): place for place, row in reversed(rows)}
+    if len(places) > 1:
+        raise InvalidConfig(
+            f"{places[True]} has no 'key' although {places[False]} has one; give a key to every row, or to none",
+            field="key",
+        )
+    return False in places
+
+
+def _check_ignorable(name: str, cells: Sequence[Any], *, has_keys: bool) -> None:
+    error = next((cell for cell in cells if isinstance(cell, str) and failure_of(cell)), None)
+    if error is not None and not is_annotation(name):
+        raise InvalidConfig(
+            f"the column {name!r} of the history has {error!r}, which could be the outcome of an operation; rename it "
+            "to 'status' if it is, and otherwise drop it",
+            field="status",
+        )
+    if not has_keys and could_be_key(name, cells):
+        raise InvalidConfig(
+            f"the history has no 'key', but its column {name!r} could be one; rename it to 'key', or drop it if all "
+            "operations are about one object",
+            field="key",
+        )
+
+
+def _join_cas(row: Row) -> None:
+    """Make the argument of a `cas` from columns such as `from` and `to`."""
+    if row["function"] == "cas" and not isinstance(row.get("argument"), tuple | list):
+        cells = {words_of(name): None if numeric.is_blank(cell) else cell for name, cell in row.items()}
+        if cells.get("argument") is not None:
+            cells.setdefault("new", cells["argument"])
+        if (pair := cas_pair(cells)) and pair[1] is not None:
+            row["argument"] = pair
+
+
+def _apply_outcome(place: str, row: Row, name: str) -> bool:
+    """Change a row as a column of outcomes says; return False if its operation definitely did not happen."""
+    cell, result = row.get(name), row.get("result")
+    outcome = _outcome_text(place, name, cell)
+    if not outcome:
+        if row["function"] == "cas" and numeric.is_blank(result):
+            row["result"] = True
+        return True
+    # Where the result is itself a negative answer, such as False from a cas, it says more than the outcome.
+    has_answer = row["function"] not in _ANSWERLESS and not numeric.is_blank(result)
+    if has_answer and (not result or failure_of(result)):
+        return True
+    failure = failure_of(outcome)
+    if failure is Failure.DEFINITE or words_of(outcome) == "fail":  # In Jepsen's terms, `fail` is definite.
+        return False
+    if failure is Failure.INDEFINITE:
+        row["returned"] = None
+    elif failure_of(result) is None or failure is not Failure.NEGATIVE:
+        row["result"] = outcome
+    return True
+
+
+def _outcome_text(place: str, name: str, cell: Any) -> str:
+    """Return the error that a cell of outcomes reports, or an empty string for a success."""
+    words = words_of(name)
+    flag = {"true": 1, "yes": 1, "1": 1, "1 0": 1, "false": 0, "no": 0, "0": 0, "0 0": 0}.get(
+        words_of(str(cell))
+    )
+    if words in ERROR_FIELDS:
+        if numeric.is_blank(cell) or flag == 0 or words_of(cell) == "none" or (not flag and is_success(cell)):
+            return ""
+        return words if flag else str(cell) if failure_of(str(cell)) else f"error: {cell}"
+    if numeric.is_blank(cell):
+        return ""
+    if flag is not None and (words in FLAG_FIELDS or words_of(str(cell)).isalpha()):
+        return "" if flag else "failed"
+    if is_success(str(cell)):
+        return ""
+    if failure_of(str(cell)):
+        return str(cell)
+    raise InvalidConfig(
+        f"{place} has {name}={cell!r}, which is not a known outcome; write 'ok', 'fail' if it did not take effect, or "
+        "'info' if it may have. Drop the column if it means something else",
+        field=name,
+    )
+
+
+def _object_to_gaps(rows: Sequence[tuple[str, Mapping[str, Any]]], caveats: Caveats) -> None:
+    """Note what a register or a key would misread."""
+    has_appends = any(row["function"] == "append" for _, row in rows)
+    read_arguments = {}
+    for place, row in rows:
+        argument = row.get("argument")
+        if row["function"] in KeyValue.writes:
+            # A dict can give None or "" on purpose. A cell cannot, but among appends an empty text is usual.
+            is_meant = argument is None or isinstance(argument, str)
+            if caveats.has_blank_cells:
+                is_meant = isinstance(argument, str) and (has_appends or bool(argument))
+            if "argument" not in row or (numeric.is_blank(argument) and not is_meant):
+                caveats.object_to(
+                    f"{place} is a write without an 'argument'; give it one. To write None or '', use an Operation",
+                    "argument",
+                )
+        elif (
+            row["function"] in KeyValue.reads
+            and not numeric.is_blank(argument)
+            and argument not in (row.get("result"), row.get("key"))
+        ):
+            read_arguments[repr(argument)] = place
+    if len(read_arguments) > 1:
+        argument, place = next(iter(read_arguments.items()))
+        caveats.object_to(
+            f"{place} is a read with the argument {argument}, and a read takes none; put a key in the column 'key' and "
+            "the value that was read in 'result'",
+            "argument",
+        )
+    if caveats.has_blank_cells and not any("result" in row for _, row in rows):
+        for place, row in rows:
+            if row["function"] in KeyValue.reads:
+                caveats.object_to(
+                    f"{place} is a read, but the history has no column 'result'; add it", "result"
+                )
+
+
+# --- Jepsen's events ----------------------------------------------------------------------------------------
+
+_EVENT_COLUMNS: Final = ("process", "type", "f", "value", "key", "index", "time")
+_ENDS: Final = ("ok", "fail", "info")
+
+
+def _event_column_of(heading: str) -> str | None:
+    words = words_of(heading.removesuffix(".1"))
+    return "f" if words == "function" else words if words in _EVENT_COLUMNS else None
+
+
+EVENT_LAYOUT: Final = Layout(
+    what="the history",
+    field="history",
+    name_of=_event_column_of,
+    required=("process", "type", "f"),
+    numbers=("index", "time"),
+    verbatim=("value", "key"),
+    values=("process", "value", "key"),
+    has_equal_duplicates=True,
+)
+
+
+def are_event_columns(names: Iterable[Any]) -> bool:
+    """Whether the headings of a table, or the keys of its dicts, are those of events."""
+    # A table that was read with the wrong separator has all its headings in one.
+    parts = [
+        part for name in names if isinstance(name, str) for part in re.split(f"[{SEPARATORS}]", name[:500])
+    ]
+    return bool(EVENT_LAYOUT.score(parts)) and {"invoked", "returned", "result"}.isdisjoint(
+        map(words_of, parts)
+    )
+
+
+def paired(events: Sequence[tuple[str, Mapping[Any, Any]]]) -> list[tuple[str, dict[str, Any]]]:
+    """Return a row for each `invoke`, with its place; times are positions in the order of events.
+
+    Raises
+    ------
+    InvalidConfig
+        If an event has an unknown type, or the events of a process do not alternate.
+
+    Examples
+    --------
+    >>> read = {"process": 0, "type": "invoke", "f": "read", "value": None}
+    >>> [row["result"] for _, row in paired([("row 0", read), ("row 1", {**read, "type": "ok", "value": 3})])]
+    [3]
+    """
+    rows: list[tuple[str, dict[str, Any]]] = []
+    waiting: dict[str, dict[str, Any]] = {}
+    for position, (place, event) in enumerate(_in_order(events)):
+        process, kind = event.get("process"), words_of(event.get("type"))
+        function = str(event.get("f")).removeprefix(":")
+        if words_of(process) == "nemesis":
+            continue
+        if kind not in ("invoke", *_ENDS):
+            raise InvalidConfig(
+                f"{place} has type={event.get('type')!r}; an event is 'invoke', 'ok', 'fail' or 'info'",
+                field="type",
+            )
+        row = waiting.pop(str(process), None)
+        if (row is None) != (kind == "invoke") or (row is not None and row["function"] != function):
+            state = "has no operation" if row is None else f"has a {row['function']}"
+            raise InvalidConfig(
+                f"{place} is an event {kind!r} of a {function}, but process {process!r} {state} in progress; give all "
+                "events, in the order in which they happened",
+                field="process",
+            )
+        if row is None:
+            others = {
+                name: cell for name, cell in event.items() if name not in (*_EVENT_COLUMNS, *ERROR_FIELDS)
+            }
+            row = waiting[str(process)] = {
+                **others,
+                "process": process,
+                "function": function,
+                "key": event.get("key"),
+            }
+            row |= {"result": None, "invoked": position, "returned": None}
+            if "value" in event:
+                row["argument"] = event["value"]
+            rows.append((place, row))
+        else:
+            is_write = function in (*KeyValue.writes, "append", "cas")  # Their value repeats the argument.
+            row |= {"status": kind, "returned": position}
+            row["result"] = event.get("value") if kind == "ok" and not is_write else None
+    return rows
+
+
+def _in_order(events: Sequence[tuple[str, Mapping[Any, Any]]]) -> list[tuple[str, dict[str, Any]]]:
+    named = [
+        (place, {_event_column_of(name) or name: cell for name, cell in fields_of(event).items()})
+        for place, event in events
+    ]
+    for name in ("index", "time"):
+        if not any(
+            numeric.is_blank(event.get(name)) or numeric.number(event[name]) is None for _, event in named
+        ):
+            return sorted(named, key=lambda each: float(each[1][name]))
+    return named
