@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from agentflow._util.paths import path_of
+from agentflow._util.text import plural
 from agentflow.backup.recovery import disks_at, recover, survivors_of
 from agentflow.backup.restoring import restore_home, restore_machines
 from agentflow.backup.tables import Survivors
@@ -16,7 +17,7 @@ from agentflow.cli.certs import names_in
 from agentflow.cli.stop import home_at
 from agentflow.core.control.plane import Plane
 from agentflow.errors import InvalidConfig
-from agentflow.observe.explaining.findings import plural, some
+from agentflow.observe.explaining.findings import some
 from agentflow.remote.home import Home
 from agentflow.transport.tcp.addresses import read_addresses
 

@@ -36,7 +36,7 @@ def run_stop(place: str, tls: Path | None) -> int:
             else idle(home)
         )
         return 0
-    from agentflow.observe.explaining.findings import plural
+    from agentflow._util.text import plural
     from agentflow.remote.connected_cluster import reach
 
     cluster = reach(place, tls)

@@ -14,7 +14,7 @@ from agentflow._util.views import find
 from agentflow.check import Operation, TaskFact, Verdict
 from agentflow.check.messaging import MailFact
 from agentflow.core.record import Record
-from agentflow.observe.status.event_order import BEGINNING
+from agentflow.observe.status.spacetime import BEGINNING
 from agentflow.runtime.host import Host
 from agentflow.runtime.trace import Trace
 

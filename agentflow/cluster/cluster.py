@@ -21,6 +21,7 @@ from agentflow._util.forks import Birthplace, in_children
 from agentflow._util.numeric import whole
 from agentflow._util.other_names import unexpected
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.text import plural
 from agentflow._util.views import ended
 from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.measured import Measured
@@ -59,7 +60,6 @@ from agentflow.executors.pickling import pack
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 from agentflow.objects.memory_limit import MemoryLimit
-from agentflow.observe.explaining.findings import plural
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.trace import Trace

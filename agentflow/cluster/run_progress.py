@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.text import plural
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import Progress, TaskFailure
 from agentflow.core.scheduling import Workflow
@@ -20,7 +21,6 @@ from agentflow.errors import (
 )
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
-from agentflow.observe.explaining.findings import plural
 from agentflow.runtime.wait import Waitable
 
 if TYPE_CHECKING:

@@ -24,6 +24,6 @@ a feed or a browser. This is the still that stays in a saved notebook: `Feed._dr
 seconds, and `labextension/static/keep.js` puts it in the place of the widget whenever JupyterLab saves.
 """
 
-from agentflow.notebook import algorithm_cards, exploration, reprs, verdicts
+from agentflow.notebook import reprs
 
-__all__ = ["algorithm_cards", "exploration", "reprs", "verdicts"]
+__all__ = ["reprs"]

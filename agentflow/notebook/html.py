@@ -12,6 +12,8 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from agentflow._util.text import shorten
+
 PHONE: Final = 360
 """How wide a picture is drawn for a phone, in pixels."""
 
@@ -157,5 +159,4 @@ def shown(cell: Any) -> str:
         return "–"
     if isinstance(cell, float):
         return f"{cell:.3g}"
-    text = clean(cell)
-    return text if len(text) <= 200 else text[:199] + "…"
+    return shorten(clean(cell), 200)

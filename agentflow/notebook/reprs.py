@@ -6,12 +6,16 @@ Law: showing an object reads what is already known. It waits for no node and wor
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import count
 from typing import Any, Final
 
+from agentflow._util.text import plural
 from agentflow._util.views import view
 from agentflow.agents.agent import AgentCommunication
+from agentflow.check import Outcome, Verdict
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.handles import MasterHandle, WorkerHandle
 from agentflow.cluster.raftnode import RaftNode
@@ -19,10 +23,20 @@ from agentflow.cluster.run import Run
 from agentflow.core.scheduling import TaskNode, WorkerRegistry, Workflow
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import Refused
+from agentflow.labs.algorithms.algorithm import Algorithm, Experiment, Lesson
 from agentflow.locks.lock import DistributedLock
+from agentflow.model_checker.exploration import Exploration
+from agentflow.notebook.custom_nodes import (
+    are_alone,
+    in_a_line,
+    own_html,
+    own_text,
+    violation_html,
+    violation_of,
+)
 from agentflow.notebook.graph_layout import warm
-from agentflow.notebook.html import block, clean, escape, fitting, folded, image, table
-from agentflow.notebook.own_nodes import are_alone, own_html, own_text
+from agentflow.notebook.html import block, card, clean, escape, fitting, folded, image, table
+from agentflow.notebook.live import session
 from agentflow.notebook.pictures import details, panel, report
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import run as runs
@@ -296,6 +310,112 @@ def lock_html(lock: DistributedLock) -> str:
     rows = table("leases", columns, [(each.key, each.owner, each.token, each.left_s) for each in found])
     picture = locks_picture(found, f"held by {lock.owner}")
     return block(image(picture.svg(), picture.label), folded("as a table", rows))
+
+
+# --- verdicts -----------------------------------------------------------------------------------------------
+
+SAID: Final = {Outcome.VIOLATED: "broken", Outcome.UNKNOWN: "unknown", Outcome.OK: "kept"}
+"""The worst first."""
+
+
+@view("text", Verdict)
+def verdict_text(verdict: Verdict) -> str:
+    """One line, and then the rest of the explanation if it has more."""
+    said = repr(verdict)
+    return (
+        said
+        if verdict.explanation in said
+        else f"<Verdict {verdict.outcome}: {verdict.promise}>\n{verdict.explanation}"
+    )
+
+
+@view("html", Verdict)
+def verdict_html(verdict: Verdict) -> str:
+    """The same words, a table of the promises, and the diagram of a run that broke one."""
+    words = f"<pre>{escape(verdict_text(verdict))}</pre>"
+    if verdict.parts:
+        words += _promises(verdict)
+    known = verdict.reproduction
+    if not verdict.is_violated or known is None or known.draw is None:
+        return words
+    return words + str(verdict.diagram().html())
+
+
+def _promises(verdict: Verdict) -> str:
+    """Every promise that was judged, folded away behind their number."""
+    order = list(SAID)
+    single = sorted(verdict.promises(), key=lambda each: order.index(each.outcome))
+    counts = Counter(each.outcome for each in single)
+    summary = ", ".join(
+        f"{plural(counts[each], 'promise')} {said}" for each, said in SAID.items() if counts[each]
+    )
+    rows = [(each.promise, SAID[each.outcome], in_a_line(each)) for each in single]
+    promises = table("promises", ("promise", "was", ""), rows, len(rows))
+    return block(folded(summary, promises))
+
+
+# --- explorations -------------------------------------------------------------------------------------------
+
+
+@view("exploring", Exploration)
+def exploring_line(found: Exploration) -> Callable[[str], None] | None:
+    """Return a function that updates the progress line below the cell; None if nobody watches."""
+    if not session.attended():
+        return None
+    display, lines = session.Display(found), count()
+    return lambda line: display.publish({"text/plain": line}, update=next(lines) > 0)
+
+
+@view("text", Exploration)
+def exploration_text(found: Exploration) -> str:
+    """The sentence, and the steps."""
+    return str(found)
+
+
+@view("html", Exploration)
+def exploration_html(found: Exploration) -> str:
+    """Show a proof with a check mark, an incomplete search without one, and a counterexample as a diagram."""
+    first, *rest = found.explanation.splitlines()
+    more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
+    if found:
+        return block(f"<p>{'✓ ' if found.is_complete else ''}{escape(first)}</p>{more}")
+    steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
+    verdict = violation_of(found.sim)
+    has_raised = verdict is not None and getattr(verdict.first_bad, "kind", "") == "error"
+    return block(
+        f"<h4>✗ {'' if has_raised else 'violated: '}{escape(first)}</h4>{more}{violation_html(found.sim, verdict)}",
+        folded("steps", f"<ol>{steps}</ol>"),
+        "<p class='sub'><code>.sim</code> is a simulation paused at the violation.</p>",
+    )
+
+
+# --- textbook algorithms ------------------------------------------------------------------------------------
+
+
+@view("html", Algorithm)
+def algorithm_html(algorithm: Algorithm) -> str:
+    """The class, and its rules and assumptions in a fold."""
+    assumed = [(each.name, each.meaning) for each in algorithm.assumes]
+    tables = [table("rules", ("rule", "what it is for"), algorithm.rules.items())]
+    if assumed:
+        tables.append(table("assumptions", ("it assumes", "that is"), assumed))
+    return card(
+        algorithm.name,
+        str(algorithm.source),
+        _code(algorithm),
+        folded("its rules, and what it assumes", *tables),
+    )
+
+
+@view("html", Lesson)
+def lesson_html(lesson: Lesson) -> str:
+    """What was taken away, what that was for, and the code without it."""
+    return card(lesson.name, lesson.why, _code(lesson))
+
+
+def _code(shown: Experiment) -> str:
+    # Within a card JupyterLab gives letters of equal width to `code`, and not to `pre`.
+    return f"<pre><code>{escape(shown.code)}</code></pre>"
 
 
 # --- pictures asked for by name ----------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util.text import shorten
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures.theme import TERMS, term_class
@@ -77,7 +78,7 @@ def said(value: Any) -> str:
     '[&#x27;&lt;b&gt;&#x27;]'
     """
     text = "–" if value is None else repr(value)
-    return escape(text if len(text) <= CHARS_AT_MOST else text[: CHARS_AT_MOST - 1] + "…")
+    return escape(shorten(text, CHARS_AT_MOST))
 
 
 CELLS: Final[dict[str, Callable[[Any], str]]] = {

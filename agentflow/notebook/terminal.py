@@ -15,7 +15,7 @@ from rich.text import Text
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
 from agentflow.notebook.html import clean
-from agentflow.notebook.pictures import panel, svg
+from agentflow.notebook.pictures import panel
 from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.masters import said_of
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
@@ -103,7 +103,7 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[Any]], count: int) ->
         table.add_column(column)
     for number, row in enumerate(rows):
         if number == ROWS_AT_MOST:
-            table.add_row(Text(f"and {svg.count(count - number, 'more', 'more')}", style="bright_black"))
+            table.add_row(Text(f"and {count - number:,} more", style="bright_black"))
             break
         table.add_row(*(each if isinstance(each, Text) else Text(clean(each)) for each in row))
     return table

@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from agentflow._util.paths import path_of
+from agentflow._util.text import plural
 from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.cluster import Cluster, LeftRunning
 from agentflow.cluster.run_retention import KEPT_RUNS
@@ -29,7 +30,6 @@ from agentflow.errors import NoQuorum, Refused, TimedOut
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.ids import CLIENT, NodeId
 from agentflow.observe.explaining import ClusterSnapshot
-from agentflow.observe.explaining.findings import plural
 from agentflow.remote.connected_nodes import REACH_SECS, ConnectedDeployment, ConnectedNodes, until
 from agentflow.remote.mirrors import ask
 from agentflow.remote.operations import ClusterInfo, ClusterInfoRequest

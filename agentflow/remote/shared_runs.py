@@ -10,13 +10,13 @@ import math
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
+from agentflow._util.text import plural
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.commands import KeyGet, RetryRun
 from agentflow.core.nodes.client import Watch
 from agentflow.errors import NoSuchTask, ObjectLost
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.base import is_intact
-from agentflow.observe.explaining.findings import plural
 from agentflow.remote.stored_runs import read_run
 from agentflow.runtime.wait import wait_until
 

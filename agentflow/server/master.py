@@ -29,7 +29,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config, nobody
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
-from agentflow.observe.explaining.histories import explained
+from agentflow.observe.explaining.node_problems import explained
 from agentflow.remote.operations import ChangeMembership, MasterReport, NodeReport, StatusRequest
 from agentflow.remote.resources import free_bytes
 from agentflow.runtime.busy_polling import BusyPolling

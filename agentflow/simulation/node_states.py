@@ -15,7 +15,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import Context
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
-from agentflow.observe.status.chosen_fact import MISSING, ChosenFact
+from agentflow.observe.status.field_selector import MISSING, ChosenFact
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.spacetime import Change
 from agentflow.runtime.trace import Trace

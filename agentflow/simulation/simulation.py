@@ -8,6 +8,7 @@ from typing import Any, Self
 from agentflow._util.numeric import whole
 from agentflow._util.other_names import advising_arguments
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.text import plural
 from agentflow.check import Property, State, Verdict
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import checked_properties
@@ -22,7 +23,6 @@ from agentflow.deploy.makers import checked_nodes
 from agentflow.deploy.worker_spec import MAX_TASKS, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.observe.explaining.findings import plural
 from agentflow.simulation.by_hand import ByHand
 from agentflow.simulation.faults import Breaking
 from agentflow.simulation.other_classes import OtherClasses, warn_of_left_out

@@ -10,7 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Any, Final
+import threading
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Any, Final
 
 import msgspec
 from tornado.websocket import WebSocketClosedError, WebSocketHandler
@@ -18,11 +21,7 @@ from tornado.websocket import WebSocketClosedError, WebSocketHandler
 from agentflow.errors import AgentflowError
 from agentflow.web.access import Access
 from agentflow.web.files import Guarded
-from agentflow.web.outbox import Outbox
-
-if TYPE_CHECKING:
-    from agentflow.web.page import Page
-    from agentflow.web.shared_view import SharedView
+from agentflow.web.shared_view import SharedView, ViewRegistry
 
 __all__ = ["Connection", "frame"]
 
@@ -56,10 +55,11 @@ def frame(head: dict[str, Any], payload: bytes = b"") -> bytes:
 class Connection(WebSocketHandler, Guarded):
     """A browser that is connected."""
 
-    def initialize(self, access: Access, page: Page) -> None:  # type: ignore[override]
+    def initialize(self, access: Access, views: ViewRegistry, connections: set[Connection]) -> None:  # type: ignore[override]
         """Take the page that it belongs to."""
         super().initialize(access)
-        self._page = page
+        self._registry = views
+        self._connections = connections
         self._views: dict[str, SharedView] = {}
         self._outbox = Outbox()
         self._news = asyncio.Event()
@@ -75,8 +75,8 @@ class Connection(WebSocketHandler, Guarded):
     def open(self, *args: str, **kwargs: str) -> None:
         """Begin to send."""
         self._sending = asyncio.ensure_future(self._send_all())
-        self._page.connections.add(self)
-        self._put(frame({"hello": self._page.facts()}))
+        self._connections.add(self)
+        self._put(frame({"hello": self._registry.facts()}))
 
     def show(self, address: str, name: str, value: bytes) -> None:
         """Send the newest value of an attribute of a view, from any thread."""
@@ -125,13 +125,13 @@ class Connection(WebSocketHandler, Guarded):
             self._leave(told.close)
         elif (view := self._views.get(told.to)) is not None:
             if view.scene.ended:
-                await asyncio.to_thread(self._page.look_again, view)
-            self._page.feed.hear(view, told.content, Asking(self, told.to, self._page.control))
+                await asyncio.to_thread(self._registry.look_again, view)
+            self._registry.feed.hear(view, told.content, Asking(self, told.to, self._registry.control))
 
     async def _enter(self, address: str) -> None:
         try:
             # To find a run, the masters may have to be asked, and they may take their time.
-            view = await asyncio.to_thread(self._page.view, address)
+            view = await asyncio.to_thread(self._registry.view, address)
         except AgentflowError as error:
             self._put(frame({"view": address, "error": str(error)}))
             return
@@ -139,15 +139,15 @@ class Connection(WebSocketHandler, Guarded):
             return
         self._views[address] = view
         self._put(frame({"view": address, "module": view.scene.module}))
-        self._page.enter(view, self)
+        self._registry.enter(view, self)
 
     def _leave(self, address: str) -> None:
         if (view := self._views.pop(address, None)) is not None:
-            self._page.leave(view, self)
+            self._registry.leave(view, self)
 
     def on_close(self) -> None:
         """Leave every view."""
-        self._page.connections.discard(self)
+        self._connections.discard(self)
         self._news.set()
         self._sending.cancel()
         for address in tuple(self._views):
@@ -165,3 +165,45 @@ class Asking:
     def send(self, content: Any, buffers: Any = None) -> None:
         """Send an answer to the view that asked."""
         self._connection.say(self._address, content, buffers[0] if buffers else b"")
+
+
+# --- the send queue -----------------------------------------------------------------------------------------
+
+MOST_BYTES: Final = 64 << 20
+
+
+class Outbox:
+    """Frames for one browser, which any thread may put in.
+
+    Examples
+    --------
+    >>> outbox = Outbox()
+    >>> for frame, value in ((b"early", "snapshot"), (b"answer", None), (b"late", "snapshot")):
+    ...     _ = outbox.put(frame, value)
+    >>> outbox.take(), outbox.take(), outbox.take()
+    (b'answer', b'late', None)
+    """
+
+    def __init__(self) -> None:
+        self._frames: OrderedDict[Hashable, bytes] = OrderedDict()
+        self._bytes = 0
+        self._count = 0
+        self._lock = threading.Lock()
+
+    def put(self, frame: bytes, value: Hashable = None) -> bool:
+        """Add a frame; in the place of an older one, if it carries the same `value`. False: too much waits."""
+        with self._lock:
+            self._count += 1
+            key = ("message", self._count) if value is None else ("value", value)
+            self._bytes += len(frame) - len(self._frames.pop(key, b""))
+            self._frames[key] = frame
+            return self._bytes <= MOST_BYTES
+
+    def take(self) -> bytes | None:
+        """Remove the oldest frame and return it; None if there is none."""
+        with self._lock:
+            if not self._frames:
+                return None
+            _, frame = self._frames.popitem(last=False)
+            self._bytes -= len(frame)
+            return frame

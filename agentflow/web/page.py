@@ -7,38 +7,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import threading
 import weakref
 from concurrent.futures import TimeoutError as NotInTime
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 from tornado.web import Application
 
 from agentflow._util import views
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.cluster import Cluster
-from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape
-from agentflow.notebook.live.feed import feed_of
-from agentflow.notebook.live.kinds import KINDS
-from agentflow.notebook.live.run import RunScene
-from agentflow.notebook.live.scene import short
-from agentflow.notebook.own_nodes import are_alone
 from agentflow.transport.http import WebServer, read_listen
 from agentflow.web.access import Access, names_here
 from agentflow.web.connection import Connection
 from agentflow.web.files import Files, Start
-from agentflow.web.jupyterhub import hub_origin, proxied_url
-from agentflow.web.shared_view import SharedView
+from agentflow.web.shared_view import ViewRegistry
 
 __all__ = ["Page", "serve"]
 
 PORT: Final = 6768
 """Where the page is, unless something else is said or the port is taken."""
-
-PARTS: Final = frozenset({"cluster", "runs", "queue", "workers", "locks", "agents", "messages", "refused"})
-"""The views of a cluster that a browser can ask for."""
 
 GOODBYE_SECS: Final = 1.0
 """How long `close` waits for browsers to take the last state."""
@@ -70,17 +62,19 @@ class Page:
         self.asked: Any = None
         """The arguments that it was made with."""
         self.connections: set[Connection] = set()
-        self.feed = feed_of(cluster)
+        self.views = ViewRegistry(cluster, control=control)
         self._cluster = cluster
         self._is_closed = False
-        self._views: dict[str, SharedView] = {}
-        self._lock = threading.Lock()
         host = read_listen(PORT if listen is None else listen)[0]
         self._access = access = Access(token, names_here(host), public_host or hub_origin())
         application = Application(
             [
                 ("/", Start, {"access": access}),
-                ("/live", Connection, {"access": access, "page": self}),
+                (
+                    "/live",
+                    Connection,
+                    {"access": access, "views": self.views, "connections": self.connections},
+                ),
                 (r"/((?:views/)?[\w-]+\.(?:js|css))", Files, {"access": access}),
             ],
             log_function=_nothing,
@@ -135,62 +129,6 @@ class Page:
             said = f"{said} at {escape(self.shown_url)}"
         return f"<p>{said}, {may}</p>"
 
-    # --- for the connections --------------------------------------------------------------------------------
-
-    def facts(self) -> dict[str, Any]:
-        """What a browser is told first."""
-        # The panel is one of masters; of nodes of one's own alone, what they say to each other is worth seeing.
-        first = ["messages"] if are_alone(self._cluster) else ["cluster", "runs"]
-        return {"title": short(self._cluster.name or "cluster"), "control": self.control, "first": first}
-
-    def view(self, address: str) -> SharedView:
-        """Return the view of this address, the same for all browsers.
-
-        Raises
-        ------
-        InvalidConfig
-            If there is none.
-        NoSuchTask
-            If there is no such run.
-        """
-        kind, _, name = address.partition("/")
-        with self._lock:
-            known = self._views.get(address)
-        if known is not None:
-            return known
-        if kind == "run" and name:
-            run = self._cluster.attach(name)
-            made = SharedView(address, RunScene(run), keep=run)
-        elif kind in PARTS and not name:
-            made = SharedView(address, KINDS[kind](self._cluster))
-        else:
-            raise InvalidConfig(f"this page has no view {address!r}", field="address")
-        with self._lock:
-            return self._views.setdefault(address, made)
-
-    def look_again(self, view: SharedView) -> None:
-        """Find out whether a run that had ended goes on: another process may have tried it again."""
-        if view.keep is not None:
-            with contextlib.suppress(AgentflowError):
-                self._cluster.attach(view.keep.id)
-
-    def enter(self, view: SharedView, browser: Connection) -> None:
-        """Show a view to a browser."""
-        with self._lock:
-            self._views[view.address] = view
-        view.enter(browser)
-        self.feed.add(view)
-
-    def leave(self, view: SharedView, browser: Connection) -> None:
-        """Show it no longer; what nobody looks at is forgotten."""
-
-        def forget() -> None:
-            self.feed.drop(view)
-            with self._lock:
-                self._views.pop(view.address, None)
-
-        view.leave(browser, forget)
-
 
 def _server(application: Application, listen: str | int | None) -> WebServer:
     if listen is not None:
@@ -232,3 +170,20 @@ def serve(cluster: Cluster, listen: str | int | None = None, **settings: Any) ->
     with _lock:
         _pages[cluster] = made
     return made
+
+
+# --- JupyterHub, where the browser reaches a local port through jupyter-server-proxy ------------------------
+
+
+def hub_origin() -> str:
+    """Return the scheme and host of the user's Jupyter server; empty if this is no hub, or it does not tell them."""
+    parts = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL", ""))
+    return f"{parts.scheme}://{parts.netloc}" if parts.netloc else ""
+
+
+def proxied_url(url: str) -> str:
+    """Return the URL by which a browser reaches a local server: on a hub that of the proxy, which may be only a path."""
+    prefix, parts = os.environ.get("JUPYTERHUB_SERVICE_PREFIX"), urlsplit(url)
+    if not prefix or parts.hostname not in ("127.0.0.1", "localhost"):  # the proxy leads only there
+        return url
+    return f"{hub_origin()}{prefix.rstrip('/')}/proxy/{parts.port}"

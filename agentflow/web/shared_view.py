@@ -5,13 +5,23 @@ Law: however many browsers look, the scene is read once. A browser that comes la
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Callable
 from typing import Any, Final, Protocol, overload
 
-from agentflow.notebook.live.scene import Scene
+from agentflow.cluster.cluster import Cluster
+from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.notebook.custom_nodes import are_alone
+from agentflow.notebook.live.feed import feed_of
+from agentflow.notebook.live.kinds import KINDS
+from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.scene import Scene, short
 
-__all__ = ["Browser", "SharedView"]
+__all__ = ["Browser", "SharedView", "ViewRegistry"]
+
+PARTS: Final = frozenset({"cluster", "runs", "queue", "workers", "locks", "agents", "messages", "refused"})
+"""The views of a cluster that a browser can ask for."""
 
 
 class Browser(Protocol):
@@ -93,3 +103,76 @@ class SharedView:
 
     def send(self, content: Any, buffers: Any = None) -> None:
         """Send nothing: each browser asks for itself, and gets its own answers."""
+
+
+class ViewRegistry:
+    """The open views of one page, by address.
+
+    Parameters
+    ----------
+    cluster : Cluster
+        The cluster that the page shows.
+    control : bool
+        Whether browsers may change the cluster.
+    """
+
+    def __init__(self, cluster: Cluster, *, control: bool) -> None:
+        self.control = control
+        self.feed = feed_of(cluster)
+        self._cluster = cluster
+        self._views: dict[str, SharedView] = {}
+        self._lock = threading.Lock()
+
+    def facts(self) -> dict[str, Any]:
+        """What a browser is told first."""
+        # The panel is one of masters; of nodes of one's own alone, what they say to each other is worth seeing.
+        first = ["messages"] if are_alone(self._cluster) else ["cluster", "runs"]
+        return {"title": short(self._cluster.name or "cluster"), "control": self.control, "first": first}
+
+    def view(self, address: str) -> SharedView:
+        """Return the view of this address, the same for all browsers.
+
+        Raises
+        ------
+        InvalidConfig
+            If there is none.
+        NoSuchTask
+            If there is no such run.
+        """
+        kind, _, name = address.partition("/")
+        with self._lock:
+            known = self._views.get(address)
+        if known is not None:
+            return known
+        if kind == "run" and name:
+            run = self._cluster.attach(name)
+            made = SharedView(address, RunScene(run), keep=run)
+        elif kind in PARTS and not name:
+            made = SharedView(address, KINDS[kind](self._cluster))
+        else:
+            raise InvalidConfig(f"this page has no view {address!r}", field="address")
+        with self._lock:
+            return self._views.setdefault(address, made)
+
+    def look_again(self, view: SharedView) -> None:
+        """Find out whether a run that had ended goes on: another process may have tried it again."""
+        if view.keep is not None:
+            with contextlib.suppress(AgentflowError):
+                self._cluster.attach(view.keep.id)
+
+    def enter(self, view: SharedView, browser: Browser) -> None:
+        """Show a view to a browser."""
+        with self._lock:
+            self._views[view.address] = view
+        view.enter(browser)
+        self.feed.add(view)
+
+    def leave(self, view: SharedView, browser: Browser) -> None:
+        """Show it no longer; what nobody looks at is forgotten."""
+
+        def forget() -> None:
+            self.feed.drop(view)
+            with self._lock:
+                self._views.pop(view.address, None)
+
+        view.leave(browser, forget)

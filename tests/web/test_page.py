@@ -155,7 +155,7 @@ def test_browsers_share_a_view_and_each_gets_its_own_answers(cluster, page, play
         one, other = await browser(page).connect(), await browser(page).connect()
         await one.open("cluster")
         await other.open("cluster")
-        assert len(page.feed._views) == 1, "the cluster is read once for both"
+        assert len(page.views.feed._views) == 1, "the cluster is read once for both"
         await one.ask("cluster", "do", "kill", node="master-1")
         await other.tell(to="cluster", content={"what": "seen"})
         await other.until(lambda: other.said)
@@ -164,7 +164,7 @@ def test_browsers_share_a_view_and_each_gets_its_own_answers(cluster, page, play
             await each.tell(close="cluster")
         await one.tell(open="nothing")
         await one.until(lambda: any("error" in head for head in one.heads))
-        assert not page.feed._views, "what nobody looks at is not read"
+        assert not page.views.feed._views, "what nobody looks at is not read"
 
     play(visit)
 

@@ -5,7 +5,6 @@ the kinds of scene. `tail` reads new records of the trace. `feed` reads a cluste
 actions. `widget` alone knows anywidget, `frontend` puts the JavaScript together, and `session` shows views and
 replaces those that have ended by their stills.
 
-Of the player, `play_head` moves time, `diagram` draws what happens around the cursor, `time_window` chooses how much of
-it, `promises` asks the judges, and `player_actions` are the buttons. `nodes` is the player of a user's own algorithm: it
+Of the player, `play_head` moves time, `diagram` draws what happens around the cursor, and `nodes` is the player of a user's own algorithm: it
 goes event by event, and shows what each node holds.
 """

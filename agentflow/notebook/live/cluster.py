@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow.check import Verdict
+from agentflow.check.glossary import MEANINGS
 from agentflow.core.control.runs import SETTLED
 from agentflow.errors import InvalidConfig
-from agentflow.notebook.live.promises import rows_of
 from agentflow.notebook.live.scene import Action, Reading, Scene, number, short, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunBrief, WorkerStatus, cut_off
@@ -116,7 +117,7 @@ class ClusterScene(Scene):
 
     def _checked(self) -> dict[str, Any]:
         """Have everything judged that has happened; whoever asked is told."""
-        return {"verdicts": rows_of(self.home.check().promises())}
+        return {"verdicts": verdict_rows(self.home.check().promises())}
 
 
 Made = tuple[str, Callable[[], Any]]
@@ -234,6 +235,19 @@ def flights_of(reading: Reading) -> list[list[Any]]:
         row[5] = round(row[5], 5)
         rows.append([*row, flight.ended is None])
     return rows[-120:]
+
+
+def verdict_rows(single: Iterable[Verdict]) -> list[list[Any]]:
+    """Tell of each promise what a view shows: its name, the outcome, why or what it means, when it was broken."""
+    return [
+        [
+            part.promise,
+            str(part.outcome),
+            part.explanation.partition("\nTraceback")[0][:300] or MEANINGS.get(part.promise, ""),
+            getattr(part.first_bad, "time", None),
+        ]
+        for part in single
+    ]
 
 
 def _round(value: float | None) -> float | None:

@@ -8,6 +8,7 @@ disturb the others, and is tried again. What has ended is sent once more and the
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import logging
 import threading
@@ -15,7 +16,7 @@ import time
 import traceback
 import weakref
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -25,13 +26,39 @@ from agentflow.cluster.facade import Facade
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import session
-from agentflow.notebook.live.action_thread import ActionThread
 from agentflow.notebook.live.scene import Reading, Scene, short
 from agentflow.notebook.live.tail import Tail
-from agentflow.notebook.live.view import Asker, View
 
-if TYPE_CHECKING:
-    from agentflow.notebook.live.widget import LiveView
+
+class Asker(Protocol):
+    """Whoever sent a message to a view, and gets the answer."""
+
+    @property
+    def may_change(self) -> bool:
+        """Whether it may do what changes something, and not only look."""
+        ...
+
+    def send(self, content: Any, buffers: Any = None) -> None:
+        """Send it a message."""
+        ...
+
+
+class View(Asker, Protocol):
+    """What the browser has of a scene. Each attribute is sent when it is set."""
+
+    scene: Scene
+    fixed: Any
+    snapshot: Any
+    failed: Any
+    picture: Any
+
+    @property
+    def has_still(self) -> bool:
+        """Whether a picture is to be left of it, once its subject has ended."""
+        ...
+
+
+# --- the feed -----------------------------------------------------------------------------------------------
 
 TICK_SECS: Final = 0.1
 BYTES_A_SECOND: Final = 60_000
@@ -45,6 +72,8 @@ PICTURE_SECS: Final = 5.0
 PICTURE_SHARE: Final = 0.01
 """How often the picture for the saved notebook is drawn at most, and the share of a core that it may take."""
 
+LINGER_SECS: Final = 0.5
+"""How long the action thread waits for another job before it exits."""
 GRACE_SECS: Final = 10.0
 """How long the browser may take to say whether it keeps the picture of what has ended."""
 
@@ -76,7 +105,6 @@ class Feed:
     def __init__(self, home: Facade) -> None:
         self._home = weakref.ref(home)
         self._views: dict[int, ViewState] = {}
-        self._by_kind: weakref.WeakValueDictionary[Any, LiveView] = weakref.WeakValueDictionary()
         self._lock = threading.Lock()
         self._wake = threading.Event()
         self._thread: threading.Thread | None = None
@@ -89,18 +117,6 @@ class Feed:
         views.at_end(home, self._home_ended)
 
     # --- views --------------------------------------------------------------------------------------------
-
-    def view_of(self, kind: type[Scene], subject: Any) -> LiveView:
-        """Return the view of this kind, a new one if there is none. All its displays share one model."""
-        from agentflow.notebook.live.widget import LiveView
-
-        key = (kind, id(subject))
-        view = self._by_kind.get(key)
-        if view is None or view.is_closed or view.scene.subject is not subject:
-            view = LiveView(kind(subject), self)
-            self._by_kind[key] = view
-        self.add(view)
-        return view
 
     def add(self, view: View) -> None:
         """Feed a view from now on; one of what has ended is sent once more."""
@@ -364,19 +380,31 @@ def is_in_sight(subject: Any) -> bool:
     )
 
 
-def live(kind: type[Scene], subject: Any) -> LiveView:
-    """Return the live view of an object."""
-    home = getattr(subject, "_home", subject)
-    return feed_of(home).view_of(kind, subject)
+class ActionThread(threading.Thread):
+    """Runs what views ask for, one action after the other."""
 
+    def __init__(self) -> None:
+        super().__init__(name="agentflow-actions", daemon=True)
+        self._jobs: collections.deque[Callable[[], None]] = collections.deque()
+        self._change = threading.Condition()
+        self.gone = False
 
-def displayed(kind: type[Scene], subject: Any) -> bool:
-    """Show an object in the notebook: live while it goes on and somebody watches, else as a still.
+    def give(self, job: Callable[[], None]) -> bool:
+        """Queue a job; False if this thread has ended."""
+        with self._change:
+            if self.gone:
+                return False
+            self._jobs.append(job)
+            self._change.notify()
+        return True
 
-    The saved picture of a cluster or a simulation is that of this cell; a run is followed to its end.
-    """
-    if session.shell() is None:
-        return False
-    view = live(kind, subject) if session.attended() else None
-    scene = kind(subject) if view is None else view.scene
-    return session.show(subject, view, scene.still, pin=isinstance(subject, Facade))
+    def run(self) -> None:
+        """Run jobs until none has come for a while."""
+        while True:
+            with self._change:
+                if not self._jobs and not self._change.wait_for(lambda: bool(self._jobs), LINGER_SECS):
+                    self.gone = True
+                    return
+                job = self._jobs.popleft()
+            with contextlib.suppress(Exception):
+                job()

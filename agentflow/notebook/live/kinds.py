@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow.notebook.live import feed
+from agentflow.notebook.live import session
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.line import LineScene
 from agentflow.notebook.live.nodes import NodesScene
@@ -34,9 +34,18 @@ def scene_of(kind: str, subject: Any) -> type[Scene]:
 
 def live(kind: str, subject: Any) -> LiveView:
     """Return the live view of an object."""
-    return feed.live(scene_of(kind, subject), subject)
+    from agentflow.notebook.live.widget import widget_of  # importing anywidget is slow
+
+    return widget_of(scene_of(kind, subject), subject)
 
 
 def displayed(kind: str, subject: Any) -> bool:
-    """Show an object in the notebook, live if somebody watches; False outside a notebook."""
-    return feed.displayed(scene_of(kind, subject), subject)
+    """Display an object in the notebook, live in an interactive session. Return False outside a notebook.
+
+    The saved notebook shows a cluster or a simulation as it was in this cell, and a run in its final state.
+    """
+    if session.shell() is None:
+        return False
+    view = live(kind, subject) if session.attended() else None
+    scene = scene_of(kind, subject)(subject) if view is None else view.scene
+    return session.show(subject, view, scene.still, pin=scene.subject is scene.home)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.text import plural
+from agentflow.core.control.runs import SETTLED
+from agentflow.notebook.html import escape
 from agentflow.notebook.live.cluster import ClusterScene
-from agentflow.notebook.live.cluster_line import cluster_line, line_html, line_text
-from agentflow.notebook.live.scene import Action, Reading
-from agentflow.observe.status import ClusterStatus, published
+from agentflow.notebook.live.frontend import text_of
+from agentflow.notebook.live.scene import Action, Reading, short
+from agentflow.notebook.pictures.progress import bar_html
+from agentflow.notebook.pictures.theme import term_class, themed
+from agentflow.observe.status import ClusterStatus, RunBrief, published
 
 
 class LineScene(ClusterScene):
@@ -39,3 +44,92 @@ class LineScene(ClusterScene):
             return {"text/plain": "gone"}
         said = cluster_line(published(cluster))
         return {"text/plain": line_text(said), "text/html": line_html(said)}
+
+
+# --- the content of the line --------------------------------------------------------------------------------
+
+RUNS: Final = 2
+
+
+class RunPart(msgspec.Struct, frozen=True):
+    """A run under way: its name, its tasks by state, and how far it is."""
+
+    name: str
+    counts: tuple[int, ...]
+    said: str
+
+
+class ClusterLine(msgspec.Struct, frozen=True):
+    """What the line says; `term` is that of the leader, and 0 without one."""
+
+    title: str
+    leader: str
+    term: int
+    facts: tuple[str, ...]
+    runs: tuple[RunPart, ...]
+    alert: str
+
+
+def cluster_line(status: ClusterStatus) -> ClusterLine:
+    """Decide what to say of a cluster.
+
+    Examples
+    --------
+    >>> cluster_line(ClusterStatus("lab", now=0.0, closed=True)).leader
+    'closed'
+    """
+    if status.closed:
+        return ClusterLine(status.title, "closed", 0, (plural(len(status.runs), "run"),), (), "")
+    leads = next((master for master in status.masters if master.id == status.leader), None)
+    there = [worker for worker in status.workers if not worker.absent]
+    busy, slots = sum(worker.running for worker in there), sum(worker.slots for worker in there)
+    facts = [
+        f"{status.up - len(status.cut_off)} of {plural(len(status.masters), 'master')}",
+        f"{len(there)} of {plural(len(status.workers), 'worker')}",
+    ]
+    facts += [f"{busy:,} of {slots:,} slots busy"] if slots else []
+    facts += [f"{status.waiting.depth:,} waiting"] if status.waiting.depth else []
+    under_way = [run for run in status.runs if run.finished is None and any(run.counts)]
+    if len(under_way) > RUNS:
+        facts.append(f"{len(under_way):,} runs")
+    alert = "" if not status.alerts else short(status.alerts[0])
+    if len(status.alerts) > 1:
+        alert += f" (and {len(status.alerts) - 1} more)"
+    return ClusterLine(
+        title=status.title,
+        leader=f"{leads.id} leads" if leads else "no leader",
+        term=leads.term if leads else 0,
+        facts=tuple(facts),
+        runs=tuple(_run(run) for run in under_way[-RUNS:][::-1]),
+        alert=alert,
+    )
+
+
+def _run(run: RunBrief) -> RunPart:
+    ended = sum(run.counts[state] for state in SETTLED)
+    return RunPart(run.name, run.counts, f"{ended:,} of {sum(run.counts):,}")
+
+
+def line_html(said: ClusterLine) -> str:
+    """Arrange it as HTML, in both themes."""
+    dot = f"<i class='af-dot' style='background:var(--af-t{term_class(said.term)})'></i>" if said.term else ""
+    parts = [
+        f"<b>{escape(said.title)}</b>",
+        f"<span class='{'' if said.term else 'af-lack'}'>{dot}{escape(said.leader)}</span>",
+        *(f"<span>{escape(fact)}</span>" for fact in said.facts),
+        *(
+            f"<span>{escape(run.name)} <span class='af-thin'>{bar_html(run.counts)}</span> {escape(run.said)}</span>"
+            for run in said.runs
+        ),
+    ]
+    if said.alert:
+        parts.append(f"<span class='af-lack af-wide'>! {escape(said.alert)}</span>")
+    style = f"<style>{themed('.af-strip')}\n{text_of('line.css')}</style>"
+    return f"{style}<div class='af-strip'><div class='af-line'>{''.join(parts)}</div></div>"
+
+
+def line_text(said: ClusterLine) -> str:
+    """Write it as text."""
+    runs = (f"{run.name} {run.said}" for run in said.runs)
+    first = f"{said.title}: {', '.join([said.leader, *said.facts, *runs])}"
+    return f"{first}\n! {said.alert}" if said.alert else first

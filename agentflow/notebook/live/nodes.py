@@ -18,11 +18,18 @@ import msgspec
 
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.topology import neighbours, places
-from agentflow.notebook.live import player_actions
 from agentflow.notebook.live.diagram import MARGIN, rows_of
-from agentflow.notebook.live.player import OWN_NODES, PlayerScene, event_before, pending_rows, state_of
+from agentflow.notebook.live.player import (
+    OWN_NODES,
+    PlayerScene,
+    act,
+    event_before,
+    pending_rows,
+    short_instant,
+    slider_marks,
+    state_of,
+)
 from agentflow.notebook.live.scene import Action, Reading, number, short, word
-from agentflow.notebook.live.slider_marks import slider_marks
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.plots import story_of
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
@@ -93,7 +100,7 @@ class NodesScene(PlayerScene):
         coming = sim.trace.at(story.events[number])
         if number:
             at = story.clock[number - 1]
-            later = player_actions.short_instant(sim, at)
+            later = short_instant(sim, at)
             if at < later < coming.time:
                 return repr(later), later
         return f"{self.known_as}.trace.at({coming.seq})", coming
@@ -320,7 +327,7 @@ def _back(scene: NodesScene, _: Mapping[str, Any]) -> Action:
 def _step(scene: NodesScene, _: Mapping[str, Any]) -> Action:
     scene.head.play(False)
     if scene.cursor is None:
-        return player_actions.act(scene, "step()", scene.subject.step)
+        return act(scene, "step()", scene.subject.step)
     return _go(scene, scene.cursor + 1)
 
 
@@ -339,9 +346,7 @@ def _tell(scene: NodesScene, given: Mapping[str, Any]) -> Action:
         message = ast.literal_eval(said)
     except (ValueError, SyntaxError):
         message = said
-    return player_actions.act(
-        scene, f"tell({node!r}, {message!r})", lambda: scene.subject.tell(node, message)
-    )
+    return act(scene, f"tell({node!r}, {message!r})", lambda: scene.subject.tell(node, message))
 
 
 ACTIONS: Final[dict[str, Callable[[NodesScene, Mapping[str, Any]], Action]]] = {

@@ -9,23 +9,26 @@ from __future__ import annotations
 import bisect
 import itertools
 import math
-from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, Final
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
+from agentflow.check import Verdict
 from agentflow.core.record import Record
+from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
-from agentflow.notebook.live import player_actions
-from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row
-from agentflow.notebook.live.diagram import Diagram, usual_secs
+from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row, verdict_rows
+from agentflow.notebook.live.diagram import WIDTHS, Diagram, usual_secs
 from agentflow.notebook.live.play_head import PlayHead
-from agentflow.notebook.live.promises import Promises
-from agentflow.notebook.live.scene import Action, Reading, short
-from agentflow.notebook.live.slider_marks import slider_marks
+from agentflow.notebook.live.scene import Action, Reading, number, short
 from agentflow.notebook.live.tail import BROAD, Tail
+from agentflow.notebook.pictures.marks import TONES
 from agentflow.observe.status import MasterStatus
 from agentflow.observe.status.message_labels import name_of, saying
-from agentflow.observe.status.record_words import fields_of, in_few_words
-from agentflow.observe.status.spacetime import Incident
+from agentflow.observe.status.milestones import WORDS, sentence
+from agentflow.observe.status.narration import cuts_told
+from agentflow.observe.status.record_labels import fields_of, in_few_words
+from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.simulation.story import Step, still_true
 from agentflow.transport.network import NO_NEIGHBOUR
 
@@ -193,12 +196,12 @@ class PlayerScene(ClusterScene):
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Return the action behind a button: of the player, of one message, or of the cluster."""
-        make = player_actions.ACTIONS.get(name)
+        make = ACTIONS.get(name)
         if make is not None:
             return make(self, given)
-        player_actions.check_of_cluster(name)
+        check_of_cluster(name)
         action = super().action(name, given)
-        return player_actions.act(self, action.line.removeprefix(f"{self.known_as}."), action.call)
+        return act(self, action.line.removeprefix(f"{self.known_as}."), action.call)
 
 
 def state_of(shown: Any, node: str) -> str:
@@ -268,3 +271,354 @@ def peers_of(shown: Any, leader: str | None) -> dict[str, list[int]]:
 def clients_of(shown: Any) -> list[str]:
     """Return the clients that people gave names."""
     return [node for node in shown._deployment.client_ids if node != CLIENT][:CLIENTS]
+
+
+# --- checking properties ------------------------------------------------------------------------------------
+
+CHECK_SHARE: Final = 0.1
+"""The share of a core that the judges may take while time moves."""
+
+
+class Promises:
+    """The last verdicts, as [promise, outcome, explanation, when the first bad thing happened]."""
+
+    def __init__(self) -> None:
+        self.verdicts: list[list[Any]] = []
+        self.broken: list[Verdict] = []
+        """The violated promises whose first bad event is a record of the trace."""
+        self._judged = (-1, -1)
+        self._due = 0.0
+
+    def look(self, sim: Any) -> None:
+        """Ask the judges if something has happened and their share allows it."""
+        now, key = time.monotonic(), (id(sim.trace), sim.trace.next)
+        if key[0] != self._judged[0]:
+            self.broken, self._due = [], 0.0  # after a rewind, the old verdicts are about other records
+        if key == self._judged or now < self._due:
+            return
+        began = time.perf_counter()
+        try:
+            single = sim.check().promises()
+            self.broken = [part for part in single if part.is_violated and isinstance(part.first_bad, Record)]
+            self.verdicts = verdict_rows(single)
+        except AgentflowError as error:
+            self.broken = []
+            self.verdicts = [["judges", "unknown", str(error)[:300], None]]
+        self._judged = key
+        self._due = now + (time.perf_counter() - began) / CHECK_SHARE
+
+
+# --- marks on the slider ------------------------------------------------------------------------------------
+
+MAX_SLIDER_MARKS: Final = 40
+"""Marks on one slider: all violations, then the latest faults."""
+
+_WORST_FIRST: Final = ("violation", "bad", "warn", "good")
+
+
+class SliderMark(NamedTuple):
+    """What happened at one place of the slider; `tone` is `violation`, `bad`, `warn` or `good`."""
+
+    at: float
+    tone: str
+    said: str
+
+
+def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[SliderMark]:
+    """Return one mark for each instant with a fault, a repair or a violation, in order.
+
+    Examples
+    --------
+    >>> slider_marks([Incident("a", 2.0, "crash", "killed"), Incident("b", 2.0, "pause", "paused")], [])
+    [SliderMark(at=2.0, tone='bad', said='a was killed; b was paused')]
+    """
+    story = SpaceTime("", 0.0, 0.0, cuts=tuple(cuts))
+    begins = {cut.start for cut in story.cuts}
+    single = [SliderMark(at, "bad" if at in begins else "good", said) for at, said in cuts_told(story)]
+    for each in incidents:
+        if each.kind == "violation":
+            single.append(SliderMark(each.time, "violation", each.said))
+        elif each.kind in WORDS:
+            single.append(SliderMark(each.time, TONES[each.kind], sentence(each.node, each.said)))
+    joined: dict[float, SliderMark] = {}
+    for mark in single:
+        other = joined.setdefault(mark.at, mark)
+        if other is not mark:
+            tone = min(other.tone, mark.tone, key=_WORST_FIRST.index)
+            joined[mark.at] = SliderMark(mark.at, tone, short(f"{other.said}; {mark.said}"))
+    return sorted(
+        sorted(joined.values(), key=lambda mark: (mark.tone == "violation", mark.at))[-MAX_SLIDER_MARKS:]
+    )
+
+
+# --- actions ------------------------------------------------------------------------------------------------
+
+PACES: Final = (1e-4, 100.0)
+ZOOMS: Final = (1 / 64, 64.0)
+ELECTION_SECS: Final = 120.0
+"""Virtual seconds within which there is a leader, if there can be one."""
+
+FARTHEST_SECS: Final = 600.0
+SNAP_SECS: Final = 1e-5
+"""By so much an instant may be later than what is shown, so that its line of Python is short."""
+
+WRITER: Final = "client"
+KEY: Final = "x"
+
+Make: TypeAlias = "Callable[[PlayerScene, Mapping[str, Any]], Action]"
+
+
+def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
+    """Do something at the cursor; if that is in the past, rewind the simulation first."""
+    sim, variable = scene.subject, scene.known_as
+    point = scene.point()
+
+    def do() -> Any:
+        with sim.turn:
+            if point is not None:
+                sim.rewind(to=point[1])
+                scene.come_back()
+            result = call()
+        return result if isinstance(result, Mapping) else None
+
+    return Action(f"{variable}.{line}" if point is None else f"{variable}.rewind(to={point[0]}).{line}", do)
+
+
+def check_of_cluster(name: str) -> None:
+    """Refuse what only a live cluster can do."""
+    if name in ("speed", "add_worker"):
+        raise InvalidConfig(f"the player has no action {name!r}", field="do")
+
+
+# --- time -------------------------------------------------------------------------------------------------
+
+
+def _play(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    return Action("", lambda: scene.head.play(True))
+
+
+def _pause(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    sim, cursor = scene.subject, scene.head.cursor
+    line = f"run_to({round(sim.now, 4)!r})" if cursor is None else f"state_at({cursor!r})"
+
+    def pause() -> None:
+        scene.head.play(False)
+        scene.diagram.window.refit()
+
+    return Action(f"{scene.known_as}.{line}", pause)
+
+
+def _pace(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    pace = None if given.get("value") == "auto" else number(given, "value", *PACES)
+    return Action("", lambda: setattr(scene.head, "pace", pace))
+
+
+def _seek(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    to, now = number(given, "value", 0, 1e9), scene.subject.now
+    # The browser knows the end with six digits, and going there must not move it.
+    return _go(scene, now if round(now, 6) == to else to)
+
+
+def _scrub(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    share = number(given, "value", 0, 1)
+    return _go(scene, scene.diagram.happenings.at_share(share, scene.subject.now))
+
+
+def _go(scene: PlayerScene, to: float) -> Action:
+    sim, head, variable = scene.subject, scene.head, scene.known_as
+    if to <= sim.now:
+        to = short_instant(sim, to)
+        at = None if to == sim.now else to
+        return Action(f"{variable}.state_at({to!r})", lambda: setattr(head, "cursor", at))
+    to = min(to, sim.now + FARTHEST_SECS)
+
+    def run() -> None:
+        with sim.turn:
+            head.cursor = None
+            sim.run_to(max(to, sim.now))
+
+    return Action(f"{variable}.run_to({to!r})", run)
+
+
+def short_instant(sim: Any, at: float) -> float:
+    """Return the same moment with few digits: a little later, but before anything else happens.
+
+    What was done by hand at an instant is undone there, and done a little later; then the instant stays as it is.
+
+    Examples
+    --------
+    >>> from agentflow import Simulation
+    >>> short_instant(Simulation(masters=3, seed=7).run_for(1), 0.1234567)
+    0.12346
+    """
+    later = round(math.ceil(at / SNAP_SECS) * SNAP_SECS, 5)
+    records = sim.trace.since(0)
+    quiet = _place(records, later) == _place(records, at) and all(
+        not at <= act.now <= later for act in sim._journal.acts
+    )
+    return later if later <= sim.now and quiet else at
+
+
+def _place(records: Sequence[Record], at: float) -> int:
+    """How many records there are up to an instant."""
+    return bisect.bisect_right(records, at, key=lambda record: record.time)
+
+
+def _back(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    scene.head.play(False)
+    sim = scene.subject
+    records = sim.trace.since(0)
+    at = scene.head.at(sim)
+    place = _place(records, at)
+    if place and at - records[place - 1].time <= SNAP_SECS:
+        place = bisect.bisect_left(records, records[place - 1].time, key=lambda record: record.time)
+    return _go(scene, float(records[place - 1].time) if place else 0.0)
+
+
+def _step(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    scene.head.play(False)
+    sim, cursor = scene.subject, scene.head.cursor
+    if cursor is None:
+        return act(scene, "step()", sim.step)
+    records = sim.trace.since(0)
+    place = _place(records, cursor)
+    return _go(scene, float(records[place].time if place < len(records) else sim.now))
+
+
+def _next(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    """To the next step of the story."""
+    scene.head.play(False)
+    sim = scene.subject
+    at = scene.head.at(sim)
+    coming = [step.time for step in scene.steps(sim) if step.time > at + 1e-9]
+    return _go(scene, coming[0] if coming else sim.now)
+
+
+def _until_leader(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    sim = scene.subject
+
+    def run() -> None:
+        sim.run_until(lambda s: s.leader, ELECTION_SECS)
+        scene.diagram.window.refit()
+
+    return act(scene, "run_until(lambda s: s.leader)", run)
+
+
+# --- the diagram ------------------------------------------------------------------------------------------
+
+
+def _zoom(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    zoom = number(given, "value", *ZOOMS)
+
+    def change() -> None:
+        scene.diagram.window.zoom = zoom
+        scene.diagram.window.refit()
+
+    return Action("", change)
+
+
+def _width(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    width = number(given, "value", 0, 1e5)
+
+    def change() -> None:
+        scene.diagram.width = min(max(width, WIDTHS[0]), WIDTHS[1])
+        scene.diagram.window.refit()
+
+    return Action("", change)
+
+
+def _beats(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    def change() -> None:
+        scene.diagram.happenings.beats = bool(given.get("value"))
+        scene.diagram.window.refit()
+
+    return Action("", change)
+
+
+# --- nodes, messages, requests ----------------------------------------------------------------------------
+
+
+def _script(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    sim = scene.subject
+    return Action(f"print({scene.known_as}.script())", lambda: {"script": sim.script()})
+
+
+def _timeout(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    """Of a node with several timers of its own, the one that is named."""
+    named = [given[key] for key in ("node", "name") if key in given]
+    return act(scene, f"timeout({', '.join(map(repr, named))})", lambda: scene.subject.timeout(*named))
+
+
+def _write(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
+    sim = scene.subject
+    value = len(sim.requests) + 1
+    return act(
+        scene, f"request({WRITER!r}, 'set', {KEY!r}, {value})", lambda: sim.request(WRITER, "set", KEY, value)
+    )
+
+
+def _which(given: Mapping[str, Any]) -> int:
+    which = given.get("message")
+    if not isinstance(which, int) or isinstance(which, bool):
+        raise InvalidConfig(f"{which!r} is not the number of a message", field="message")
+    return which
+
+
+def _on_message(method: str) -> Make:
+    def make(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+        which = _which(given)
+        return act(scene, f"{method}({which})", lambda: getattr(scene.subject, method)(which))
+
+    return make
+
+
+def _on_kind(method: str) -> Make:
+    """Of the kind of a message: what is held is released as it was held."""
+
+    def make(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+        call = getattr(scene.subject, method)
+        if method == "release" and "message" not in given:
+            return act(scene, "release()", call)
+        sent = _sent(scene, _which(given))
+        kind = (sent.source, sent.destination, str(sent.type))
+        return act(scene, f"{method}({', '.join(map(repr, kind))})", lambda: call(*kind))
+
+    return make
+
+
+def _message(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    """Tell what a message says."""
+    which = _which(given)
+    return Action("", lambda: {"message": which, "fields": fields_of(_sent(scene, which))})
+
+
+def _sent(scene: PlayerScene, which: int) -> Any:
+    for record in reversed(scene.subject.trace.since(0)):
+        if record.message == which and record.kind == "send":
+            return record
+    raise Refused(f"no message {which} is under way")
+
+
+ACTIONS: Final[dict[str, Make]] = {
+    "play": _play,
+    "pause_play": _pause,
+    "pace": _pace,
+    "seek": _seek,
+    "scrub": _scrub,
+    "back": _back,
+    "step": _step,
+    "next": _next,
+    "until_leader": _until_leader,
+    "zoom": _zoom,
+    "width": _width,
+    "beats": _beats,
+    "script": _script,
+    "timeout": _timeout,
+    "write": _write,
+    "deliver": _on_message("deliver"),
+    "drop": _on_message("drop"),
+    "hold": _on_kind("hold"),
+    "release": _on_kind("release"),
+    "message": _message,
+}
+"""The player's own actions; all others are those of a cluster."""

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.cluster.facade import Facade
 from agentflow.errors import InvalidConfig
@@ -149,7 +150,7 @@ def name_of(subject: Any, default: str) -> str:
 
 def short(text: str) -> str:
     """Shorten a name that came from a user."""
-    return text if len(text) <= LONGEST else text[: LONGEST - 1] + "…"
+    return shorten(text, LONGEST)
 
 
 def word(given: Mapping[str, Any], key: str) -> str:

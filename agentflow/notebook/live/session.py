@@ -20,14 +20,11 @@ import threading
 import uuid
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.cluster import open_clusters
 from agentflow.errors import AgentflowError
-
-if TYPE_CHECKING:
-    from agentflow.notebook.live.widget import Dashboard, LiveView
 
 with contextlib.suppress(ImportError):
     # Messages of more than 64 KB need a thread of pyzmq, which ends when the interpreter does. Loaded before `_end` is
@@ -45,13 +42,21 @@ Bundle = dict[str, Any]
 """One output in every form, by MIME type."""
 
 
+class Widget(Protocol):
+    """A live view or a dashboard."""
+
+    def bundle(self, pinned: Bundle | None = None) -> Bundle:
+        """Return the widget's MIME bundle; `pinned` is the static picture to save."""
+        ...
+
+
 class Display:
     """One place in a notebook where an object is shown; `pinned` is its picture if that never changes."""
 
     def __init__(
         self,
         subject: Any,
-        view: LiveView | Dashboard | None = None,
+        view: Widget | None = None,
         still: Callable[[], Bundle] = dict,
         pinned: Bundle | None = None,
     ) -> None:
@@ -113,7 +118,7 @@ def attended() -> bool:
     return bool(getattr(kernel, "_allow_stdin", False))
 
 
-def show(subject: Any, view: LiveView | Dashboard | None, still: Callable[[], Bundle], *, pin: bool) -> bool:
+def show(subject: Any, view: Widget | None, still: Callable[[], Bundle], *, pin: bool) -> bool:
     """Show an object in the notebook, as `still` draws it if there is no view; False outside a notebook.
 
     With `pin`, the saved notebook gets the picture of this moment.

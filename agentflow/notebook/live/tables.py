@@ -6,16 +6,15 @@ Law: a database is asked for locks once a second at most, whatever is shown.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import AgentflowError
-from agentflow.notebook.html import block, table
+from agentflow.notebook.html import block, shown, table
 from agentflow.notebook.live.scene import Reading, Scene, short
 from agentflow.notebook.live.tail import Tail
-from agentflow.notebook.text_table import text_table
 from agentflow.observe.status import RunBrief
 from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
 
@@ -242,3 +241,25 @@ TABLES: Final[Mapping[str, type[TableScene]]] = {
 
 def _short(value: float | None) -> float | None:
     return None if value is None else round(value, 2)
+
+
+# --- tables as plain text -----------------------------------------------------------------------------------
+
+
+def text_table(columns: Sequence[str], rows: Iterable[Sequence[Any]], limit: int) -> list[str]:
+    r"""Return the lines of a table; past `limit` rows the last says how many more there are.
+
+    Examples
+    --------
+    >>> print(*text_table(("key", "left, s"), [("etl", 7.5), ("report", None)], 20), sep="\n")
+    key     left, s
+    etl     7.5
+    report  –
+    """
+    found = [[shown(cell).replace("\n", " ") for cell in row] for row in rows]
+    if not found:
+        return []
+    lines = [list(columns), *found[:limit]]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    said = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in lines]
+    return said if len(found) <= limit else [*said, f"and {len(found) - limit:,} more"]

@@ -7,6 +7,7 @@ here, because the kernel may call the handler on its main thread or on a subshel
 from __future__ import annotations
 
 import functools
+import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -14,10 +15,11 @@ import anywidget
 import ipywidgets
 import traitlets
 
+from agentflow._util.forks import in_children
 from agentflow._util.views import find
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.html import escape
-from agentflow.notebook.live.feed import Feed
+from agentflow.notebook.live.feed import Feed, feed_of
 from agentflow.notebook.live.frontend import module, style
 from agentflow.notebook.live.scene import Scene
 from agentflow.notebook.live.session import Bundle, attended, shell, show
@@ -149,6 +151,21 @@ class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
     def _ipython_display_(self) -> None:
         if not show(self, self, self.still, pin=all(view.scene.is_simulation for view in self._views)):
             raise NotImplementedError
+
+
+_widgets: weakref.WeakValueDictionary[tuple[type[Scene], int], LiveView] = weakref.WeakValueDictionary()
+in_children(_widgets.clear)
+
+
+def widget_of(kind: type[Scene], subject: Any) -> LiveView:
+    """Return the widget that shows an object with a kind of scene. All displays of the pair share one widget."""
+    key = (kind, id(subject))
+    view = _widgets.get(key)
+    if view is None or view.is_closed or view.scene.subject is not subject:
+        scene = kind(subject)
+        view = _widgets[key] = LiveView(scene, feed_of(scene.home))
+    feed_of(view.scene.home).add(view)
+    return view
 
 
 def _bundle(widget: Any, still: Bundle, *, is_pinned: bool = False) -> Bundle:

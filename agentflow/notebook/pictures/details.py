@@ -8,8 +8,9 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.queue_depth import LAYERS
+from agentflow.notebook.pictures.queue_depth import LAYERS, legend
 from agentflow.observe.status.details import LeaseStatus, MailStatus, WaitingStatus
 from agentflow.observe.status.message_labels import brief
 
@@ -56,19 +57,11 @@ def waiting(status: WaitingStatus, width: float) -> tuple[str, float]:
         drawn = _histogram([(task[0], task[at]) for task in status.tasks], column, name, unit)
         parts.append(svg.group(i * (column + 28) if beside else 0, 24 if beside else 24 + i * 148, drawn))
     y = 24 + (148 if beside else 296)
-    parts.append(_layers(y))
+    parts.append(legend(y))
     if status.first:
         y += 20
         parts.append(svg.text(0, y, f"next: {', '.join(status.first)}", "m", 11, width=width))
     return "".join(parts), y + 6
-
-
-def _layers(y: float) -> str:
-    parts, x = [], 0.0
-    for name, cls in LAYERS:
-        parts += [svg.rect(x, y - 8, 8, 8, cls, 1.5), svg.text(x + 12, y, name, "m", 10.5)]
-        x += 24 + svg.measure(name, 10.5)
-    return "".join(parts)
 
 
 def _histogram(values: Sequence[tuple[int, float]], width: float, name: str, unit: str) -> str:
@@ -112,7 +105,7 @@ def mailboxes_svg(found: Sequence[MailStatus], title: str, width: float = WIDE, 
     room = width - 2 * PAD
     dead = sum(count for box in found for _, count in box.dead)
     waits = sum(box.waiting for box in found)
-    said = f"{svg.count(len(found), 'agent')}, {waits:,} waiting, {dead:,} dead letters"
+    said = f"{plural(len(found), 'agent')}, {waits:,} waiting, {dead:,} dead letters"
     parts = [svg.caption(0, 11, "mailboxes", said, room)]
     y = 28.0
     for box in sorted(found, key=lambda each: -each.waiting)[:ROWS_AT_MOST]:
@@ -165,7 +158,7 @@ def agent_svg(box: MailStatus, width: float = 480, theme: str = "auto") -> str:
         svg.text(0, 14, box.id, "t b", 14, width=room - 80),
         svg.text(room, 14, box.state, "bad" if box.state in ("down", "closed") else "good", 12, "end"),
         svg.text(0, 34, f"listens to {', '.join(box.topics) or 'nothing'}", "m", 11.5, width=room),
-        _box(msg_named(box), 46, room),
+        _box(msgspec.structs.replace(box, id="mailbox"), 46, room),  # the id is already in the title
     ]
     y = 78.0
     letters = int(room * 0.4 / (10.5 * 0.61))  # in this font each is as wide as an m
@@ -182,11 +175,6 @@ def agent_svg(box: MailStatus, width: float = 480, theme: str = "auto") -> str:
     return svg.document(width, y + 14, svg.group(PAD, 12, *parts), label, theme)
 
 
-def msg_named(box: MailStatus) -> MailStatus:
-    """Return the same status without the name, which the card shows above."""
-    return msgspec.structs.replace(box, id="mailbox")
-
-
 # --- locks ---------------------------------------------------------------------------------------------------
 
 
@@ -194,7 +182,7 @@ def locks_svg(found: Sequence[LeaseStatus], title: str, width: float = WIDE, the
     """Draw one row for each lock: its holder, its token, and how much of the lease is left."""
     room = width - 2 * PAD
     gone = sum(1 for lease in found if lease.left_s <= 0)
-    said = svg.count(len(found), "lease") + (f", {gone:,} expired" if gone else "")
+    said = plural(len(found), "lease") + (f", {gone:,} expired" if gone else "")
     parts = [svg.caption(0, 11, "locks", said, room)]
     y = 28.0
     keys, owners, wide = room * 0.28, room * 0.24, room * 0.24

@@ -10,14 +10,14 @@ import math
 from statistics import median
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.keyframes import Keyframes
 from agentflow.notebook.pictures.logs import Cell, cell
 from agentflow.notebook.pictures.masters import disc
+from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.notebook.pictures.time_axis import axis
-from agentflow.observe.status.course import Course, Held
-from agentflow.observe.status.headline import headline
+from agentflow.observe.status.narration import Course, Held, headline
 from agentflow.observe.status.spacetime import Hop, SpaceTime
 
 WIDE: Final = 960.0
@@ -119,7 +119,7 @@ class _Film:
         said = f"{self.story.title} · " if self.story.title else ""
         said += f"{self.story.start:.4g} s to {self.story.end:.4g} s, slower while messages fly"
         hidden = len(self.story.nodes) - len(self.at)
-        said += f", without {svg.count(hidden, 'node')}: nodes= chooses" if hidden else ""
+        said += f", without {plural(hidden, 'node')}: nodes= chooses" if hidden else ""
         said += ", not all messages" if self.story.thinned else ""
         logs, tall = self._logs()
         column = self.inner - self.side
@@ -309,3 +309,89 @@ def _message(hop: Hop, label: str, anchor: str) -> str:
 
 def _cell(held: Held, x: float, y: float) -> str:
     return cell(Cell(held.index, held.term, held.committed), x, y)
+
+
+# --- CSS animation ------------------------------------------------------------------------------------------
+
+HOLD: Final = 0.12
+"""The share of the film for which its last picture stands before it begins anew."""
+
+
+class Keyframes:
+    """The animations of one film.
+
+    Parameters
+    ----------
+    seconds : float
+        How long the film takes.
+    moving : bool
+        False for the last picture alone.
+
+    Examples
+    --------
+    >>> frames = Keyframes(10)
+    >>> frames.shown(0.0, 0.5, "<b/>")
+    "<g class='f' style='animation-name:k0' visibility='hidden'><b/></g>"
+    >>> frames.shown(0.0, 1.0, "<b/>")
+    '<b/>'
+    """
+
+    def __init__(self, seconds: float, *, moving: bool = True) -> None:
+        self.seconds, self.moving = seconds, moving
+        self._names: dict[str, str] = {}
+
+    def shown(self, begin: float, end: float, part: str) -> str:
+        """Show a part from one instant to another; both are shares of the film's time, and 1 is its end."""
+        if begin <= 0 and end >= 1:
+            return part
+        if not self.moving:
+            return part if end >= 1 else ""
+        steps = [f"0%{{visibility:{'visible' if begin <= 0 else 'hidden'}}}"]
+        if begin > 0:
+            steps.append(f"{_at(begin)}{{visibility:visible}}")
+        if end < 1:
+            steps.append(f"{_at(end)}{{visibility:hidden}}")
+        # The last step holds to the end.
+        rule = "".join([*steps[:-1], steps[-1].replace("{", ",to{", 1)])
+        still = "" if end >= 1 else " visibility='hidden'"
+        return f"<g class='f' style='animation-name:{self._name(rule)}'{still}>{part}</g>"
+
+    def flies(self, begin: float, end: float, way: tuple[float, float, float, float], part: str) -> str:
+        """Let a part, drawn around the origin, fly along a way; it is there only while it flies."""
+        if not self.moving:
+            return ""
+        x1, y1, x2, y2 = way
+        there = f"transform:translate({n(x2)}px,{n(y2)}px)"
+        rule = (
+            f"0%,{_at(begin)}{{transform:translate({n(x1)}px,{n(y1)}px);visibility:hidden}}"
+            f"{_at(begin, 0.01)}{{visibility:visible}}{_at(end)}{{{there};visibility:visible}}"
+            f"{_at(end, 0.01)},to{{{there};visibility:hidden}}"
+        )
+        return f"<g class='f m' style='animation-name:{self._name(rule)}' visibility='hidden'>{part}</g>"
+
+    def runs(self, distance: float, part: str) -> str:
+        """Let a part run to the right all the time, and stand where the last picture stands."""
+        if not self.moving:
+            return f"<g transform='translate({n(distance)} 0)'>{part}</g>"
+        rule = f"0%{{transform:none}}{_at(1.0)},to{{transform:translate({n(distance)}px)}}"
+        return f"<g class='f m' style='animation-name:{self._name(rule)}'>{part}</g>"
+
+    def css(self) -> str:
+        """The style sheet of all that was animated."""
+        if not self._names:
+            return ""
+        last = f"{self.seconds * (1 - HOLD / 2):.2f}s"
+        rules = "".join(f"@keyframes {name}{{{rule}}}" for rule, name in self._names.items())
+        return (
+            f"<style>.f{{animation:{self.seconds:.2f}s step-end infinite}}.f.m{{animation-timing-function:linear}}"
+            f"@media(prefers-reduced-motion:reduce){{.f{{animation-play-state:paused;animation-delay:-{last}}}}}"
+            f"{rules}</style>"
+        )
+
+    def _name(self, rule: str) -> str:
+        return self._names.setdefault(rule, f"k{len(self._names)}")
+
+
+def _at(share: float, later: float = 0.0) -> str:
+    """An instant of the film as a keyframe, the last picture's time left out; `later` by so many percent."""
+    return f"{min(1.0, share) * (1 - HOLD) * 100 + later:.2f}".rstrip("0").rstrip(".") + "%"

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.core.scheduling import Workflow
 from agentflow.notebook.graph_layout import layout
 from agentflow.notebook.pictures import svg
@@ -16,13 +17,15 @@ from agentflow.notebook.pictures.boxes import (
     PAD_PX,
     SIZE,
     TILES,
+    Box,
     Shape,
+    coarser,
+    collapse,
     crosses,
     number_of,
     shapes,
     squares,
 )
-from agentflow.notebook.pictures.collapse import Box, coarser, collapse
 from agentflow.notebook.pictures.progress import stretches
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
@@ -84,8 +87,7 @@ def graph_part(
 
 def _edge(curve: tuple[int, int, list[tuple[float, float]]], heavy: set[tuple[int, int]]) -> str:
     source, target, points = curve
-    start, *rest = points
-    d = f"M{n(start[0])} {n(start[1])}C" + " ".join(f"{n(x)} {n(y)}" for x, y in rest)
+    d = svg.curve(points)
     marked = (source, target) in heavy
     x, y = points[-1]
     before = points[-2]
@@ -152,7 +154,7 @@ def _group(
     if failed:
         said = f"✗ {failed:,}" + (" failed" if size.width > after - x + 150 else "")
         parts.append(svg.text(x + size.width - PAD_PX, y + 17.5, said, "bad", SIZE, "end"))
-    tip = f"{box.label}: {svg.count(len(now), 'task')}"
+    tip = f"{box.label}: {plural(len(now), 'task')}"
     if states is not None:
         tip += "".join(f", {counts[name]:,} {WORDS[name]}" for name in BAR_ORDER if counts[name])
     left, top = x + PAD_PX, y + HEAD_PX
@@ -235,7 +237,7 @@ def workflow_svg(flow: Workflow, width: float = WIDE, theme: str = "auto") -> st
     """
     ids, needs = workflow_parts(flow)
     drawn, height = graph_part(ids, needs, None, (), width - 32)
-    head = svg.caption(16, 24, "workflow", f"{flow.name}, {svg.count(len(ids), 'task')}", width - 32)
+    head = svg.caption(16, 24, "workflow", f"{flow.name}, {plural(len(ids), 'task')}", width - 32)
     label = f"workflow {flow.name}: {len(ids)} tasks"
     return svg.document(width, height + 54, head + svg.group(16, 38, drawn), label, theme)
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from heapq import heapify, heapreplace
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.ids import in_order
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import number_of
@@ -36,8 +37,8 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     retried = sum(1 for each in tries if each.number > 1)
     lost = sum(1 for each in tries if each.state == "LOST")
     said = (
-        svg.count(len(tries), "attempt")
-        + (f", {svg.count(retried, 'retry', 'retries')}" if retried else "")
+        plural(len(tries), "attempt")
+        + (f", {plural(retried, 'retry', 'retries')}" if retried else "")
         + (f", {lost:,} lost with a worker" if lost else "")
     )
     parts = [svg.caption(0, 11, "attempts by worker", said, width)]

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.theme import term_class
 
@@ -38,7 +39,7 @@ class Log(msgspec.Struct, frozen=True):
 
 def describe(logs: Sequence[Log]) -> str:
     """Describe the logs in a sentence, for screen readers."""
-    each = (f"{log.master} {svg.count(len(log.cells), 'entry', 'entries')}" for log in logs[:ROWS_AT_MOST])
+    each = (f"{log.master} {plural(len(log.cells), 'entry', 'entries')}" for log in logs[:ROWS_AT_MOST])
     return f"logs: {', '.join(each) or 'no masters'}"
 
 

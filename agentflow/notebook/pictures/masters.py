@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
@@ -197,7 +198,7 @@ def _log_row(
         parts.append(svg.text(x + 26, y + 18, earlier, "m", 10, "end"))
     x += 31
     if not tail and last > master.last:
-        behind = svg.count(last - master.last, "entry", "entries")
+        behind = plural(last - master.last, "entry", "entries")
         parts.append(svg.text(x + 4, y + 18, f"{behind} behind", "m", 11, width=width - x - 120))
     for index, term in tail:
         at = x + (index - first) * cell

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow.notebook.pictures import masters, queue_depth, svg, timeline, workers
+from agentflow._util.text import plural
+from agentflow.notebook.pictures import masters, queue_depth, svg, timeline
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunBrief, WorkerStatus
@@ -26,8 +27,8 @@ def describe(status: ClusterStatus) -> str:
     up = f"{there} of " if there < len(status.workers) else ""
     return (
         f"{status.title}{when}: {leader}, {status.up} of {len(status.masters)} masters up{cut}, "
-        f"{up}{svg.count(len(status.workers), 'worker')}, {svg.count(status.waiting.depth, 'task')} waiting, "
-        f"{svg.count(len(status.runs), 'run')}"
+        f"{up}{plural(len(status.workers), 'worker')}, {plural(status.waiting.depth, 'task')} waiting, "
+        f"{plural(len(status.runs), 'run')}"
     )
 
 
@@ -154,7 +155,7 @@ def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, floa
     drawn = [
         timeline.elections(status, column),
         queue_depth.queue(queue_depth.recent(status.queue, status.now), status.waiting, gaps, column),
-        workers.workers(status.workers, column),
+        workers(status.workers, column),
     ]
     parts = []
     if stacked:
@@ -214,7 +215,7 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
 
 def worker_svg(worker: WorkerStatus, width: float = 420, theme: str = "auto") -> str:
     """One worker: its slots in use and how it is."""
-    drawn, height = workers.workers((worker,), width - 2 * PAD)
+    drawn, height = workers((worker,), width - 2 * PAD)
     age = "" if worker.heartbeat_age_s is None else f"heard {svg.seconds(worker.heartbeat_age_s)} ago"
     said = svg.text(PAD, height + 30, worker.reason or age, "m", 11, width=width - 2 * PAD)
     label = f"{worker.id}: {worker.status.lower()}, {worker.running} of {worker.slots} slots in use"
@@ -238,7 +239,97 @@ def queue_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -
 
 def workers_svg(status: ClusterStatus, width: float = 620, theme: str = "auto") -> str:
     """The workers, by group where there are many."""
-    drawn, height = workers.workers(status.workers, width - 2 * PAD, 24)
+    drawn, height = workers(status.workers, width - 2 * PAD, 24)
     return svg.document(
         width, height + 24, svg.group(PAD, 12, drawn), f"{status.title}: {len(status.workers)} workers", theme
     )
+
+
+# --- workers ------------------------------------------------------------------------------------------------
+
+SINGLY_AT_MOST: Final = 6
+GROUPS_AT_MOST: Final = 8
+GONE: Final = frozenset({"OFFLINE", "DOWN"})
+GONE_AT_MOST: Final = 4
+"""Workers that are down are named below their groups."""
+
+CLASS: Final = {
+    "ACTIVE": "s-completed",
+    "BUSY": "s-retrying",
+    "DRAINING": "s-cancelled",
+    "PAUSED": "s-cancelled",
+}
+
+
+def workers(found: Sequence[WorkerStatus], width: float, singly: int = SINGLY_AT_MOST) -> tuple[str, float]:
+    """How much of each is in use; of many, by group."""
+    alive = sum(1 for worker in found if not worker.absent)
+    slots = sum(worker.slots for worker in found if not worker.absent)
+    running = sum(worker.running for worker in found if not worker.absent)
+    if not found:
+        return svg.caption(0, 11, "workers") + svg.text(0, 40, "no workers", "m", 12), 50
+    said = f"{alive} of {len(found)} up, {running:,} of {slots:,} slots in use"
+    parts = [svg.caption(0, 11, "workers", said, width)]
+    ordered = sorted(found, key=lambda worker: worker.group)
+    grouped = len({worker.group for worker in found}) > 1
+    if len(found) <= singly:
+        rows, left = [_single(worker, grouped) for worker in ordered], 0
+    else:
+        groups = _groups(found)
+        left = max(0, len(groups) - GROUPS_AT_MOST)
+        gone = [_single(worker, grouped) for worker in ordered if worker.status in GONE]
+        rows = [*groups[:GROUPS_AT_MOST], *gone[:GONE_AT_MOST]]
+    names, after = min(150.0, width * 0.36), 104.0
+    wide = max(20.0, width - names - after)
+    y = 26.0
+    for name, words, share, cls, tip in rows:
+        bar = svg.rect(names, y, wide, 10, "soft", 2) + svg.rect(names + 0.5, y + 0.5, wide - 1, 9, "edge", 2)
+        fill = svg.rect(names, y, wide * min(1.0, share), 10, cls, 2) if share > 0 else ""
+        mark = svg.cross(names + 8, y + 5, 3.5) if cls == "absent" else ""
+        parts.append(
+            svg.hint(
+                tip,
+                svg.text(0, y + 9.5, name, "m" if mark else "t", 11, width=names - 8),
+                bar,
+                "" if mark else fill,
+                mark,
+                svg.text(names + wide + 8, y + 9.5, words, "bad" if mark else "m", 10.5, width=after - 8),
+            )
+        )
+        y += 19
+    if left:
+        parts.append(svg.text(0, y + 9, f"and {left} more groups", "m", 10.5))
+        y += 16
+    return "".join(parts), y + 2
+
+
+def _single(worker: WorkerStatus, grouped: bool) -> tuple[str, str, float, str, str]:
+    share = worker.running / worker.slots if worker.slots else 0.0
+    word = worker.status.lower()
+    gone = worker.status in GONE
+    words = word if worker.absent else f"{worker.running}/{worker.slots} {word}"
+    tip = f"{worker.id}, group {worker.group}: {word}, {worker.running} of {worker.slots} slots, load {worker.load:.2f}"
+    tip += f" ({worker.reason})" if worker.reason else ""
+    return (
+        f"{worker.group} {worker.id}" if grouped else worker.id,
+        words,
+        share,
+        "absent" if gone else CLASS.get(worker.status, "s-completed"),
+        tip,
+    )
+
+
+def _groups(found: Sequence[WorkerStatus]) -> list[tuple[str, str, float, str, str]]:
+    by_group: dict[str, list[WorkerStatus]] = {}
+    for worker in found:
+        by_group.setdefault(worker.group, []).append(worker)
+    rows = []
+    for name, members in sorted(by_group.items()):
+        up = [worker for worker in members if not worker.absent]
+        slots, running = sum(w.slots for w in up), sum(w.running for w in up)
+        share = running / slots if slots else 0.0
+        cls = "absent" if not up else "s-retrying" if share >= 1 else "s-completed"
+        tip = f"group {name}: {len(up)} of {len(members)} workers up, {running} of {slots} slots in use"
+        words = f"{running:,}/{slots:,}" if up else "all down"
+        rows.append((f"{name} ×{len(members)}", words, share, cls, tip))
+    return rows

@@ -6,30 +6,33 @@ Law: a picture shows the instant at which it was asked for, whenever and in whic
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
+from agentflow._util.text import plural
 from agentflow.check import Verdict
 from agentflow.cluster.bad_moment import BadMoment, with_violations
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
+from agentflow.core.agents.error_replies import complaint
+from agentflow.core.agents.messages import MORE, STOP, AgentMessage
+from agentflow.core.record import Record
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig, NoSuchNode, NoSuchTask
 from agentflow.notebook.html import PHONE
-from agentflow.notebook.pictures import details, logs, matplotlib_axis, svg
+from agentflow.notebook.pictures import details, logs, matplotlib_axis
 from agentflow.notebook.pictures import film as films
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import panel as panels
 from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures import spacetime as diagrams
-from agentflow.notebook.pictures.film_picture import Film
-from agentflow.notebook.pictures.message_words import Labels
-from agentflow.notebook.pictures.picture import Picture, sized
+from agentflow.notebook.pictures.picture import Film, Picture, sized
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
-from agentflow.observe.status.conversation import Conversation, words_of
-from agentflow.observe.status.course import course
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
+from agentflow.observe.status.field_selector import MISSING, ChosenFact
+from agentflow.observe.status.message_labels import brief, short
+from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import HOPS_AT_MOST, HOPS_IN_ORDER, SpaceTime, spacetime
 from agentflow.observe.tables.rows import log_rows
 from agentflow.simulation.node_states import Recorded, changes
@@ -285,6 +288,86 @@ def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> Spa
 
 def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = details.WIDE) -> Picture:
     """Draw who holds which lock."""
-    return sized(
-        partial(details.locks_svg, found, title), f"{title}: {svg.count(len(found), 'lease')}", width
-    )
+    return sized(partial(details.locks_svg, found, title), f"{title}: {plural(len(found), 'lease')}", width)
+
+
+# --- custom message labels ----------------------------------------------------------------------------------
+
+
+class Labels:
+    """Gives the words beside a message that was sent.
+
+    Parameters
+    ----------
+    label : str or callable
+        The name of a field, or a function of a message.
+
+    Examples
+    --------
+    >>> Labels("ballot")(Record(0, 0.0, "a", "send", payload={"type": "ACCEPT", "ballot": 3}))
+    '3'
+    """
+
+    def __init__(self, label: str | Callable[[Any], Any]) -> None:
+        what = "name a field of messages, or be a function of a message"
+        self._fact = ChosenFact(label, "label", what, _field_of, "fits no message")
+        self.check = self._fact.check
+
+    def __call__(self, sent: Record) -> str | None:
+        """Return the words; None for the usual ones."""
+        found = self._fact(sent.payload)
+        return None if found is MISSING else "" if found is None else brief(short(found))
+
+
+def _field_of(message: Any, name: str) -> Any:
+    return message[name] if isinstance(message, dict) else getattr(message, name)
+
+
+# --- one conversation of agents -----------------------------------------------------------------------------
+
+
+class Conversation:
+    """What a diagram asks for, as far as one conversation goes.
+
+    Parameters
+    ----------
+    home : Facade
+        The cluster or simulation.
+    name : str
+        The conversation's `correlation_id`, or the id of any message in it.
+    """
+
+    def __init__(self, home: Any, name: str) -> None:
+        self._records = list(_said_in(home.read(lambda: list(home.records())), name))
+        if not self._records:
+            raise InvalidConfig(
+                f"there is no conversation {name!r}; frames.mail() has their names in the column correlation_id",
+                field="conversation",
+            )
+        self.name = f"conversation {name}"
+        self.began, self.now = self._records[0].time, self._records[-1].time
+
+    def records(self) -> list[Record]:
+        """Return what was sent, delivered and lost."""
+        return self._records
+
+
+def _said_in(records: Iterable[Record], name: str) -> Iterator[Record]:
+    said = [
+        (each, each.payload)
+        for each in records
+        if each.kind == "send" and each.payload.__class__ is AgentMessage and each.payload.subject != MORE
+    ]
+    names = {message.conversation for _, message in said if message.id == name} or {name}
+    numbers = {each.message for each, message in said if message.conversation in names}
+    return (each for each in records if each.message in numbers)
+
+
+def words_of(message: Any) -> Any:
+    """Return what stands beside a message: what it says, and of an error what went wrong."""
+    if not isinstance(message, AgentMessage) or (message.part and message.in_reply_to and not message.more):
+        return None  # the end of an answer in parts says nothing
+    if message.subject == STOP:
+        return "cancelled"
+    said = complaint(message)
+    return message.type.replace("_", " ") if said is None else said

@@ -119,12 +119,17 @@ def queue(
     parts.append(svg.text(left - 5, top + height, "0", "m", 10, "end"))
     parts.append(svg.text(left, top + height + 12, f"{svg.seconds(end - begin)} ago", "m", 10))
     parts.append(svg.text(width, top + height + 12, "now", "m", 10, "end"))
-    x, y = 0.0, top + height + 28
+    y = top + height + 28
+    return "".join([*parts, legend(y)]), y + 4
+
+
+def legend(y: float) -> str:
+    """Draw the legend of priorities on the baseline `y`."""
+    parts, x = [], 0.0
     for name, cls in LAYERS:
-        parts.append(svg.rect(x, y - 8, 8, 8, cls, 1.5))
-        parts.append(svg.text(x + 12, y, name, "m", 10.5))
+        parts += [svg.rect(x, y - 8, 8, 8, cls, 1.5), svg.text(x + 12, y, name, "m", 10.5)]
         x += 24 + svg.measure(name, 10.5)
-    return "".join(parts), y + 4
+    return "".join(parts)
 
 
 def _area(xs: Sequence[float], low: Sequence[int], high: Sequence[int], base: float, scale: float) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.flow import graph_part
@@ -51,7 +52,7 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     y += 12 + height + 8
     if run.errors:
         parts.append(svg.line(0, y, width, y, "edge"))
-        parts.append(svg.caption(PAD, y + 22, "errors", f"{svg.count(len(run.errors), 'task')} failed", room))
+        parts.append(svg.caption(PAD, y + 22, "errors", f"{plural(len(run.errors), 'task')} failed", room))
         y += 30
         for task, kind, message in run.errors[:ERRORS_AT_MOST]:
             parts.append(svg.text(PAD, y + 12, f"✗ {task}", "bad", 11.5, width=room * 0.3))
@@ -88,7 +89,7 @@ def _header(run: RunStatus, width: float) -> str:
     room = width - 2 * PAD - 200 - svg.measure(commit, 12)
     name = svg.text(PAD, 28, run.name, "t b", 15, width=room * 0.7)
     x = PAD + svg.measure(svg.fit(run.name, room * 0.7, 15), 16) + 14
-    return name + svg.text(x, 28, f"{run.id}, {svg.count(len(run.ids), 'task')}{commit}", "m", 12) + took
+    return name + svg.text(x, 28, f"{run.id}, {plural(len(run.ids), 'task')}{commit}", "m", 12) + took
 
 
 def tries_of(run: RunStatus) -> dict[int, int]:
@@ -103,13 +104,11 @@ def critical_sum(run: RunStatus) -> str:
     """The critical path in words."""
     if not run.critical:
         return ""
-    took: dict[int, float] = {}
-    for each in run.tries:
-        took[each.task] = max(0.0, (run.now if each.finished is None else each.finished) - each.started)
-    length = sum(took.get(task, 0.0) for task in run.critical)
+    took = run.durations
+    length = sum(took[task] for task in run.critical)
     if not any(run.needs) or len(run.critical) == 1:
         return f"longest: {run.ids[run.critical[-1]]}, {svg.seconds(length)}" if len(run.ids) > 1 else ""
-    return f"heavier line: the critical path, {svg.count(len(run.critical), 'task')}, {svg.seconds(length)}"
+    return f"heavier line: the critical path, {plural(len(run.critical), 'task')}, {svg.seconds(length)}"
 
 
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.spacetime_band import BandDrawing
-from agentflow.notebook.pictures.spacetime_legend import legend
+from agentflow.notebook.pictures.spacetime_band import BandDrawing, legend
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.time_axis import Band, axis, in_order
-from agentflow.observe.status.headline import headline
+from agentflow.observe.status.narration import headline
 from agentflow.observe.status.spacetime import SpaceTime
 
 WIDE: Final = 960.0
@@ -42,8 +42,8 @@ _MANY: Final = {
 def describe(story: SpaceTime) -> str:
     """Describe the diagram in a sentence, for screen readers."""
     return (
-        f"{story.title or 'space-time'}: {svg.count(len(story.hops), 'message')} between "
-        f"{svg.count(len(story.nodes), 'node')}, {story.lost} lost, "
+        f"{story.title or 'space-time'}: {plural(len(story.hops), 'message')} between "
+        f"{plural(len(story.nodes), 'node')}, {story.lost} lost, "
         f"from {story.when(story.start):.3g} s to {story.when(story.end):.3g} s"
     )
 
@@ -126,8 +126,8 @@ def _caption(story: SpaceTime) -> str:
     lost = f", {story.lost:,} lost" if story.lost else ""
     start, end = story.when(story.start), story.when(story.end)
     span = f"{start:.4g} s to {end:.4g} s" if end > start or not story.clock else f"all at {start:.4g} s"
-    events = f"{svg.count(len(story.clock), 'event')} in their order, " if story.clock else ""
-    said.append(f"{events}{span}, {svg.count(len(story.hops), 'message')}{lost}")
+    events = f"{plural(len(story.clock), 'event')} in their order, " if story.clock else ""
+    said.append(f"{events}{span}, {plural(len(story.hops), 'message')}{lost}")
     if story.hidden:
         hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in story.hidden)
         said.append(f"no room for {hidden}: give start= or end=" if story.thinned else f"not shown: {hidden}")

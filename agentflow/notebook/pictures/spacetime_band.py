@@ -6,15 +6,15 @@ place is still in the tooltip.
 
 from __future__ import annotations
 
+import bisect
 import math
+from collections import defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Box, Label, beside, placed
 from agentflow.notebook.pictures.marks import TONES, mark
-from agentflow.notebook.pictures.same_instant import shifts
-from agentflow.notebook.pictures.spacetime_legend import tip
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import TERMS, term_class
 from agentflow.notebook.pictures.time_axis import Band
@@ -421,3 +421,153 @@ def _look(hop: Hop) -> tuple[str, str]:
         colour = term_class(hop.saying.term)
         return f"a{colour}", f"h{colour}"
     return _LINED.get(family, "ink"), _FILLED.get(family, "inkfill")
+
+
+# --- spreading out the events of one instant ----------------------------------------------------------------
+
+MARK_PX: Final = 13.0
+"""The distance between two marks of one instant, if there is room."""
+
+Point: TypeAlias = tuple[Literal["mark", "sent", "ended"], int]
+"""A mark by its index in the story, or one end of a message by the message's number."""
+
+_Event: TypeAlias = tuple[int, bool, str, Point]
+"""The number of its record, whether it is a mark, its node, and which point it is."""
+
+
+def shifts(story: SpaceTime, band: Band) -> dict[Point, float]:
+    """Return how many pixels points stand to the right of their instant; points that are not moved are left out.
+
+    Examples
+    --------
+    >>> from agentflow.observe.status.spacetime import Incident
+    >>> from agentflow.notebook.pictures.time_axis import Piece
+    >>> marks = (Incident("a", 0.0, "ask", "told x", 0), Incident("a", 0.0, "ask", "told y", 1))
+    >>> shifts(SpaceTime("", 0.0, 1.0, marks=marks), Band((Piece(0.0, 1.0, 0.0, 500.0),)))
+    {('mark', 1): 13.0}
+    """
+    events: dict[float, list[_Event]] = defaultdict(list)
+    limits: dict[str, list[float]] = defaultdict(list)
+    for index, each in enumerate(story.marks):
+        events[each.time].append((each.seq, True, each.node, ("mark", index)))
+        limits[each.node].append(each.time)
+    for hop in story.hops:
+        events[hop.sent].append((hop.sent_seq, False, hop.source, ("sent", hop.number)))
+        limits[hop.source].append(hop.sent)
+        if hop.ended is not None and not hop.lost:
+            events[hop.ended].append((hop.ended_seq, False, hop.destination, ("ended", hop.number)))
+            limits[hop.source].append(hop.ended)
+            limits[hop.destination].append(hop.ended)
+    for times in limits.values():
+        times.sort()
+    found: dict[Point, float] = {}
+    for time, here in events.items():
+        if len(here) > 1 and band.holds(time) and (slots := _slots(here)):
+            nodes = {node for _, _, node, point in here if point in slots}
+            room = min(_next(limits[node], time, band) for node in nodes) - band.x(time)
+            step = min(MARK_PX, room / (max(slots.values()) + 1))
+            found |= {point: slot * step for point, slot in slots.items()}
+    return found
+
+
+def _slots(events: list[_Event]) -> dict[Point, int]:
+    """Number the events of one instant as a Lamport clock would, counting only marks; slot 0 is left out."""
+    slots: dict[Point, int] = {}
+    last: dict[str, int] = defaultdict(int)
+    free: dict[str, int] = defaultdict(int)
+    for _, is_mark, node, point in sorted(events):
+        if is_mark:
+            last[node] = free[node]
+            free[node] += 1
+        elif point[0] == "ended":
+            last[node] = free[node] = max(free[node], slots.get(("sent", point[1]), 0))
+        if last[node]:
+            slots[point] = last[node]
+    return slots
+
+
+def _next(times: list[float], time: float, band: Band) -> float:
+    """Return where the next of some instants is; beyond the band there is room for one more mark."""
+    at = bisect.bisect_right(times, time)
+    return band.x(times[at]) if at < len(times) and times[at] <= band.end else band.right + 2 * MARK_PX
+
+
+# --- arrowheads and the legend ------------------------------------------------------------------------------
+
+
+def tip(
+    x1: float, y1: float, x2: float, y2: float, answer: bool, family: str, lined: str, filled: str
+) -> str:
+    """A head for what is asked or told, a ring for an answer, a dot for a heartbeat."""
+    length = math.hypot(x2 - x1, y2 - y1) or 1.0
+    ux, uy = (x2 - x1) / length, (y2 - y1) / length
+    if family == "heartbeat":
+        return svg.circle(x2, y2, 1.8, filled)
+    if answer:
+        x, y = x2 - 3 * ux, y2 - 3 * uy
+        return svg.circle(x, y, 2.6, "bg") + svg.circle(x, y, 2.6, f"{lined} none", 1.2)
+    bx, by = x2 - 8 * ux, y2 - 8 * uy
+    d = f"M{n(x2)} {n(y2)}L{n(bx - 3 * uy)} {n(by + 3 * ux)}L{n(bx + 3 * uy)} {n(by - 3 * ux)}Z"
+    return svg.path(d, filled, 0)
+
+
+_MARKS: Final = {
+    "ask": "told by its user",
+    "answer": "answers its user",
+    "timer": "timer rings",
+    "log": "log",
+    "decide": "decides",
+    "violation": "violation",
+}
+
+
+def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
+    """The marks that occur, and what they mean."""
+    roles = {s.role for s in story.stretches}
+    states = {s.state for s in story.stretches}
+    keys: list[tuple[str, str]] = []
+    if "leader" in roles:
+        keys.append((svg.rect(0, -8, 22, 9, "t0", 2), "leader"))
+    if "follower" in roles:
+        keys.append((svg.path("M0 -4H22", "a0", 3.2), "follower"))
+    if any("candidate" in role for role in roles):
+        keys.append((svg.rect(0, -8, 22, 8, "a0 none dash", 2, " stroke-width='1.4'"), "candidate"))
+    if "down" in states:
+        keys.append((svg.path("M0 -4H22", "down dot", 1.4), "down"))
+    if "paused" in states:
+        keys.append((svg.path("M0 -6H22M0 -2H22", "wire", 1.2), "paused"))
+    if any(not hop.saying.answer for hop in story.hops):
+        keys.append(
+            (
+                svg.path("M0 -4H16", "ink", 1.2) + tip(0, -4, 22, -4, False, "", "ink", "inkfill"),
+                "message",
+            )
+        )
+    if any(hop.saying.answer for hop in story.hops):
+        keys.append(
+            (svg.path("M0 -4H17", "ink", 0.9) + tip(0, -4, 23, -4, True, "", "ink", "inkfill"), "answer")
+        )
+    if any(hop.saying.trial for hop in story.hops):
+        keys.append((svg.path("M0 -4H22", "ink dot", 1.4), "pre-vote"))
+    if story.lost:
+        keys.append((svg.path("M0 -4H18", "ink dash", 1.2) + svg.cross(20, -4, 3.4), "lost"))
+    said = {each.kind for each in story.marks}
+    keys += [
+        (mark(kind, 14, 1 if kind in ("ask", "answer") else -4), words)
+        for kind, words in _MARKS.items()
+        if kind in said
+    ]
+    if story.cuts:
+        keys.append(
+            (svg.rect(0, -9, 22, 10, "zone") + svg.path("M0 -9H22M0 1H22", "badline none dash", 1), "cut off")
+        )
+    if quiet:
+        keys.append((svg.rect(0, -9, 22, 11, "soft"), "quiet time, shortened"))
+    parts, x, y = [], 0.0, 12.0
+    for shape, word in keys:
+        wide = 28 + svg.measure(word, 10) + 16
+        if x + wide > width and x > 0:
+            x, y = 0.0, y + 16
+        parts.append(svg.group(x, y, shape, svg.text(28, 0, word, "m", 10)))
+        x += wide
+    return "".join(parts), y + 6

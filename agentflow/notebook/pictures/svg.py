@@ -6,6 +6,7 @@ Law: text enters a picture through `text` and `hint` only, escaped, and never wi
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 from agentflow.notebook.html import clean as clean
@@ -130,6 +131,12 @@ def path(d: str, cls: str, width: float = 1) -> str:
     return f"<path d='{d}' class='{cls}' stroke-width='{n(width)}'/>"
 
 
+def curve(points: Sequence[tuple[float, float]]) -> str:
+    """Return the path data of a cubic Bezier curve: a start point, then three points for each segment."""
+    (x0, y0), *rest = points
+    return f"M{n(x0)} {n(y0)}C" + " ".join(f"{n(x)} {n(y)}" for x, y in rest)
+
+
 def cross(x: float, y: float, r: float, cls: str = "badline", width: float = 1.6) -> str:
     """Two strokes."""
     d = f"M{n(x - r)} {n(y - r)}L{n(x + r)} {n(y + r)}M{n(x - r)} {n(y + r)}L{n(x + r)} {n(y - r)}"
@@ -161,17 +168,6 @@ def document(width: float, height: float, body: str, label: str, theme: str = "a
         f"viewBox='0 0 {n(width)} {n(height)}' role='img' aria-label='{escape(label)}'>"
         f"<title>{escape(label)}</title>{style(theme)}{back}{body}</svg>"
     )
-
-
-def count(number: int, noun: str, many: str = "") -> str:
-    """So many of something.
-
-    Examples
-    --------
-    >>> count(1, "task"), count(1200, "task")
-    ('1 task', '1,200 tasks')
-    """
-    return f"{number:,} {noun if number == 1 else many or noun + 's'}"
 
 
 def brief(number: int) -> str:

@@ -6,16 +6,16 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import StateCode
 from agentflow.ids import NodeId, in_order
-from agentflow.observe.explaining.findings import Explanation, Finding, listed, plural
-from agentflow.observe.explaining.histories import excluded
+from agentflow.observe.explaining.findings import Explanation, Finding, listed
 from agentflow.observe.explaining.masters import changing, heirs, missed, trouble, wires
 from agentflow.observe.explaining.messages import dead_letters
 from agentflow.observe.explaining.nested_runs import keepers, slots_kept
-from agentflow.observe.explaining.processes import no_answer, silent_nodes
+from agentflow.observe.explaining.node_problems import excluded, no_answer, silent_nodes
 from agentflow.observe.explaining.ready_tasks import why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 

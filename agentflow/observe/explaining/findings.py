@@ -10,10 +10,10 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from agentflow._util.text import visible
+from agentflow._util.text import shorten, visible
 from agentflow.core.control.commands import ErrorReport
 
-__all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "plural", "some", "stopped"]
+__all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "some", "stopped"]
 
 LETTERS_AT_MOST: Final = 400
 """A longer error message is cut; the tables have all of it."""
@@ -226,8 +226,7 @@ def error_words(error: ErrorReport | None) -> str:
     if error is None:
         return "no error was reported"
     lines = error.message.strip().splitlines()
-    first = lines[0] if lines else ""
-    first = first if len(first) <= LETTERS_AT_MOST else first[:LETTERS_AT_MOST] + "…"
+    first = shorten(lines[0], LETTERS_AT_MOST) if lines else ""
     return f"{error.type}: {first}".rstrip(".: ")
 
 
@@ -240,14 +239,3 @@ def stopped(words: str) -> str:
     ('ValueError: smoke.', 'ValueError: smoke!')
     """
     return words if words.endswith(("!", "?")) else f"{words}."
-
-
-def plural(count: int, one: str, many: str = "") -> str:
-    """Write a count with its noun.
-
-    Examples
-    --------
-    >>> plural(1, "slot"), plural(2, "slot"), plural(2, "try", "tries")
-    ('1 slot', '2 slots', '2 tries')
-    """
-    return f"{count} {one if count == 1 else many or one + 's'}"

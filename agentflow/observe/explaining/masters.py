@@ -5,14 +5,15 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
+from agentflow._util.text import plural
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import ConfState
 from agentflow.core.raft.events import Role
 from agentflow.core.raft.quorum import majority
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.electability import Voter, missing_half, remedy, voter_of
-from agentflow.observe.explaining.findings import Finding, listed, plural, some
-from agentflow.observe.explaining.processes import last_errors, shortages
+from agentflow.observe.explaining.findings import Finding, listed, some
+from agentflow.observe.explaining.node_problems import last_errors, shortages
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.runtime.virtual import VirtualDriver
 

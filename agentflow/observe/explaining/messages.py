@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.text import plural
 from agentflow.core.agents.audit import AuditRow, AuditTrail
 from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.agents.handle_messages import Ask
@@ -12,7 +13,7 @@ from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, RequestTimeout
-from agentflow.observe.explaining.findings import Explanation, Finding, plural
+from agentflow.observe.explaining.findings import Explanation, Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["arrivals", "dead_letters", "explain_message"]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from agentflow._util.text import plural
 from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.placement import Waiting, WorkerState, demand_of
 from agentflow.core.control.plane import PATIENCE_SECS
 from agentflow.core.control.runs import RunState
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
-from agentflow.observe.explaining.findings import Finding, plural, some
+from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import keepers, slots_kept
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 

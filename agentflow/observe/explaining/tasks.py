@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
-from agentflow.core.control.commands import AttemptState
+from agentflow._util.text import plural
+from agentflow.core.control.commands import AttemptState, TaskKind
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.poison import SUSPECT_DEATHS
-from agentflow.core.control.runs import SETTLED, RunState, StateCode
-from agentflow.ids import RunId, TaskId
-from agentflow.observe.explaining.findings import Explanation, Finding, error_words, plural, some, stopped
+from agentflow.core.control.poison import POISON_DEATHS, STILL_CONNECTED, SUSPECT_DEATHS
+from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
+from agentflow.core.control.tables import Live
+from agentflow.ids import AttemptId, NodeId, RunId, TaskId
+from agentflow.observe.explaining.findings import Explanation, Finding, error_words, some, stopped
 from agentflow.observe.explaining.masters import trouble
-from agentflow.observe.explaining.nested_runs import first_of
-from agentflow.observe.explaining.processes import silent_nodes
-from agentflow.observe.explaining.ready_tasks import why_ready
-from agentflow.observe.explaining.running_tasks import beside, leaked, running
-from agentflow.observe.explaining.settled_tasks import cancelled, completed, failed, last_attempt, skipped
+from agentflow.observe.explaining.nested_runs import first_of, waits_inside
+from agentflow.observe.explaining.node_problems import no_answer, silent_nodes
+from agentflow.observe.explaining.ready_tasks import lock_held, why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["explain_task", "first_left", "locks_of"]
@@ -229,3 +231,252 @@ def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int)
         f"{died}. It will be tried alone next, so that another death would prove it the cause: {said}.",
         facts,
     )
+
+
+# --- running ------------------------------------------------------------------------------------------------
+
+
+def _attempt_of(plane: Plane, run: RunState, task: int) -> tuple[AttemptId, Live]:
+    return next(each for each in plane.live.items() if each[1].run is run and each[1].task == task)
+
+
+def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
+    """Say where a task runs, or which lock it waits for there."""
+    name = run.ids[task]
+    attempt, live = _attempt_of(snapshot.plane, run, task)
+    if attempt in snapshot.asking:
+        asking = f"{name!r} is on {live.worker.id} and waits"
+        return lock_held(snapshot, run, task, asking)
+    run_s = max(0.0, snapshot.now - live.assigned)
+    ago = f"{run_s:.1f} s ago (try {live.number})"
+    return Finding(
+        "running",
+        f"{name!r} started on {live.worker.id} {ago}."
+        if _is_silent(snapshot, live.worker.id)
+        else f"{name!r} runs on {live.worker.id} and started {ago}.",
+        {"task": name, "worker": live.worker.id, "run_s": run_s, "attempt": attempt, "number": live.number},
+    )
+
+
+def beside(
+    snapshot: ClusterSnapshot,
+    run: RunState,
+    task: int,
+    explain: Callable[[ClusterSnapshot, RunState, int], Finding],
+) -> list[Finding]:
+    """Say what slows a running task down; `explain` tells of the tasks that it waits for."""
+    name = run.ids[task]
+    attempt, live = _attempt_of(snapshot.plane, run, task)
+    silent = _silent(snapshot, name, live)
+    inside = waits_inside(snapshot, attempt, lambda run, task: explain(snapshot, run, task))
+    return (silent or inside or _crowded(snapshot, live)) + _taken_on(snapshot, name, live)
+
+
+def _is_silent(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
+    """Whether the leader cannot hear a worker."""
+    leader = snapshot.deployment.leader()
+    return snapshot.state(worker) != "up" or (leader is not None and snapshot.is_cut(worker, leader))
+
+
+def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
+    """Say that the worker is gone and has not been declared dead yet."""
+    worker = live.worker.id
+    if worker in snapshot.machines.unanswered:
+        return [no_answer(snapshot, worker)]
+    if not _is_silent(snapshot, worker):
+        return []
+    state, offline = snapshot.state(worker), snapshot.deployment.health.offline_after_secs
+    silence = snapshot.silence(worker)
+    how = "cut off from the leader" if state == "up" else state
+    mend = {"up": "cluster.heal()", "paused": f"cluster.resume({worker!r})"}.get(
+        state, snapshot.way_back(worker)
+    )
+    unheard = "" if silence is None else f" and was last heard {silence:.1f} s ago"
+    return [
+        Finding(
+            "silent_worker",
+            f"{worker} is {how}{unheard}. After {offline:g} s without a heartbeat it is declared dead, and {name!r} "
+            f"can start on another worker; {mend} brings it back before that.",
+            {"worker": worker, "state": how, "silence_s": silence, "offline_after_s": offline},
+        )
+    ]
+
+
+def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
+    """Say that tasks in threads of one process share one core for pure Python code."""
+    has_lock = getattr(sys, "_is_gil_enabled", lambda: True)
+    if live.worker.id not in snapshot.threads or not has_lock():
+        return []
+    beside = [each for each in snapshot.plane.attempts_in_slots() if each.worker.id in snapshot.threads]
+    workers = {each.worker.id for each in beside}
+    if len(beside) < 2:
+        return []
+    return [
+        Finding(
+            "shared_core",
+            f"{len(beside)} tasks on {plural(len(workers), 'worker')} run in threads of this kernel, which share "
+            "one core for pure Python code (the interpreter lock). Tasks that wait or compute in C are not slowed down; "
+            'the others are faster with Cluster(executor="processes").',
+            {"tasks": len(beside), "workers": tuple(sorted(workers))},
+        )
+    ]
+
+
+def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
+    """Say that the task was started under an earlier leader."""
+    change = snapshot.change_of_leader()
+    if change is None:
+        return []
+    before, now = change
+    if before.leader == now.leader or live.assigned >= now.started:
+        return []
+    state = snapshot.state(before.leader)
+    return [
+        Finding(
+            "new_leader",
+            f"It was started while {before.leader} led, which is {state} now. {now.leader} has led since "
+            f"t={now.started:.1f} s (term {now.term}); it asked the workers what they run and lets {name!r} continue.",
+            {"leader": now.leader, "term": now.term, "since": now.started, "before": before.leader},
+        )
+    ]
+
+
+def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]:
+    """Say which attempts were given up and still run in a thread."""
+    rows = {row.attempt: row for row in run.history if row.task == task and row.attempt in snapshot.overdue}
+    if not rows:
+        return []
+    row = rows[max(rows)]
+    why = "passed its time-out" if row.state is AttemptState.TIMED_OUT else "was given up"
+    return [
+        Finding(
+            "leaked",
+            f"Try {row.number} {why}, and its function still runs in a thread of {row.worker}, which cannot be "
+            "stopped. Its result will be ignored, and another thread has taken its place. Processes can be "
+            'stopped: Cluster(executor="processes").',
+            {"leaked": tuple(sorted(rows)), "worker": row.worker, "number": row.number},
+        )
+    ]
+
+
+# --- finished -----------------------------------------------------------------------------------------------
+
+
+def completed(run: RunState, task: int) -> Finding:
+    """Say where a task completed, or which run its value is from."""
+    name = run.ids[task]
+    row = last_attempt(run, task)
+    if row is None or row.state is not AttemptState.COMPLETED or task in run.borrowed:
+        return Finding(
+            "taken_over",
+            f"{name!r} did not run: its value was reused from attempt {run.value[task]} of an earlier run.",
+            {"task": name, "made_by": AttemptId(run.value[task])},
+        )
+    tries = f" at try {row.number}" if row.number > 1 else ""
+    grown = "; its value is that of the workflow it returned" if run.kind(task) is TaskKind.JOIN else ""
+    took = row.finished - row.started
+    return Finding(
+        "completed",
+        f"{name!r} completed on {row.worker}{tries} in {took:.3f} s{grown}.",
+        {"task": name, "worker": row.worker, "tries": row.number, "run_s": took},
+    )
+
+
+def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
+    """Say why a task failed for good, and what could help."""
+    name, error, last = run.ids[task], run.errors.get(task), last_attempt(run, task)
+    tries = sum(row.task == task and row.state is not AttemptState.CANCELLED for row in run.history)
+    said = error_words(error)
+    errors = tuple(
+        error_words(row.error) for row in run.history if row.task == task and row.error is not None
+    )
+    facts = {
+        "task": name,
+        "tries": tries,
+        "error": None if error is None else error.type,
+        "errors": errors,
+    }
+    if task in run.borrowed:
+        source_id, source_task = run.borrowed[task]
+        source = snapshot.plane.runs.get(source_id)
+        was_let_go = source is not None and source.ids.index(source_task) in source.released
+        which = f"tasks=[{source_task!r}]" if was_let_go else ""
+        return Finding(
+            "source_failed",
+            f"{name!r} needs a value of another run, which has none: {stopped(error_words(error))} "
+            f"cluster.attach({source_id!r}).retry({which}) computes it again; then run.retry() takes it.",
+            {**facts, "source_run": source_id, "source_task": source_task},
+        )
+    deaths = run.deaths.get(task, 0)
+    if deaths >= POISON_DEATHS or (error is not None and error.type == "PeerDown"):
+        # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
+        is_silent = STILL_CONNECTED in said  # the error itself names the cause then
+        ask = "" if is_silent else " Does it use up memory, kill its process, or keep it from answering?"
+        why = error.message if error is not None and is_silent else said.removeprefix("TaskFailed: ")
+        return Finding(
+            "poison",
+            f"{name!r} failed: {stopped(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
+            {**facts, "deaths": deaths, "is_silent": is_silent},
+        )
+    after = f" after {plural(tries, 'try', 'tries')}" if tries else ""
+    if last is not None and last.state is AttemptState.TIMED_OUT:
+        return Finding(
+            "timed_out",
+            f"{name!r} failed{after}: {stopped(said)} Give it a longer timeout=, or retries=.",
+            {**facts, "timeout_s": run.option(task).timeout},
+        )
+    earlier = [each for each in dict.fromkeys(errors) if each != said]
+    before = f" Before that: {stopped('; '.join(earlier[:4]))}" if earlier else ""
+    return Finding(
+        "failed",
+        f"{name!r} failed{after}: {stopped(said)}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
+        facts,
+    )
+
+
+def cancelled(run: RunState, task: int) -> Finding:
+    """Say that a task was cancelled."""
+    name = run.ids[task]
+    return Finding(
+        "cancelled", f"{name!r} was cancelled. run.retry(tasks=[{name!r}]) runs it after all.", {"task": name}
+    )
+
+
+def skipped(run: RunState, task: int) -> Finding:
+    """Say why a task never ran."""
+    name, root = run.ids[task], run.root.get(task)
+    rule = run.option(task).when
+    if (told := run.errors.get(task)) is not None:
+        why = f": {stopped(told.message)}" if told.message else "."
+        return Finding(
+            "nothing_to_do", f"{name!r} was skipped, because it had nothing to do{why}", {"task": name}
+        )
+    if root is None:
+        ends = ", ".join(
+            f"{run.ids[d]!r} {StateCode(run.state[d]).name.lower()}" for d in run.dependencies[task][:5]
+        )
+        return Finding(
+            "rule",
+            f"{name!r} was skipped: the tasks before it did not meet its trigger rule {rule!r} ({ends}).",
+            {"task": name, "rule": rule},
+        )
+    first = run.ids[root]
+    facts = {"task": name, "root": first, "rule": rule}
+    if run.state[root] == StateCode.CANCELLED:
+        return Finding(
+            "upstream_cancelled",
+            f"{name!r} never ran, because {first!r} was cancelled. run.retry() runs both after all.",
+            facts,
+        )
+    error = run.errors.get(root)
+    said = f" with {error_words(error)}" if error is not None else ""
+    return Finding(
+        "upstream_failed",
+        f"{name!r} never ran, because {first!r} {stopped('failed' + said)} run.retry() tries again from there.",
+        {**facts, "error": None if error is None else error.type},
+    )
+
+
+def last_attempt(run: RunState, task: int) -> AttemptRow | None:
+    """Return the attempt that ended last; None if none has."""
+    return next((row for row in reversed(run.history) if row.task == task), None)

@@ -11,12 +11,14 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.text import short_repr
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import AgentflowError
-from agentflow.observe.status import MasterStatus, QueuePoint, WorkerStatus, within
+from agentflow.observe.status.clusters import within
+from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus
 
 HISTORY: Final = 8
 """How many of its last messages an agent's card lists."""
@@ -159,14 +161,7 @@ def _said(message: AgentMessage) -> str:
     """Give the subject and the content of a message in a few words."""
     if message.subject and message.content is None:
         return message.subject
-    return f"{message.subject} {_short(message.content)}".strip()
-
-
-def _short(value: Any) -> str:
-    try:
-        return repr(value)[:80]
-    except Exception:  # a repr of somebody's own may do anything
-        return type(value).__name__
+    return f"{message.subject} {short_repr(message.content, 80)}".strip()
 
 
 # --- locks ---------------------------------------------------------------------------------------------------
@@ -177,7 +172,7 @@ def leases(infos: Iterable[Any]) -> tuple[LeaseStatus, ...]:
     found = []
     for info in infos:
         ttl = (info.expires_at - info.acquired_at) / datetime.timedelta(seconds=1)
-        note = "" if info.metadata is None else _short(info.metadata)
+        note = "" if info.metadata is None else short_repr(info.metadata, 80)
         found.append(
             LeaseStatus(info.key, info.owner, info.token, max(0.0, ttl), max(0.0, info.remaining_s), note)
         )

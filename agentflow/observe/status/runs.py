@@ -36,7 +36,9 @@ def run_status(run: Run) -> RunStatus:
     status = RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
-        status, critical=critical_of(status), milestones=tuple(during(told, status.submitted, end))
+        status,
+        critical=critical_of(status),
+        milestones=tuple(during(told, status.submitted, end)),
     )
 
 
@@ -105,11 +107,8 @@ def _own_parts(run: Run) -> dict[str, Any]:
 
 
 def critical_of(run: RunStatus) -> tuple[int, ...]:
-    """Find the chain of tasks that took longest, by the time of their last attempts so far."""
-    took = [0.0] * len(run.ids)
-    for each in run.tries:
-        took[each.task] = max(0.0, (run.now if each.finished is None else each.finished) - each.started)
-    return longest_chain(run.needs, took)
+    """Return the critical path of a run, by the durations of its tasks so far."""
+    return longest_chain(run.needs, run.durations)
 
 
 def longest_chain(needs: Sequence[Sequence[int]], took: Sequence[float]) -> tuple[int, ...]:

@@ -185,6 +185,14 @@ class RunStatus(msgspec.Struct, frozen=True):
         return tuple(self.states.count(state) for state in StateCode)
 
     @property
+    def durations(self) -> list[float]:
+        """The duration of each task's last attempt so far, in seconds."""
+        took = [0.0] * len(self.ids)
+        for each in self.tries:
+            took[each.task] = max(0.0, (self.now if each.finished is None else each.finished) - each.started)
+        return took
+
+    @property
     def elapsed(self) -> float:
         """Seconds since it was submitted, to its end or to now."""
         return max(0.0, (self.now if self.finished is None else self.finished) - self.submitted)

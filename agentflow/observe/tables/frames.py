@@ -16,14 +16,15 @@ from agentflow._util.views import find
 from agentflow.errors import InvalidConfig
 from agentflow.ids import RunId, TaskId
 from agentflow.observe.tables import schemas
-from agentflow.observe.tables.consequences import Consequences
 from agentflow.observe.tables.elections import elections_of
 from agentflow.observe.tables.rows import (
+    Consequences,
     Source,
     attempt_rows,
     error_rows,
     event_columns,
     log_rows,
+    mail_rows,
     message_rows,
     node_rows,
     queue_rows,
@@ -174,8 +175,6 @@ class ClusterFrames(Frames, Advising):
         conversation : str, optional
             Only one conversation: its `correlation_id`, or the id of any message in it.
         """
-        from agentflow.observe.tables.mail import mail_rows
-
         return self._frame(schemas.MAIL, lambda: mail_rows(self._source.records(), conversation))
 
     def events(self, *, vector_clocks: bool = False) -> pd.DataFrame:

@@ -5,10 +5,14 @@ Law: call these functions inside `Source.read`, where nothing changes meanwhile.
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from agentflow.core.agents.audit import AuditRow, AuditTrail
+from agentflow.core.agents.error_replies import complaint
+from agentflow.core.agents.messages import MORE, AgentMessage, MessageType
 from agentflow.core.control.command_words import in_words
 from agentflow.core.control.commands import AttemptState, ClientOp, RegisterWorker, Report, WorkerLost, decode
 from agentflow.core.control.identity import BeginEra, DiskSeen
@@ -364,3 +368,174 @@ def memory_rows(plane: Plane, is_gone: Callable[[RunId, AttemptId], bool]) -> It
         kept = [attempt for attempt in made if not is_gone(run.id, attempt)]
         held = sum(sizes.get(attempt, 0) for attempt in kept)
         yield (run.id, run.name, len(kept), held, len(run.released) + len(made) - len(kept))
+
+
+# --- requests to custom nodes -------------------------------------------------------------------------------
+
+_Row: TypeAlias = tuple[Any, ...]
+
+
+@dataclasses.dataclass
+class _Request:
+    asked: Record
+    answered: Record | None = None
+    delays: int | None = None
+    messages: int = 0
+
+
+class Consequences:
+    """Follows the causes in a trace from each request to what came of it.
+
+    Parameters
+    ----------
+    records : iterable of Record
+        The trace.
+    nodes : collection of str
+        The nodes whose users count.
+
+    Examples
+    --------
+    >>> trace = [
+    ...     Record(0, 0.0, "a", "ask", type="1", payload="x"),
+    ...     Record(1, 0.0, "a", "send", cause=0, source="a", destination="b"),
+    ...     Record(2, 0.1, "b", "deliver", cause=1, source="a", destination="b"),
+    ...     Record(3, 0.1, "b", "send", cause=2, source="b", destination="a"),
+    ...     Record(4, 0.3, "a", "deliver", cause=3, source="b", destination="a"),
+    ...     Record(5, 0.3, "a", "answer", cause=4, type="1", payload="done"),
+    ... ]
+    >>> Consequences(trace, "ab").requests()
+    [('a', 'x', 'done', 0.3, 2, 2, 0.0, 0.3, 0)]
+    """
+
+    def __init__(self, records: Iterable[Record], nodes: Collection[NodeId]) -> None:
+        self._nodes = nodes
+        self._requests: dict[int, _Request] = {}
+        self._by_token: dict[str, _Request] = {}
+        self._decisions: list[_Row] = []
+        self._chains: dict[int, tuple[_Request, int]] = {}
+        """For each event that a request led to: the request, and how many messages in a row lie between them."""
+        self._writes: dict[tuple[NodeId, str], int] = {}
+        for record in records:
+            self._take(record)
+
+    def requests(self) -> list[_Row]:
+        """Rows of the table `requests`."""
+        return [self._request_row(each) for each in self._requests.values()]
+
+    def decisions(self) -> list[_Row]:
+        """Rows of the table `decisions`."""
+        return self._decisions
+
+    def _take(self, record: Record) -> None:
+        kind, chain = record.kind, self._chains.get(self._cause(record))
+        if kind == "ask" and record.node in self._nodes:
+            request = self._requests[record.seq] = self._by_token[record.type] = _Request(record)
+            chain = request, 0
+        elif kind == "answer" and record.type in self._by_token:
+            request = self._by_token.pop(record.type)
+            request.answered = record
+            request.delays = chain[1] if chain and chain[0] is request else None
+        elif kind == "decide":
+            since = (
+                (record.time - chain[0].asked.time, chain[1], chain[0].asked.seq) if chain else (None,) * 3
+            )
+            self._decisions.append(
+                (record.node, record.payload, *since[:2], record.time, record.seq, since[2])
+            )
+        if chain is not None:
+            request, delays = chain
+            is_between = record.source != record.destination
+            request.messages += kind == "send" and is_between
+            self._chains[record.seq] = request, delays + (kind == "deliver" and is_between)
+
+    def _cause(self, record: Record) -> int:
+        """Return the number of the event that led to this one; a finished write goes back to where it began."""
+        if record.kind == "persist":
+            self._writes[record.node, record.type] = record.seq
+        elif record.kind == "persisted" and record.cause < 0:
+            return self._writes.get((record.node, record.type), -1)
+        return record.cause
+
+    @staticmethod
+    def _request_row(request: _Request) -> _Row:
+        asked, answered = request.asked, request.answered
+        said, at = (None, None) if answered is None else (answered.payload, answered.time)
+        latency = None if at is None else at - asked.time
+        return (
+            *(asked.node, asked.payload, said, latency, request.delays, request.messages),
+            *(asked.time, at, asked.seq),
+        )
+
+
+# --- messages between agents --------------------------------------------------------------------------------
+
+
+class _Letter:
+    """A row in the making."""
+
+    __slots__ = ("began", "content", "ended", "message", "outcome", "reason")
+
+    def __init__(self, message: AgentMessage, at: float) -> None:
+        self.message, self.began = message, at
+        self.content = [] if message.part and message.in_reply_to else complaint(message)
+        self.outcome = "sent"
+        self.ended: float | None = None
+        self.reason: str | None = None
+
+    def row(self) -> tuple[Any, ...]:
+        """Return the values of the table's columns."""
+        message = self.message
+        took = None if self.ended is None else self.ended - self.began
+        return (
+            *(self.began, message.from_, message.to, message.type, self.content, self.outcome, took),
+            *(self.reason, message.conversation, message.subject or None, message.id, message.in_reply_to),
+            self.began,
+        )
+
+
+def mail_rows(records: Iterable[Record], conversation: str | None = None) -> list[tuple[Any, ...]]:
+    """Return the rows in the order in which the messages were sent.
+
+    Parameters
+    ----------
+    records : iterable of Record
+        The trace, oldest first.
+    conversation : str, optional
+        Only those of this conversation; any of its messages stands for it too.
+    """
+    letters: list[_Letter] = []
+    latest: dict[tuple[str, str], _Letter] = {}
+    trail = AuditTrail()
+    for record in records:
+        for step in trail.feed(record):
+            message = step.message
+            if message is not None and message.subject == MORE:
+                continue
+            to = record.payload["to"] if step.event == "dead" else message.to if message is not None else ""
+            key = step.id if message is None or not message.part else message.in_reply_to or step.id, to
+            if step.event != "sent":
+                if key in latest:
+                    _go_on(latest[key], step)
+                continue
+            assert message is not None
+            question = latest.get((message.in_reply_to or "", message.from_))
+            if question is not None and question.outcome in ("sent", "delivered") and not message.more:
+                # Its agent's own record is missing, as after the end of its process; but it has answered.
+                question.outcome = "failed" if message.msg_type is MessageType.ERROR else "handled"
+                question.ended = step.time
+            if key not in latest or not message.part:
+                latest[key] = _Letter(message, step.time)
+                letters.append(latest[key])
+            if message.more:
+                latest[key].content.append(message.content)
+    if conversation is not None:
+        named = {letter.message.conversation for letter in letters if letter.message.id == conversation}
+        letters = [letter for letter in letters if letter.message.conversation in (named or {conversation})]
+    return [letter.row() for letter in letters]
+
+
+def _go_on(letter: _Letter, step: AuditRow) -> None:
+    """Note the next step of a message."""
+    if step.event == "delivered" and step.message is not None and step.message.more:
+        return  # other parts of the answer follow
+    letter.outcome, letter.ended, letter.reason = step.event, step.time, step.reason or None

@@ -6,8 +6,7 @@ and `terminal_line` writes it to a terminal. `agentflow.notebook.waiting` shows 
 Law: the line never delays or breaks the waiting. What is over in half a second shows nothing.
 """
 
-from agentflow.observe.waiting.time_left import TimeLeft
-from agentflow.observe.waiting.wait_status import WaitStatus, said
+from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus, said
 from agentflow.observe.waiting.watcher import Line, Watcher
 
 __all__ = ["Line", "TimeLeft", "WaitStatus", "Watcher", "said"]

@@ -10,6 +10,7 @@ import shutil
 import sys
 from typing import Final, TextIO
 
+from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.waiting.wait_status import WaitStatus, said
 
@@ -70,8 +71,7 @@ def line(status: WaitStatus, width: int) -> str:
 
 def _fitted(text: str, room: int) -> str:
     """Cut a text to so many columns; what is not to be printed could end the line."""
-    text = "".join(each if each.isprintable() else "?" for each in text)
-    return text if len(text) <= room else f"{text[: max(0, room - 1)]}…"
+    return shorten("".join(each if each.isprintable() else "?" for each in text), room)
 
 
 def _bar(status: WaitStatus) -> str:

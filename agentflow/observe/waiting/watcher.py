@@ -16,8 +16,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.slot_lending import is_in_task
 from agentflow.observe.status.clusters import within
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
-from agentflow.observe.waiting.time_left import TimeLeft
-from agentflow.observe.waiting.wait_status import WaitStatus
+from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
 
 if TYPE_CHECKING:

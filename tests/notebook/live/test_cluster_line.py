@@ -3,8 +3,7 @@
 import json
 
 import agentflow as af
-from agentflow.notebook.live.cluster_line import cluster_line, line_html, line_text
-from agentflow.notebook.live.line import LineScene
+from agentflow.notebook.live.line import LineScene, cluster_line, line_html, line_text
 from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import published

@@ -13,6 +13,7 @@ from agentflow.notebook.live import feed as feeds
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.live.widget import widget_of
 
 
 def until(condition, seconds=60.0):
@@ -228,7 +229,7 @@ def tried_again(view):
 
 
 def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(cluster, caplog):
-    view = feeds.feed_of(cluster).view_of(Fragile, cluster)
+    view = widget_of(Fragile, cluster)
     until(lambda: shown(view).get("leader"))
     view.scene.wrong = ValueError("no such state")
     until(lambda: view.failed)
@@ -247,8 +248,7 @@ def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(clust
 
 
 def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
-    feed = feeds.feed_of(cluster)
-    broken, whole = feed.view_of(Fragile, cluster), cluster.watch()
+    broken, whole = widget_of(Fragile, cluster), cluster.watch()
     broken.scene.wrong = ValueError("no such state")
     until(lambda: broken.failed)
     cluster.kill("master-2")
@@ -270,7 +270,7 @@ def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
 
 def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(caplog):
     cluster = af.Cluster(masters=1, workers=0)
-    view = feeds.feed_of(cluster).view_of(Fragile, cluster)
+    view = widget_of(Fragile, cluster)
     view.scene.wrong = ValueError("no such state")
     until(lambda: view.failed)
     cluster.close()

@@ -12,8 +12,7 @@ import agentflow as af
 from agentflow.core.control.runs import StateCode
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
-from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene
-from agentflow.notebook.live.run_graph import drawn, folded, lengths, spans
+from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene, drawn, folded, lengths, spans
 from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status.runs import run_status

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from agentflow.notebook import graph_layout
 from agentflow.notebook.pictures import flow, svg
-from agentflow.notebook.pictures.collapse import (
+from agentflow.notebook.pictures.boxes import (
     ALIKE_AT_MOST,
     BOXES_AT_MOST,
     SINGLY_AT_MOST,

@@ -4,7 +4,7 @@ import pytest
 
 import agentflow as af
 from agentflow.observe.status import published
-from agentflow.observe.status.course import course
+from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import spacetime
 
 

@@ -6,11 +6,11 @@ Law: as for every display, nothing is changed, and what the nodes hold is escape
 from __future__ import annotations
 
 from agentflow.check import Verdict
+from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.facade import Facade
 from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
-from agentflow.notebook.verdicts import in_a_line
 from agentflow.observe.status import PATIENCE_SECS, within
 from agentflow.observe.status.spacetime import HOPS_IN_ORDER
 from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
@@ -106,6 +106,11 @@ def violation_of(cluster: Facade) -> Verdict | None:
     except (AgentflowError, NodesGone):
         return None  # `check()` reports why there is no verdict; the picture makes no claim
     return verdict if verdict.is_violated else None
+
+
+def in_a_line(verdict: Verdict) -> str:
+    """Say what is wrong, or why it is not known; of a promise that was kept, what it means."""
+    return verdict.explanation.partition("\n")[0] or MEANINGS.get(verdict.promise, "")
 
 
 def _headline(verdict: Verdict) -> str:

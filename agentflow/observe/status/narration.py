@@ -1,11 +1,11 @@
-"""What each master was and held from instant to instant, and what happened, sentence by sentence.
+"""What a stretch of a run comes to, in a sentence that is read before the picture.
 
-Law: read from the trace alone. A stretch begins with what earlier records tell, so it may lie anywhere in a run.
+Law: told from the stretch alone, in the order of time: who stood and who won, what went down, what was cut.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -13,16 +13,88 @@ from agentflow.check.raft_view import RaftView
 from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged, VoteCounted
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term
-from agentflow.observe.status.headline import cuts_told
+from agentflow.observe.explaining.findings import listed
 from agentflow.observe.status.message_labels import saying
 from agentflow.observe.status.milestones import WORDS, sentence, went
-from agentflow.observe.status.spacetime import SpaceTime
+from agentflow.observe.status.spacetime import Incident, SpaceTime, Stretch
 from agentflow.observe.status.statuses import MasterStatus
+
+
+def headline(story: SpaceTime) -> str:
+    """Tell what happened, or nothing where nothing changed.
+
+    Examples
+    --------
+    >>> stood = Stretch("master-1", 1.0, 2.0, "up", "candidate", 3)
+    >>> led = Stretch("master-1", 2.0, 9.0, "up", "leader", 3)
+    >>> headline(SpaceTime("", 0.0, 9.0, ("master-1",), (stood, led)))
+    'master-1 wins term 3'
+    """
+    told = [(at, said) for term in _terms(story) for at, said in _election(story, term)]
+    told += [
+        (mark.time, sentence(mark.node, mark.said))
+        for mark in story.marks
+        if mark.kind in WORDS and mark.node
+    ]
+    told += cuts_told(story)
+    told += [(mark.time, _violation(story, mark)) for mark in story.marks if mark.kind == "violation"]
+    return " · ".join(said for _, said in sorted(told, key=lambda each: each[0]))
+
+
+def _violation(story: SpaceTime, mark: Incident) -> str:
+    when = f"event {mark.time:.0f}" if story.clock else f"{mark.time:.6g} s"
+    return f"{mark.said}, at {when}" + (f" on {mark.node}" if mark.node else "")
+
+
+def cuts_told(story: SpaceTime) -> list[tuple[float, str]]:
+    """When the network was cut and made whole, in words.
+
+    Examples
+    --------
+    >>> from agentflow.observe.status.spacetime import Cut
+    >>> cuts_told(SpaceTime("", 0.0, 9.0, cuts=(Cut(1.0, 2.0, ("a",), "cut: a | b, c"),)))
+    [(1.0, 'a is cut off'), (2.0, 'the network is whole again')]
+    """
+    told = []
+    for cut in story.cuts:
+        are = "is" if len(cut.apart) == 1 else "are"
+        told.append((cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart else cut.said))
+        if cut.end is not None and all(other.start != cut.end for other in story.cuts):
+            told.append((cut.end, "the network is whole again"))
+    return told
+
+
+def _terms(story: SpaceTime) -> list[int]:
+    return sorted({each.term for each in story.stretches if each.role in ("candidate", "leader")})
+
+
+def _election(story: SpaceTime, term: int) -> list[tuple[float, str]]:
+    mine = [each for each in story.stretches if each.term == term and each.state == "up"]
+    stood = [each for each in mine if each.role == "candidate" and each.end > story.start]
+    led = next((each for each in mine if each.role == "leader"), None)
+    if led is not None and led.start <= story.start:
+        return [(story.start, f"{led.node} leads term {term}")]
+    names = list(dict.fromkeys(each.node for each in stood))
+    if led is not None:
+        over = [name for name in names if name != led.node]
+        return [(led.start, f"{led.node} wins term {term}{f' over {listed(over)}' if over else ''}")]
+    if not stood:
+        return []
+    return [(stood[0].start, _open(stood, names, term, story.end))]
+
+
+def _open(stood: Sequence[Stretch], names: Sequence[NodeId], term: int, end: float) -> str:
+    if any(each.end >= end for each in stood):
+        return f"{listed(names)} {'stands' if len(names) == 1 else 'stand'} for term {term}"
+    return f"nobody wins term {term}, for which {listed(names)} stood"
+
+
+# --- the script of a film -----------------------------------------------------------------------------------
 
 _STATES = {"crash": "down", "stop": "down", "pause": "paused", "resume": "up", "restart": "up", "start": "up"}
 
 
-class Phase(msgspec.Struct, frozen=True):
+class MasterPhase(msgspec.Struct, frozen=True):
     """A time during which a master looked like this."""
 
     start: float
@@ -44,7 +116,7 @@ class Held(msgspec.Struct, frozen=True):
 class Course(msgspec.Struct, frozen=True):
     """A stretch of a run as a film shows it; `lines` are instants with what happened then."""
 
-    phases: tuple[Phase, ...]
+    phases: tuple[MasterPhase, ...]
     held: tuple[Held, ...]
     lines: tuple[tuple[float, str], ...]
 
@@ -66,8 +138,8 @@ def course(records: Iterable[Record], story: SpaceTime) -> Course:
     )
 
 
-def _phases(records: Iterable[Record], end: float) -> list[Phase]:
-    found: list[Phase] = []
+def _phases(records: Iterable[Record], end: float) -> list[MasterPhase]:
+    found: list[MasterPhase] = []
     now: dict[NodeId, tuple[float, MasterStatus]] = {}
 
     def become(node: NodeId, time: float, status: MasterStatus) -> None:
@@ -75,7 +147,7 @@ def _phases(records: Iterable[Record], end: float) -> list[Phase]:
         if status == before and node in now:
             return
         if time > since:
-            found.append(Phase(since, time, before))
+            found.append(MasterPhase(since, time, before))
         now[node] = (time, status)
 
     for record in records:
@@ -89,7 +161,7 @@ def _phases(records: Iterable[Record], end: float) -> list[Phase]:
             become(node, record.time, msgspec.structs.replace(status, votes=votes))
         elif record.kind in _STATES and node in now:
             become(node, record.time, msgspec.structs.replace(status, state=_STATES[record.kind], votes=()))
-    return [*found, *(Phase(since, end, status) for since, status in now.values() if since <= end)]
+    return [*found, *(MasterPhase(since, end, status) for since, status in now.values() if since <= end)]
 
 
 def _held(records: Iterable[Record], end: float) -> list[Held]:
