@@ -1,10 +1,19 @@
-"""Agents that talk: `AgentCommunication` on the kernel's bus, a cluster or a simulation.
+"""Agents that exchange messages: `AgentCommunication` on the kernel's bus, a cluster or a simulation.
 
-- `agent` is the handle. Its parts: `sending`, `asking` (with `inquiry`, and `call` and `stream`: what one waits for), `receiving`,
-  `acting`.
-- `bus`, `live`: what carries agents; `agentflow.simulation.agents` does so in virtual time.
-- `hosted`, `consumer`, `handlers`, `thread`, `room`: an agent's node, and how its handlers are run; `recorded` is one.
-- `frames`, `audit_table`, `audit`, `mail_facts`: what happened, as tables, in SQLite, and for the judges.
+The protocol is the pure state machine in `agentflow.core.agents`. This package connects it to user code. Start with
+`agent`: `AgentCommunication` has the public methods, and delegates to these collaborators:
+
+- `node`: `AgentNode`, the agent's place on the bus: its current state machine, and whether it is up, down or closed.
+- `outbox`: `Outbox` validates outgoing messages and passes them to the state machine in order.
+- `requests`: `Requests` sends requests and retries refused ones. Callers wait on a `Call` (`call`) or read a `Stream`
+  (`stream`).
+- `handlers`: `Handlers` maps message types and subjects to functions. `recorded` has a handler that replays answers.
+- `consumer`: `Consumer` runs the handlers, the synchronous ones in a `HandlerThread` (`thread`).
+- `activities`: `Activities` runs the background coroutines of `start`.
+
+A `Bus` (`bus`) carries the messages: `LiveBus` (`live`) in real time, `VirtualBus` in a simulation.
+
+Three modules read the trace: `frames` makes tables, `audit` writes a SQLite file, and `mail_facts` feeds the checker.
 """
 
 from __future__ import annotations

@@ -1,27 +1,52 @@
-"""An audit that outlives the trace: what happened to every message, in a SQLite file.
+"""A persistent audit log: every stage of every message, in a SQLite file.
 
-Law: rows are written in order and numbered without gaps. The trace has a limit; if it dropped events before they were
-read, a row says how many.
+Invariant: rows are written in order and numbered without gaps. The trace is bounded; if it dropped events
+before they were read, a `gap` row says how many.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import sqlite3
 import threading
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+import msgspec
 
 from agentflow._util.paths import path_of
-from agentflow.agents.audit_table import as_row, digest, written
-from agentflow.core.agents.audit import AuditTrail
+from agentflow._util.rows import ANY, COUNT, INSTANT, SECONDS, TEXT, Column, Schema
+from agentflow.agents.bus import Bus
+from agentflow.core.agents.audit import STAGES, AuditRow, AuditTrail
+from agentflow.core.agents.messages import MessageType
 from agentflow.errors import Closed
+from agentflow.runtime.trace import canonical
 
-if TYPE_CHECKING:
-    from agentflow.agents.bus import Bus
+__all__ = ["AUDIT", "AuditLog", "as_row"]
 
-__all__ = ["AuditLog"]
+AUDIT: Final = Schema(
+    "audit",
+    "one row for each step of a message",
+    (
+        Column("seq", COUNT, "number of the row, without gaps"),
+        Column("event_seq", COUNT, "number of the event in the trace"),
+        Column("time", INSTANT, "time of the step"),
+        Column("time_s", SECONDS, "the same time, in seconds since the start"),
+        Column("agent", TEXT, "agent where it happened; empty on the network"),
+        Column("event", TEXT, "what happened", STAGES),
+        Column("id", TEXT, "id of the message"),
+        Column("msg_type", TEXT, "type of the message", tuple(MessageType)),
+        Column("from_", TEXT, "agent that sent it"),
+        Column("to", TEXT, "agent it was sent to"),
+        Column("subject", TEXT, "subject it was published on"),
+        Column("correlation_id", TEXT, "conversation it belongs to"),
+        Column("reason", TEXT, "why it was lost, not delivered, or failed"),
+        Column("content", ANY, "content of the message"),
+    ),
+)
+"""The columns of `frames.audit()`; they are the same in every release."""
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS agent_audit (
@@ -34,23 +59,23 @@ CREATE INDEX IF NOT EXISTS idx_agent_audit_correlation ON agent_audit (correlati
 """
 _INSERT: Final = f"INSERT INTO agent_audit VALUES ({', '.join('?' * 15)})"
 
-PAUSE_S: Final = 0.1
-"""How often a live bus's trace is read."""
+POLL_INTERVAL_S: Final = 0.1
+"""Seconds between two reads of a live bus's trace."""
 
 
 class AuditLog:
-    """Writes everything that happens to messages to a SQLite file; made by `agent.audit_to(path)`.
+    """Writes every stage of every message to a SQLite file; created by `agent.audit_to(path)`.
 
     Parameters
     ----------
     bus : Bus
         The bus whose messages are audited.
     path : str or path
-        The file; new rows are added to existing ones.
+        The file; rows are appended to any that it has.
     redact : callable, optional
-        Gets a message's content and returns the version to write. The hash is of the whole content.
+        Takes a message's content and returns the version to write. The hash is that of the unredacted content.
     content : bool
-        Whether to write contents, or only their hashes.
+        Whether to write the contents, or only their hashes.
     """
 
     def __init__(
@@ -80,7 +105,7 @@ class AuditLog:
             self._thread.start()
 
     def _catch_up(self) -> int:
-        """Read which messages are under way; what happened to them earlier is not written."""
+        """Load the messages in flight without logging their earlier stages; return the next record number."""
         last = 0
         for record in self._bus.records():
             self._trail.feed(record)
@@ -89,14 +114,14 @@ class AuditLog:
         return last
 
     def flush(self) -> int:
-        """Write what happened since the last flush; return how many rows were added."""
+        """Write the events since the last flush, and return the number of rows added."""
         with self._guard:
             if self._closed:
                 raise Closed(f"the audit in {self.path} is closed")
             return self._write()
 
     def close(self) -> None:
-        """Write the rest and close the file; closing it again does nothing."""
+        """Write the remaining events and close the file. Closing it again does nothing."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join()
@@ -116,12 +141,12 @@ class AuditLog:
         self.close()
 
     def _follow(self) -> None:
-        while not self._stop.wait(PAUSE_S):
+        while not self._stop.wait(POLL_INTERVAL_S):
             with self._guard:
                 self._write()
 
     def _write(self) -> int:
-        records = self._bus.news(self._seen)
+        records = self._bus.records_since(self._seen)
         rows: list[tuple[Any, ...]] = []
         for record in records:
             if record.seq > self._seen:
@@ -142,12 +167,12 @@ class AuditLog:
         (last,) = self._database.execute("SELECT max(seq) FROM agent_audit").fetchone()
         return int(last)
 
-    def _row(self, row: Any) -> tuple[Any, ...]:
+    def _row(self, row: AuditRow) -> tuple[Any, ...]:
         seq, record, time, _, agent, event, name, *rest, content = as_row(row)
         text = sha = None
         if row.message is not None:
-            sha = digest(content)
-            text = written(content, self._redact) if self._content else None
+            sha = _digest(content)
+            text = _as_json(content, self._redact) if self._content else None
         return (
             seq + self._offset,
             record,
@@ -162,8 +187,38 @@ class AuditLog:
         )
 
     def _gap(self, seq: int, time: float, gap: int) -> tuple[Any, ...]:
-        # The trail's own numbers go on from here, so the offset has grown by this row.
+        # The trail does not count gap rows, so the caller has added this one to the offset.
         number = self._trail.next - 1 + self._offset
         reason = f"{gap} events were dropped from the trace before they were read"
         nothing = (None,) * 5
         return (number, seq, self._bus.began + time, time, "", "gap", "", *nothing, reason, None, None)
+
+
+def as_row(row: AuditRow) -> tuple[Any, ...]:
+    """Return a row with the columns of `AUDIT`."""
+    message = row.message
+    head = (row.seq, row.record, row.time, row.time, row.agent, row.event, row.id)
+    if message is None:
+        return (*head, None, None, None, None, None, row.reason or None, None)
+    return (
+        *head,
+        message.type,
+        message.from_,
+        message.to,
+        message.subject or None,
+        message.correlation_id,
+        row.reason or None,
+        message.content,
+    )
+
+
+def _digest(content: Any) -> str:
+    """Return the SHA-256 of a message's content, which identifies it without revealing it."""
+    return hashlib.sha256(canonical(content)).hexdigest()
+
+
+def _as_json(content: Any, redact: Callable[[Any], Any] | None) -> str:
+    """Redact content and return it as JSON."""
+    if redact is not None:
+        content = redact(content)
+    return msgspec.json.encode(content, enc_hook=repr).decode()

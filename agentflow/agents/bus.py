@@ -1,6 +1,6 @@
-"""The bus that agents talk over: what real and virtual time have in common.
+"""The bus that carries agents' messages: the part that real and virtual time share.
 
-Law: agents are nodes of a host like any other.
+Agents are ordinary nodes of a `Host`, so faults and the trace apply to them as to any other node.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from agentflow.agents.call import Call
 from agentflow.core.agents.directory import Directory
-from agentflow.core.agents.messages import Reset
+from agentflow.core.agents.messages import SCALAR, Reset, plain
 from agentflow.core.machine import Unreachable
 from agentflow.core.record import Record
+from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.transport.base import Codec
@@ -24,18 +25,18 @@ from agentflow.transport.base import Codec
 if TYPE_CHECKING:
     from agentflow.observe.status.details import MailStatus
 
-__all__ = ["Bus", "outward"]
+__all__ = ["Bus", "journaled"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 _T = TypeVar("_T")
 
-_CAUSES = 256
-"""How many exceptions of handlers are kept for callers in the same process."""
+_MAX_CAUSES = 256
+"""Maximum number of handler exceptions kept for callers in the same process."""
 
 
-def outward(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
-    """Record calls of an agent's method in the simulation's journal, if it runs in one."""
+def journaled(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+    """Decorate a method of an agent so that a simulation records its calls in the journal."""
 
     @functools.wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -49,16 +50,16 @@ def outward(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[An
 
 
 class BusMember(Protocol):
-    """What a bus needs of an agent."""
+    """The interface that a bus needs from an agent."""
 
     @property
     def id(self) -> NodeId:
-        """Its name."""
+        """The agent's name."""
         ...
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the agent was closed."""
         ...
 
     def close(self) -> None:
@@ -66,31 +67,31 @@ class BusMember(Protocol):
         ...
 
     def awaits(self, agent_id: NodeId) -> bool:
-        """Whether it waits for an answer from that agent."""
+        """Return whether this agent must be notified if the given agent goes down."""
         ...
 
     def leave_behind(self) -> None:
-        """Close the object, because the simulation went back to a time before its agent existed."""
+        """Mark the handle as closed, because the simulation was rewound to before the agent existed."""
         ...
 
 
 class Bus:
-    """What carries agents' messages; `LiveBus` does so in real time, `VirtualBus` in a simulation.
+    """Carries agents' messages. `LiveBus` runs in real time, `VirtualBus` in a simulation.
 
     Parameters
     ----------
     host : Host
-        Where the agents live.
+        The host of the agents' nodes.
     epoch : float
-        Unix time at which the host's time began.
+        The Unix time at which the host's clock was zero.
     label : str
-        Its name in messages.
+        The name of the bus in error messages and reprs.
     """
 
     loop: asyncio.AbstractEventLoop
     virtual = False
-    mark = ""
-    """What tells the messages of this process from those of others, in their ids."""
+    process_tag = ""
+    """The part of a message id that identifies this process."""
 
     def __init__(self, host: Host, epoch: float, label: str) -> None:
         self.host = host
@@ -98,113 +99,149 @@ class Bus:
         self.label = label
         self.directory = Directory()
         self.agents: dict[NodeId, BusMember] = {}
+        self._status_readers: dict[NodeId, Callable[[], MailStatus]] = {}
         self._causes: dict[str, BaseException] = {}
 
     @property
     def now(self) -> float:
-        """Seconds of the host's time."""
+        """The host's time, in seconds."""
         return self.host.driver.now
 
     @property
     def codec(self) -> Codec | None:
-        """What turns messages into bytes, if they go through bytes."""
+        """The codec that serializes messages, or None if they are passed as objects."""
         return self.host.codec
 
     @property
     def here(self) -> bool:
-        """Whether the caller is on the loop of the handlers."""
+        """Whether the caller is running on the handlers' event loop."""
         raise NotImplementedError
 
     @property
-    def heeds_drops(self) -> bool:
-        """Whether an agent may act because an object was dropped; when that happens is for Python to say."""
-        return not self.is_parents
+    def cancels_on_gc(self) -> bool:
+        """Whether a stream that is garbage-collected at this moment may cancel its request."""
+        return not self.is_inherited
 
     @property
-    def is_parents(self) -> bool:
-        """Whether this is a forked child of the process in which the agents live."""
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of the one that runs the agents."""
         return False
 
     def check_process(self) -> None:
-        """Raise in a forked child, where the agents' threads do not run; in virtual time there are none."""
+        """Raise in a forked child, where the agents' threads do not run."""
 
     def call(self, fn: Callable[..., _T], *args: Any) -> _T:
-        """Run `fn` between two turns."""
+        """Run `fn` between two turns of the host, and return its result."""
         raise NotImplementedError
 
     def change(self, fn: Callable[..., _T], *args: Any) -> _T:
-        """Run `fn`, which changes who is there or what they subscribed to; then every other agent knows it."""
+        """Run `fn`, which changes membership or subscriptions, and return once all agents can see the change."""
         return self.call(fn, *args)
 
     def reserve(self, name: NodeId) -> None:
-        """Take a name for a new agent; refuse one that an agent of another process has."""
+        """Reserve a name for a new agent; raise if an agent in another process has it."""
 
     def context(self) -> contextvars.Context:
-        """Return the context in which coroutines of an agent run."""
+        """Return a context in which to run an agent's coroutine."""
         return contextvars.copy_context()
 
     def soon(self, fn: Callable[[], Any]) -> None:
-        """Run `fn` on the loop, soon; from any thread."""
+        """Schedule `fn` on the loop, from any thread."""
         raise NotImplementedError
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
-        """Wait until a call has ended; return whether it has."""
+        """Block until a call is done or the timeout expires; return whether it is done."""
         raise NotImplementedError
 
-    def make(self, name: NodeId, settings: dict[str, Any]) -> Any:
-        """Make an agent and record that in the simulation's journal; only for simulations."""
+    def copy_content(self, value: Any, what: str = "a message's content") -> Any:
+        """Validate and copy plain data that is about to be sent; `what` names it in errors."""
+        codec = self.codec
+        if value.__class__ in SCALAR and codec is None:
+            return value
+        value = plain(value, what)
+        if codec is not None:
+            from agentflow.transport.codec import MessageCodec
+
+            try:
+                # Whatever the bus's codec is, the content of an `AgentMessage` is encoded by this one.
+                MessageCodec().encode(value)
+            except (TypeError, ValueError, OverflowError) as error:
+                raise InvalidConfig(f"{what} cannot be encoded: {error}", field="content") from None
+        return value
+
+    def add_agent(self, name: NodeId, settings: dict[str, Any]) -> Any:
+        """Create an agent and record that in the journal. Only a simulation's bus implements this."""
         raise NotImplementedError
 
     # --- members ------------------------------------------------------------------------------------------
 
-    def joined(self, agent: BusMember) -> None:
-        """Add a new agent."""
+    def joined(self, agent: BusMember, read_status: Callable[[], MailStatus]) -> None:
+        """Add a new agent, and the function that returns its status."""
         self.agents[agent.id] = agent
+        self._status_readers[agent.id] = read_status
 
     def left(self, agent: BusMember) -> None:
-        """Remove a closed agent; each agent calls this once."""
+        """Remove a closed agent. Each agent calls this once."""
         if self.agents.get(agent.id) is agent:
-            del self.agents[agent.id]
+            del self.agents[agent.id], self._status_readers[agent.id]
 
-    def fell(self, agent_id: NodeId) -> None:
-        """Tell the agents that wait for its answers that an agent went down, as a broken connection would."""
+    def notify_down(self, agent_id: NodeId) -> None:
+        """Notify the agents that depend on an agent that it went down, as a broken connection would."""
         network = self.host.network
         for other in self.agents.values():
             cut = network.blocked(agent_id, other.id) or network.blocked(other.id, agent_id)
             if not cut and other.awaits(agent_id):
                 self.host.post(other.id, Unreachable(agent_id, Reset()))
 
-    # --- what is read -------------------------------------------------------------------------------------
+    # --- inspection -------------------------------------------------------------------------------------
 
     def read(self, fn: Callable[[], _T]) -> _T:
-        """Call `fn` where nothing changes meanwhile."""
+        """Call `fn` while the trace cannot change."""
         return self.call(fn)
 
     def records(self) -> Iterable[Record]:
-        """The trace, oldest first."""
+        """Return the records of the trace, oldest first."""
         return iter(self.host.trace)
 
-    def news(self, seq: int) -> list[Record]:
+    def records_since(self, seq: int) -> list[Record]:
         """Return the records of the trace from number `seq` on."""
         return self.host.trace.since(seq)
 
-    def elsewhere(self) -> tuple[MailStatus, ...]:
-        """Read the agents of other processes."""
+    def mailbox(self, agent: BusMember) -> MailStatus:
+        """Return an agent's status. If it is closed or its loop is busy, only the name and state are set."""
+        from agentflow.observe.status import within
+        from agentflow.observe.status.details import MailStatus
+
+        read = self._status_readers.get(agent.id)
+        if agent.closed or read is None:
+            return MailStatus(agent.id, "closed")
+        return (read() if self.virtual else within(1.0, read)) or MailStatus(agent.id, "busy")
+
+    def mailboxes(self) -> tuple[MailStatus, ...]:
+        """Return the status of every agent, including those in other processes."""
+        return (*map(self.mailbox, list(self.agents.values())), *self.remote_mailboxes())
+
+    def local_mailboxes(self) -> list[MailStatus]:
+        """Return the status of every agent in this process. Call this on the bus's loop."""
+        return [read() for read in list(self._status_readers.values())]
+
+    def remote_mailboxes(self) -> tuple[MailStatus, ...]:
+        """Return the status of the agents in other processes."""
         return ()
 
-    def on_wires(self) -> dict[str, float]:
-        """Return when each message on the wires will arrive, by id, where that is known; `inf` if it is held."""
+    def arrival_times(self) -> dict[str, float]:
+        """Return the known arrival times of messages in flight, by id; `inf` for a message that is held."""
         return {}
 
     # --- causes -------------------------------------------------------------------------------------------
 
     def keep_cause(self, request: str, error: BaseException) -> None:
-        """Keep a handler's exception, without its frames, for the caller in this process."""
+        """Keep a handler's exception, without its traceback, for a caller in this process."""
         self._causes[request] = error.with_traceback(None)
-        if len(self._causes) > _CAUSES:
+        if len(self._causes) > _MAX_CAUSES:
             with contextlib.suppress(KeyError, StopIteration):
                 del self._causes[next(iter(self._causes))]
 
-    def cause_of(self, request: str) -> BaseException | None:
-        """Return the exception of a request's handler; only the first call gets it."""
+    def pop_cause(self, request: str) -> BaseException | None:
+        """Remove and return the exception that a request's handler raised, if it was kept."""
         return self._causes.pop(request, None)

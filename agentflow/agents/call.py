@@ -1,10 +1,11 @@
-"""The result of an agent's method, which may take a while to arrive.
+"""`Call`: the awaitable result of an agent's method.
 
-Law: a call is settled once, on the loop of its bus, and everything that waits for it is woken, in any thread or loop.
-The message is sent when the method is called: awaiting the call sends nothing, and not awaiting it loses only the
-answer.
+Invariant: a call is settled once, and that wakes all its waiters, in any thread or event loop. The
+message is sent when the method is called, not when the call is awaited; a call that is never awaited
+loses only its answer.
 
-On a simulation, waiting moves virtual time; inside a handler there it only waits.
+In a simulation, waiting for a call advances virtual time, except inside a handler, where it only suspends
+the handler.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ _lock = free_in_children(threading.Lock())
 
 
 class CallContext(Protocol):
-    """What a call needs of the bus that it was made on."""
+    """The interface that a call needs from its bus."""
 
     loop: asyncio.AbstractEventLoop
     virtual: bool
 
     @property
     def here(self) -> bool:
-        """Whether the caller is on that loop."""
+        """Whether the caller is running on the bus's loop."""
         ...
 
     def check_process(self) -> None:
@@ -43,15 +44,15 @@ class CallContext(Protocol):
         ...
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
-        """Block until a call has ended; return whether it has."""
+        """Block until a call is done or the timeout expires; return whether it is done."""
         ...
 
 
 class Call(Coroutine[Any, Any, T]):
-    """The result of a method of `AgentCommunication`, now or later.
+    """The result of a method of `AgentCommunication`, which may not be available yet.
 
-    `await call` returns its value, in any event loop; `call.result(timeout)` blocks until it is there; `call.done`
-    says whether it is.
+    `await call` returns the value, in any event loop. `call.result(timeout)` blocks until the value is
+    available, and `call.done` says whether it is.
     """
 
     __slots__ = (
@@ -62,7 +63,7 @@ class Call(Coroutine[Any, Any, T]):
         "_ignored",
         "_listeners",
         "_steps",
-        "_unheard",
+        "_unread",
         "_value",
         "message",
     )
@@ -75,24 +76,24 @@ class Call(Coroutine[Any, Any, T]):
         self._forget = forget
         self._listeners: list[Callable[[Call[T]], None]] | None = None
         self._steps: Generator[Any, Any, T] | None = None
-        self._unheard: _Unheard | None = None
+        self._unread: _UnreadError | None = None
         self._ignored = False
         self.message: Any = None
 
     @classmethod
     def ended(cls, bus: CallContext, value: T) -> Call[T]:
-        """Make a call that has its value already."""
-        # One is made for every message sent, so what only waiting needs is left out.
+        """Return a call that already has its value."""
+        # Hot path: one is created for every message sent, so the fields for waiting are skipped.
         call: Call[T] = object.__new__(cls)
         call._bus = bus
         call._done = True
         call._value = value
-        call._error = call._steps = call._unheard = call.message = None
+        call._error = call._steps = call._unread = call.message = None
         return call
 
     @classmethod
     def failed(cls, bus: CallContext, error: BaseException) -> Call[T]:
-        """Make a call that has failed already."""
+        """Return a call that has already failed."""
         call = cls(bus)
         call.settle(error=error)
         return call
@@ -101,35 +102,35 @@ class Call(Coroutine[Any, Any, T]):
 
     @property
     def done(self) -> bool:
-        """Whether it has ended."""
+        """Whether the call has a value or an error."""
         return self._done
 
     @property
     def is_awaited(self) -> bool:
-        """Whether somebody waits for it."""
+        """Whether any waiter or callback is registered."""
         return bool(self._listeners)
 
     def result(self, timeout: float | None = None) -> T:
-        """Block until it has ended, and return its value or raise its error.
+        """Block until the call is done, and return its value or raise its error.
 
         Parameters
         ----------
         timeout : float, optional
-            Seconds to wait; on a simulation, virtual seconds, and an hour of them by default.
+            Seconds to wait. In a simulation these are virtual seconds, and the default is one hour.
 
         Raises
         ------
         TimedOut
-            If it has not ended by then. The call goes on.
+            If the call is not done in time. It is not cancelled.
         Refused
-            On agentflow's own event loop, which this would block: use `await` there.
+            If called on agentflow's own event loop, which it would block; use `await` there.
         """
         if not self._done and not self._bus.wait(self, timeout):
-            raise self._late(timeout)
+            raise self._timeout_error(timeout)
         return self._outcome()
 
     def add_done_callback(self, fn: Callable[[Call[T]], None]) -> None:
-        """Call `fn(call)` when it ends, or at once if it has ended already."""
+        """Call `fn(call)` when the call is done, or immediately if it already is."""
         with _lock:
             if not self._done:
                 self._listeners = [*(self._listeners or ()), fn]
@@ -137,14 +138,14 @@ class Call(Coroutine[Any, Any, T]):
         fn(self)
 
     def ignore(self) -> None:
-        """Do not log a warning if it fails and nothing reads the error."""
+        """Suppress the warning that is logged if the call fails and its error is never read."""
         with _lock:
             self._ignored = True
-            if self._unheard is not None:
-                self._unheard.heard = True
+            if self._unread is not None:
+                self._unread.was_read = True
 
     def cancel(self) -> None:
-        """Stop waiting; a request is taken back, and its handler is stopped if it is a coroutine."""
+        """Cancel the call. A request is withdrawn, and its handler is cancelled if it is a coroutine."""
         if self.settle(error=asyncio.CancelledError()) and self._forget is not None:
             self._forget()
 
@@ -152,7 +153,7 @@ class Call(Coroutine[Any, Any, T]):
         if not self._done:
             if self._bus.virtual and not self._bus.here:
                 if not self._bus.wait(self, None):
-                    raise self._late(None)
+                    raise self._timeout_error(None)
             else:
                 self._bus.check_process()
                 yield from self._wait_on(asyncio.get_running_loop())
@@ -160,52 +161,52 @@ class Call(Coroutine[Any, Any, T]):
 
     def _wait_on(self, loop: asyncio.AbstractEventLoop) -> Generator[Any, Any, None]:
         future: asyncio.Future[None] = loop.create_future()
-        home = loop is self._bus.loop
+        same_loop = loop is self._bus.loop
 
         def wake() -> None:
             if not future.done():
                 future.set_result(None)
 
-        def heard(call: Call[T]) -> None:
-            if home and self._bus.here:
+        def on_done(call: Call[T]) -> None:
+            if same_loop and self._bus.here:
                 wake()
             else:
                 with contextlib.suppress(RuntimeError):  # that loop was closed in the meantime
                     loop.call_soon_threadsafe(wake)
 
-        self.add_done_callback(heard)
+        self.add_done_callback(on_done)
         try:
             yield from future
         except BaseException:
             self.cancel()
             raise
 
-    def _late(self, timeout: float | None) -> TimedOut:
+    def _timeout_error(self, timeout: float | None) -> TimedOut:
         limit = "an hour of virtual time" if timeout is None else f"{timeout} s"
         more = "result(timeout=...) waits longer" if timeout is None else "call result() again"
-        return TimedOut(f"no answer within {limit}; the call goes on, so {more}")
+        return TimedOut(f"no answer within {limit}; the call is still pending, so {more}")
 
     def outcome(self) -> T | BaseException:
-        """Return its value or its error, once it has ended."""
+        """Return the value or the error of a call that is done, without raising."""
         return cast("T", self._value) if self._error is None else self._error
 
     def _outcome(self) -> T:
         if self._error is not None:
-            if self._unheard is not None:
-                self._unheard.heard = True
+            if self._unread is not None:
+                self._unread.was_read = True
             raise self._error
         return cast("T", self._value)
 
     # --- settling -----------------------------------------------------------------------------------------
 
     def settle(self, value: Any = None, error: BaseException | None = None) -> bool:
-        """Set its value or error; return False if it had ended before."""
+        """Set the value or the error; return False if the call was already done."""
         with _lock:
             if self._done:
                 return False
             self._value, self._error = value, error
             if error is not None and not self._ignored and not isinstance(error, asyncio.CancelledError):
-                self._unheard = _Unheard(error)
+                self._unread = _UnreadError(error)
             self._done = True
             listeners, self._listeners = self._listeners, None
         for fn in listeners or ():
@@ -239,25 +240,25 @@ class Call(Coroutine[Any, Any, T]):
         return f"<call done: {self._value!r}>"
 
 
-class _Unheard:
-    """Logs a warning if nothing ever reads the error of a failed call."""
+class _UnreadError:
+    """Logs a warning when it is garbage-collected, unless the error was read."""
 
-    __slots__ = ("error", "heard")
+    __slots__ = ("error", "was_read")
 
     def __init__(self, error: BaseException) -> None:
         self.error = error
-        self.heard = False
+        self.was_read = False
 
     def __del__(self) -> None:
-        if not self.heard:
+        if not self.was_read:
             _log.warning(
                 "a call failed and nothing read its error: %s",
                 f"{type(self.error).__name__}: {self.error}",
             )
 
 
-def refuse_here() -> Refused:
-    """Return the error for blocking on the loop itself, which would last for ever."""
+def would_block() -> Refused:
+    """Return the error for a blocking wait on the bus's own loop, which would deadlock."""
     return Refused(
-        "this would block the event loop that brings the answer; make the handler async and await the call"
+        "this would block the event loop that delivers the answer; make the handler async and await the call"
     )

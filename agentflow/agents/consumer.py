@@ -1,12 +1,12 @@
-"""Reads an agent's mailbox and runs its handlers: one message after the other, or up to `parallel` at the same time.
+"""Runs an agent's handlers on the messages from its mailbox, up to `parallel` at a time.
 
-Law: handlers start in the order of their messages, and never more than `parallel` are at work. Coroutines run on the
-loop of the bus. Plain functions run in threads of the agent's own, so that one that blocks does not delay an election;
-on a simulation they are simply called. If a handler raises, its message has failed.
+Invariant: handlers start in the order of their messages, and at most `parallel` run at once. Coroutines
+run on the bus's loop. Synchronous functions run in the agent's threads, so that one that blocks cannot
+delay an election; in a simulation they are called directly. If a handler raises, only its message fails.
 
-One asyncio task reads the mail and runs the handlers in it, because a task for each message would cost more than most
-handlers do. When a handler waits and others may run beside it, the task that it is in goes aside with it, and another
-task reads on.
+A single asyncio task reads the mail and awaits the handlers, because a task per message would cost more
+than most handlers do. When a handler suspends and `parallel` allows another, its batch is *set aside*:
+the task stays with that handler, and a new task continues with the mail.
 """
 
 from __future__ import annotations
@@ -19,24 +19,23 @@ import logging
 import math
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
-from typing import TYPE_CHECKING, Any
+from typing import Any, Final
 
 import msgspec
 
-from agentflow.agents.content import SCALAR, as_content
+from agentflow.agents.bus import Bus
 from agentflow.agents.handlers import Handler, Handlers
-from agentflow.agents.room import Room
-from agentflow.agents.serials import Serials
 from agentflow.agents.thread import HandlerThread
 from agentflow.core.agents.handle_messages import Done, Mail, Outcome, Part, Wish
-from agentflow.core.agents.messages import AgentMessage, as_type, copied
+from agentflow.core.agents.messages import SCALAR, AgentMessage, as_type, copied
+from agentflow.errors import RequestTimeout
 from agentflow.execution.failures import report_of
 from agentflow.execution.tracing.here import spans_here
 
-if TYPE_CHECKING:
-    from agentflow.agents.bus import Bus
-
 __all__ = ["Consumer", "Handling", "current"]
+
+READER_TIMEOUT_SECS: Final = 600.0
+"""A streaming handler fails if its reader asks for no more parts for this many seconds."""
 
 _log = logging.getLogger("agentflow")
 _HANDLED = Outcome("handled")
@@ -48,16 +47,16 @@ _set = msgspec.structs.force_setattr
 
 
 class Handling(msgspec.Struct, frozen=True):
-    """The message being handled: what its handler sends belongs to the same conversation and time limit.
+    """The message being handled. Messages that its handler sends inherit its conversation and deadline.
 
     Parameters
     ----------
     agent : str
-        The agent whose handler runs.
+        The agent whose handler is running.
     message : AgentMessage
         The message.
     expires : float
-        When the time allowed for the message is over.
+        The deadline of the message.
     """
 
     agent: str
@@ -68,12 +67,54 @@ class Handling(msgspec.Struct, frozen=True):
 current: contextvars.ContextVar[Handling | None] = contextvars.ContextVar("agentflow.handling", default=None)
 
 
-class _MailInHand:
-    """Messages taken from the mailbox; `at` is the one being handled, and `outcomes` are not reported yet.
+class _Window:
+    """Flow control for a streamed answer: the number of parts that the handler may send in total.
 
-    `task` runs the handlers. Of the one at work, `is_slow` says that it waits, `in_thread` that it cannot be stopped, and
-    `is_cancelled` that it was; `aside` is the number under which it went aside, or 0; `room` is that of its asker, if it
-    answers in parts.
+    Parameters
+    ----------
+    parts : int
+        How many may be given at first.
+    """
+
+    def __init__(self, parts: int) -> None:
+        self._parts = parts
+        self._grown = asyncio.Event()
+
+    def grow(self, parts: int) -> None:
+        """Allow the first `parts` parts to be sent."""
+        self._parts = max(self._parts, parts)
+        self._grown.set()
+
+    async def wait_for(self, number: int) -> None:
+        """Wait until part `number` may be sent."""
+        while number > self._parts:
+            self._grown.clear()
+            try:
+                async with asyncio.timeout(READER_TIMEOUT_SECS):
+                    await self._grown.wait()
+            except TimeoutError:
+                raise RequestTimeout(
+                    f"the reader has not asked for more than {self._parts} parts in {READER_TIMEOUT_SECS:g} s"
+                ) from None
+
+
+class _Batch:
+    """Messages taken from the mailbox, and the state of the handler that is running on one of them.
+
+    Attributes
+    ----------
+    task : Task
+        The task that runs the handlers.
+    at : int
+        The index of the message being handled.
+    ids, outcomes : list
+        The results that have not been reported yet.
+    is_slow, in_thread, is_cancelled : bool
+        Whether the handler has suspended, is in a thread (where it cannot be interrupted), or was cancelled.
+    aside : int
+        The number under which the batch was set aside, or 0.
+    window : _Window or None
+        The flow control of a streamed answer.
     """
 
     __slots__ = (
@@ -87,8 +128,8 @@ class _MailInHand:
         "life",
         "messages",
         "outcomes",
-        "room",
         "task",
+        "window",
     )
 
     def __init__(self, mail: Mail, task: asyncio.Task[None]) -> None:
@@ -102,24 +143,24 @@ class _MailInHand:
         self.is_slow = False
         self.aside = 0
         self.in_thread = self.is_cancelled = False
-        self.room: Room | None = None
+        self.window: _Window | None = None
 
 
 class Consumer:
-    """Runs an agent's handlers, from its start until it stops or crashes.
+    """Runs an agent's handlers for one life: from a start until the agent crashes or is closed.
 
     Parameters
     ----------
     agent_id : str
         The agent.
     bus : Bus
-        The bus that it is on.
+        Its bus.
     handlers : Handlers
         Its handlers.
     report : callable
-        Called with `Done` when messages have been handled, and with each `Part` of an answer.
+        Called with `Done` when messages have been handled, and with each `Part` of a streamed answer.
     parallel : int
-        How many handlers may be at work at the same time.
+        Maximum number of handlers that run at once.
     """
 
     def __init__(
@@ -128,7 +169,7 @@ class Consumer:
         bus: Bus,
         handlers: Handlers,
         report: Callable[[Done | Part], None],
-        parallel: int = 1,
+        parallel: int,
     ) -> None:
         self._id = agent_id
         self._bus = bus
@@ -137,16 +178,16 @@ class Consumer:
         self._mail: Mail | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
-        self._batch: _MailInHand | None = None
+        self._batch: _Batch | None = None
         self._parallel = parallel
-        self._aside: dict[int, _MailInHand] = {}
-        self._numbers = Serials(1)
+        self._aside: dict[int, _Batch] = {}
+        self._last_aside = 0
         self._threads: list[HandlerThread] = []
         self._idle: list[HandlerThread] = []
         self._stopped = False
 
     def feed(self, mail: Mail) -> None:
-        """Take messages to handle; called on the loop, and not again before these are done."""
+        """Accept a batch of messages. Called on the loop, and not again until the batch is done or set aside."""
         if self._stopped:
             return
         self._mail = mail
@@ -155,12 +196,12 @@ class Consumer:
         elif self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    def heed(self, wish: Wish) -> None:
-        """Hear what the sender of a message that is being handled wants of the answer."""
-        # Not at once: a handler itself may be the cause of this, and a task cannot interrupt itself.
-        self._bus.loop.call_soon(self._heed, wish)
+    def control(self, wish: Wish) -> None:
+        """Apply a requester's control message: cancel its handler, or widen the stream's window."""
+        # Deferred: the handler itself may have caused this, and a task cannot interrupt itself.
+        self._bus.loop.call_soon(self._control, wish)
 
-    def _heed(self, wish: Wish) -> None:
+    def _control(self, wish: Wish) -> None:
         for batch in (self._batch, *self._aside.values()):
             if batch is None or batch.at == len(batch.messages):
                 continue
@@ -168,15 +209,15 @@ class Consumer:
             if message.id != wish.id or message.from_ != wish.source:
                 continue
             if wish.parts:
-                if batch.room is not None:
-                    batch.room.grow(wish.parts)
+                if batch.window is not None:
+                    batch.window.grow(wish.parts)
             elif not batch.is_cancelled:
                 batch.is_cancelled = True
                 if not batch.in_thread:
                     batch.task.cancel()
 
     def stop(self) -> None:
-        """Stop at once; a plain function that is running goes on to its end, and its result is ignored."""
+        """Cancel all handlers. A running synchronous handler completes, but its result is ignored."""
         self._stopped = True
         if self._task is not None:
             self._task.cancel()
@@ -186,7 +227,7 @@ class Consumer:
             thread.close()
 
     def join(self, limit_s: float) -> None:
-        """Block until no handler runs in a thread, for `limit_s` seconds at most."""
+        """Block until the handler threads have exited, for at most `limit_s` seconds."""
         end = time.monotonic() + limit_s
         for thread in self._threads:
             thread.join(max(0.0, end - time.monotonic()))
@@ -203,9 +244,9 @@ class Consumer:
                 self._waiter = None
                 continue
             assert self._task is not None
-            self._batch = batch = _MailInHand(mail, self._task)
+            self._batch = batch = _Batch(mail, self._task)
             if len(batch.messages) > 1 or self._parallel > 1:
-                loop.call_soon(self._yielded, batch)
+                loop.call_soon(self._on_first_wait, batch)
             while batch.at < len(batch.messages):
                 message = batch.messages[batch.at]
                 outcome = await self._handle(batch, message, batch.expires[batch.at])
@@ -220,32 +261,33 @@ class Consumer:
                 del self._aside[batch.aside]
                 self._report(done)
                 if self._batch is not None and self._batch.is_slow:
-                    self._make_way(self._batch)
+                    self._report_slow(self._batch)
                 return  # another task reads the mail
             self._batch = None
             self._report(done)
 
-    def _yielded(self, batch: _MailInHand) -> None:
-        """Return the messages that no handler has started on, because one is taking long.
+    def _on_first_wait(self, batch: _Batch) -> None:
+        """Return the unstarted messages to the mailbox, because a handler has suspended.
 
-        It was scheduled before the first handler ran, so it runs as soon as a handler waits.
+        This is scheduled before the first handler of a batch starts, so it runs as soon as any handler suspends.
         """
         if self._batch is not batch:
             return
         batch.is_slow = True
         del batch.messages[batch.at + 1 :]
-        self._make_way(batch)
+        self._report_slow(batch)
 
-    def _make_way(self, batch: _MailInHand) -> None:
-        """Report that a handler takes long, and let it go aside if another one may start meanwhile."""
+    def _report_slow(self, batch: _Batch) -> None:
+        """Report that a handler has suspended, and set its batch aside if another handler may start."""
         if len(self._aside) + 1 < self._parallel:
-            batch.aside = next(self._numbers)
+            self._last_aside += 1
+            batch.aside = self._last_aside
             self._aside[batch.aside] = batch
             self._batch = self._task = None
         self._report(Done(batch.life, tuple(batch.ids), tuple(batch.outcomes), busy=True, aside=batch.aside))
         batch.ids, batch.outcomes = [], []
 
-    async def _handle(self, batch: _MailInHand, message: AgentMessage, expires: float) -> Outcome:
+    async def _handle(self, batch: _Batch, message: AgentMessage, expires: float) -> Outcome:
         found = self._handlers.find(message)
         if expires != math.inf and expires <= self._bus.now:
             return _EXPIRED
@@ -254,11 +296,11 @@ class Consumer:
         fn, is_plain = found
         content = message.content
         if content.__class__ not in SCALAR:
-            # A copy of its own: neither other receivers nor the trace see what the handler does to it.
+            # Copied, so that neither other receivers nor the trace see changes that the handler makes.
             message = message.__copy__()  # type: ignore[attr-defined]
             _set(message, "content", copied(content))
-        # Never reset: in this asyncio task only handlers read it, and it is set anew for each. A reset would fail in
-        # a coroutine that is thrown away, because that ends in another context.
+        # Never reset: only handlers read it in this task, and it is set again for each. A reset would fail in
+        # a coroutine that is garbage-collected, because that is finalized in another context.
         current.set(Handling(self._id, message, expires))
         spans = None if self._bus.virtual else spans_here()
         span = None if spans is None else spans.handling(self._id, message)
@@ -271,8 +313,8 @@ class Consumer:
             if result is None:
                 return _HANDLED
             if isinstance(result, AsyncGenerator | Generator):
-                return await self._in_parts(batch, message, result)
-            return outcome_of(result, self._bus)
+                return await self._stream_parts(batch, message, result)
+            return _outcome_of(result, self._bus)
         except asyncio.CancelledError as error:
             failure = error
             if self._stopped:
@@ -287,33 +329,33 @@ class Consumer:
             if spans is not None and span is not None:
                 spans.end(span, failure)
 
-    async def _in_parts(
-        self, batch: _MailInHand, message: AgentMessage, made: AsyncGenerator[Any] | Generator[Any]
+    async def _stream_parts(
+        self, batch: _Batch, message: AgentMessage, made: AsyncGenerator[Any] | Generator[Any]
     ) -> Outcome:
-        """Answer with what a generator yields: part by part, or in a list if the answer is to come whole."""
+        """Answer with the values of a generator: as parts for `stream`, or as one list for `request`."""
         whole: list[Any] = []
         number = 0
-        room = batch.room = Room(message.part)
+        window = batch.window = _Window(message.part)
         question = msgspec.structs.replace(message, content=None)
         ttl = math.inf if message.ttl is None else message.ttl / 1000
-        parts = made if isinstance(made, AsyncGenerator) else self._drawn(batch, made)
+        parts = made if isinstance(made, AsyncGenerator) else self._iterate(batch, made)
         async with contextlib.aclosing(parts):
             async for part in parts:
-                content = as_content(part, self._bus, "a part of an answer")
+                content = self._bus.copy_content(part, "a part of an answer")
                 if not message.part:
                     whole.append(content)
                     continue
                 number += 1
-                await room.reach(number)
+                await window.wait_for(number)
                 self._report(Part(batch.life, question, content, number))
-                # Its asker waits anew for the next part, so what that needs has as much time again.
+                # The requester's timeout restarts with each part, so the handler's deadline does too.
                 current.set(Handling(self._id, message, self._bus.now + ttl))
         if batch.is_cancelled:
             return _CANCELLED
         return Outcome("handled", part=number + 1) if message.part else Outcome("handled", whole)
 
-    async def _drawn(self, batch: _MailInHand, made: Generator[Any]) -> AsyncGenerator[Any]:
-        """Draw from a plain generator in the agent's thread, until it ends or nobody wants the next part."""
+    async def _iterate(self, batch: _Batch, made: Generator[Any]) -> AsyncGenerator[Any]:
+        """Iterate over a synchronous generator in the agent's thread, until it ends or is cancelled."""
         ended = False
         try:
             while not ended:
@@ -325,21 +367,21 @@ class Consumer:
                     yield part
         finally:
             if self._stopped:
-                with contextlib.suppress(ValueError):  # it may still be at work in its thread
+                with contextlib.suppress(ValueError):  # it may still be running in its thread
                     made.close()
             elif not ended:
                 await self._run(batch, made.close)
 
-    async def _call(self, batch: _MailInHand, fn: Handler, message: AgentMessage) -> Any:
+    async def _call(self, batch: _Batch, fn: Handler, message: AgentMessage) -> Any:
         result = await self._run(batch, fn, message)
         if not inspect.isawaitable(result):
             return result
-        if batch.is_cancelled:  # meanwhile; it ends where it first waits
+        if batch.is_cancelled:  # while in the thread; the awaitable is cancelled when it first suspends
             batch.task.cancel()
         return await result
 
-    async def _run(self, batch: _MailInHand, fn: Callable[..., Any], *args: Any) -> Any:
-        """Call a plain function, in a thread if time is real."""
+    async def _run(self, batch: _Batch, fn: Callable[..., Any], *args: Any) -> Any:
+        """Call a synchronous function: in a thread in real time, directly in a simulation."""
         if self._bus.virtual:
             return fn(*args)
         thread = self._idle.pop() if self._idle else self._new_thread()
@@ -370,16 +412,16 @@ class Consumer:
                 "the handler of %s raised on %s from %s",
                 self._id,
                 message.msg_type,
-                message.from_ or "nobody",
+                message.from_ or "an unnamed sender",
                 exc_info=error,
                 extra={"node": self._id},
             )
         return Outcome("failed", facts)
 
 
-def outcome_of(result: Any, bus: Bus) -> Outcome:
+def _outcome_of(result: Any, bus: Bus) -> Outcome:
     """Turn a handler's return value into the outcome of its message."""
     if isinstance(result, AgentMessage):
         draft = AgentMessage(as_type(result.msg_type))
-        return Outcome("handled", as_content(result.content, bus), draft)
-    return Outcome("handled", as_content(result, bus, "a handler's return value"))
+        return Outcome("handled", bus.copy_content(result.content), draft)
+    return Outcome("handled", bus.copy_content(result, "a handler's return value"))

@@ -1,8 +1,8 @@
-"""Which function handles which message.
+"""Maps message types and subjects to an agent's handlers.
 
-Law: one function handles a message: the newest one registered for a matching subject, else the one for its type, else
-the one for everything. Registering a function for the same topic again replaces the old one, so that a notebook cell
-can be run again.
+Exactly one handler receives a message: the newest one with a matching subject pattern, else the one for
+its type, else the default. Registering a handler for the same topic replaces the old one, so a notebook
+cell can be rerun.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from typing import Any, Final
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.agents.subjects import as_pattern, matches
 
-__all__ = ["Handler", "Handlers", "as_topic"]
+__all__ = ["MESSAGE_TYPES", "Handler", "Handlers", "as_topic"]
 
 Handler = Callable[[AgentMessage], Any]
 
-_TYPES: Final = frozenset(MessageType)
+MESSAGE_TYPES: Final = frozenset(MessageType)
 
 
 def as_topic(word: Any) -> str:
-    """Check a message type or a subject pattern, and return it as a plain string.
+    """Validate a message type or a subject pattern, and return it as a plain string.
 
     Examples
     --------
     >>> as_topic(MessageType.HEARTBEAT), as_topic("sensors.*")
     ('heartbeat', 'sensors.*')
     """
-    return str(MessageType(word)) if isinstance(word, str) and word in _TYPES else as_pattern(word)
+    return str(MessageType(word)) if isinstance(word, str) and word in MESSAGE_TYPES else as_pattern(word)
 
 
 class Handlers:
@@ -41,15 +41,15 @@ class Handlers:
         self._default: tuple[Handler, bool] | None = None
 
     def add(self, fn: Handler, topics: tuple[str, ...]) -> tuple[str, ...]:
-        """Register a function; return the patterns of subjects among its topics."""
-        if any(map(inspect.isasyncgenfunction, _forms(fn))):
-            fn = _giving(fn)
+        """Register a handler; return those of its topics that are subject patterns."""
+        if any(map(inspect.isasyncgenfunction, _callables(fn))):
+            fn = _as_coroutine_function(fn)
         entry = (fn, not _is_async(fn))
         if not topics:
             self._default = entry
         patterns = []
         for topic in topics:
-            if topic in _TYPES:
+            if topic in MESSAGE_TYPES:
                 self._by_type[topic] = entry
             else:
                 patterns.append(topic)
@@ -58,7 +58,7 @@ class Handlers:
         return tuple(patterns)
 
     def find(self, message: AgentMessage) -> tuple[Handler, bool] | None:
-        """Return the function for a message and whether it is a plain one."""
+        """Return the handler for a message and whether it is synchronous, or None if there is no handler."""
         if message.subject:
             for pattern, entry in self._by_pattern.items():
                 if matches(pattern, message.subject):
@@ -71,18 +71,18 @@ class Handlers:
 
 
 def _is_async(fn: Any) -> bool:
-    return any(map(inspect.iscoroutinefunction, _forms(fn)))
+    return any(map(inspect.iscoroutinefunction, _callables(fn)))
 
 
-def _forms(fn: Any) -> tuple[Any, Any]:
-    """Return a callable as it is, and what is run if it is an object."""
+def _callables(fn: Any) -> tuple[Any, Any]:
+    """Return a callable and its `__call__`, so that callable objects are inspected too."""
     return fn, getattr(fn, "__call__", None)  # noqa: B004
 
 
-def _giving(fn: Handler) -> Handler:
-    """Return a coroutine function that makes the generator: to make it takes no time, so it needs no thread."""
+def _as_coroutine_function(fn: Handler) -> Handler:
+    """Wrap an async generator function: calling it never blocks, so it needs no thread."""
 
-    async def give(message: AgentMessage) -> Any:
+    async def make_generator(message: AgentMessage) -> Any:
         return fn(message)
 
-    return give
+    return make_generator

@@ -1,7 +1,7 @@
-"""The bus in real time: that of a cluster, and the kernel's own.
+"""Buses that run in real time: a cluster's, and the kernel's.
 
-Law: agents made without a cluster share the kernel's bus, which has its own host. It starts with the first such agent
-and ends when the last one is closed.
+Agents created without a cluster share the kernel's bus, which has its own host. It starts with the first
+such agent and stops when the last one is closed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from agentflow._util.forks import Birthplace, free_in_children, in_children
 from agentflow.agents.bus import Bus, BusMember
-from agentflow.agents.call import Call, refuse_here
+from agentflow.agents.call import Call, would_block
 from agentflow.runtime.host import Host
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ __all__ = ["LiveBus", "kernel_bus"]
 _T = TypeVar("_T")
 
 TRACE_LIMIT = 200_000
-"""Events that the kernel's own bus keeps."""
+"""Maximum number of events in the trace of the kernel's bus."""
 
 
 class LiveBus(Bus):
@@ -51,12 +51,12 @@ class LiveBus(Bus):
 
     @property
     def here(self) -> bool:
-        """Whether the caller is on agentflow's loop."""
+        """Whether the caller is running on agentflow's loop."""
         return self._loops.is_on_loop
 
     @property
-    def is_parents(self) -> bool:
-        """Whether the agents' threads are in another process."""
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of the one that runs the agents."""
         return not self._driver.birthplace.is_here
 
     def check_process(self) -> None:
@@ -64,11 +64,11 @@ class LiveBus(Bus):
         self._driver.birthplace.check()
 
     def call(self, fn: Callable[..., _T], *args: Any) -> _T:
-        """Run `fn` between two turns."""
+        """Run `fn` between two turns of the host, and return its result."""
         return self._driver.call(fn, *args)
 
     def soon(self, fn: Callable[[], Any]) -> None:
-        """Run `fn` on the loop, soon; from any thread."""
+        """Schedule `fn` on the loop, from any thread."""
         if self._loops.is_on_loop:
             self.loop.call_soon(fn)
         else:
@@ -76,9 +76,9 @@ class LiveBus(Bus):
                 self.loop.call_soon_threadsafe(fn)
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
-        """Block until a call has ended; return whether it has."""
+        """Block until a call is done or the timeout expires; return whether it is done."""
         if self._loops.is_on_loop:
-            raise refuse_here()
+            raise would_block()
         self.check_process()
         ended = threading.Event()
         call.add_done_callback(lambda _: ended.set())
@@ -86,7 +86,7 @@ class LiveBus(Bus):
 
 
 class _KernelBus(LiveBus):
-    """The bus of agents made without a cluster."""
+    """The bus of agents created without a cluster."""
 
     def __init__(self) -> None:
         from agentflow.runtime.realtime import RealtimeDriver
@@ -96,19 +96,19 @@ class _KernelBus(LiveBus):
         driver = RealtimeDriver(
             Host(trace=Trace(TRACE_LIMIT), network=Network()),
             birthplace=Birthplace(
-                "the agent", "make agents of this process's own with AgentCommunication(name)"
+                "the agent", "create new agents in this process with AgentCommunication(name)"
             ),
         )
         super().__init__(driver, time.time(), "the kernel's bus")
         self.users = 0
 
     def left(self, agent: BusMember) -> None:
-        """Remove a closed agent, and stop the bus with the last one."""
+        """Remove a closed agent, and stop the bus if it was the last."""
         super().left(agent)
         _release(self)
 
     def end(self) -> None:
-        """Stop everything."""
+        """Stop the driver."""
         self._driver.close()
 
 
@@ -117,7 +117,7 @@ _kernel: _KernelBus | None = None
 
 
 def kernel_bus() -> Bus:
-    """Return the kernel's bus and count one more user; start it if it does not run."""
+    """Return the kernel's bus, starting it if necessary, and increment its reference count."""
     global _kernel
     with _guard:
         if _kernel is None or _kernel.loop.is_closed():
@@ -138,7 +138,7 @@ def _release(bus: _KernelBus) -> None:
 
 
 def _close_kernel_bus() -> None:
-    """Close its agents when the interpreter exits, so that no thread keeps it alive."""
+    """Close the bus's agents at interpreter exit, so that no thread keeps the process alive."""
     bus = _kernel
     if bus is not None:
         for agent in list(bus.agents.values()):
@@ -146,11 +146,11 @@ def _close_kernel_bus() -> None:
                 agent.close()
 
 
-def _leave_to_parent() -> None:
-    """Forget the bus in a forked child: it is the parent's, and the next agent made here starts a new one."""
+def _forget_after_fork() -> None:
+    """Drop the parent's bus in a forked child, so that the next agent starts a new one."""
     global _kernel
     _kernel = None
 
 
 atexit.register(_close_kernel_bus)
-in_children(_leave_to_parent)
+in_children(_forget_after_fork)

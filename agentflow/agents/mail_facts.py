@@ -1,4 +1,4 @@
-"""The facts about agents' messages that the judge of `agentflow.check.messaging` needs, read from the trace."""
+"""Extracts from a trace the facts that the checker in `agentflow.check.messaging` needs."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from agentflow.ids import NodeId
 __all__ = ["mail_facts"]
 
 _ANSWERS = ("RemoteError:", "MailboxFull:", "Expired:")
-"""Errors that came back as a message, by their first word."""
+"""Prefixes of the errors that arrive as a reply, as opposed to those that the requester raises itself."""
 
 
 def mail_facts(records: Iterable[Record]) -> Iterator[MailFact]:
-    """Read the facts for `judge_messaging` from a trace.
+    """Yield the facts for `judge_messaging` from a trace.
 
     Parameters
     ----------
     records : iterable of Record
-        The trace. If its oldest records are missing, pass `whole=False` to the judge.
+        The trace. If its oldest records are missing, pass `whole=False` to the checker.
 
     Examples
     --------
@@ -55,12 +55,12 @@ def mail_facts(records: Iterable[Record]) -> Iterator[MailFact]:
             if row.event == "sent":
                 yield MailFact(row.time, "sent", row.id, message.from_, message.to)
             elif row.event in ("handled", "failed") and message.from_ != "":
-                kind = "handled aside" if row.id in _beside(payload) else "handled"
+                kind = "handled aside" if row.id in _handled_concurrently(payload) else "handled"
                 yield MailFact(row.time, kind, row.id, message.from_, row.agent)
 
 
-def _beside(payload: Any) -> set[str]:
-    """Return the messages that a record says were handled beside others."""
+def _handled_concurrently(payload: Any) -> set[str]:
+    """Return the ids of the messages that a record reports as handled concurrently with others."""
     items = payload.items if payload.__class__ is Outbox else ()
     return {
         name for item in items if item.__class__ is Done and item.aside and not item.busy for name in item.ids

@@ -1,7 +1,7 @@
-"""Answers from a record: an agent says what the agent of its name said before.
+"""A handler that replays an agent's recorded answers.
 
-Law: the same question gets the same answer after the same time. A question that was asked several times gets the answers in
-their order, and then the last one again.
+The same request gets the same answer after the same delay. A request that was recorded several times gets
+its answers in order, and then the last one repeatedly.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["RecordedAnswers"]
 
 
 class _Answer(NamedTuple):
-    """What was said, after how many seconds, and how."""
+    """A recorded answer and its delay."""
 
     content: Any
     seconds: float
@@ -38,7 +38,7 @@ class RecordedAnswers:
     Parameters
     ----------
     agent : str
-        Whose answers.
+        The agent whose answers are replayed.
     mail : DataFrame
         The table.
     """
@@ -47,7 +47,7 @@ class RecordedAnswers:
         self._agent = agent
         self._answers: dict[bytes, list[_Answer]] = {}
         self._asked: WeakKeyDictionary[asyncio.AbstractEventLoop, Counter[bytes]] = WeakKeyDictionary()
-        """How often each question was asked, by loop: a simulation that is made again has another one."""
+        """How often each request was seen, per loop: a rewound simulation has a new loop, and starts from zero."""
         rows: list[Any] = list(mail.itertuples())
         questions = {row.id: row for row in rows if row.to == agent}
         for row in rows:
@@ -61,28 +61,28 @@ class RecordedAnswers:
                 )
                 self._answers.setdefault(_key(question.msg_type, question.content), []).append(answer)
         if not self._answers:
-            raise InvalidConfig(f"in this table {agent!r} answers nothing", field="mail")
+            raise InvalidConfig(f"the table has no answers from {agent!r}", field="mail")
 
     async def __call__(self, message: AgentMessage) -> Any:
-        """Answer as it was answered."""
+        """Return or raise the recorded answer to a message."""
         key = _key(message.msg_type, message.content)
         known = self._answers.get(key)
         if known is None and not message.requires_response:
             return None
         if known is None:
-            raise LookupError(f"in the record nobody asked {self._agent} this: {message.content!r}")
+            raise LookupError(f"{self._agent} has no recorded answer to {message.content!r}")
         asked = self._asked.setdefault(asyncio.get_running_loop(), Counter())
         answer = known[min(asked[key], len(known) - 1)]
         asked[key] += 1
         if answer.in_parts:
-            return _in_parts(answer)
+            return _stream_parts(answer)
         await asyncio.sleep(answer.seconds)
         if answer.failed:
             raise RuntimeError(answer.content)
         return answer.content
 
 
-async def _in_parts(answer: _Answer) -> AsyncGenerator[Any]:
+async def _stream_parts(answer: _Answer) -> AsyncGenerator[Any]:
     await asyncio.sleep(answer.seconds)
     for part in answer.content:
         yield part

@@ -1,6 +1,6 @@
-"""An answer that is read while it is being given.
+"""`Stream`: an answer that is read in parts while the handler is still producing it.
 
-Law: the parts are read in order, each once. Nobody is asked for parts that have no room here.
+Invariant: parts are read in order, each once. The handler is never asked for more parts than fit into the window.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from agentflow.agents.bus import Bus
 from agentflow.agents.call import Call
 from agentflow.core.agents.messages import AgentMessage
 
-__all__ = ["Parts", "Stream"]
+__all__ = ["PartBuffer", "Stream"]
 
 _END: Final = object()
 
 
-class Parts:
-    """The parts that have come and were not read, and those who wait for the next one.
+class PartBuffer:
+    """The unread parts of an answer, and the readers that wait for the next one.
 
     Parameters
     ----------
     bus : Bus
-        The bus that brings them.
+        The bus that delivers the parts.
     read_on : callable
-        Called with the number of parts read, when somebody begins to wait for the next one.
+        Called with the number of parts read so far, whenever a reader has to wait.
     cancel : callable
-        Called when nobody wants the rest.
+        Called if the buffer is closed before the answer is complete.
     """
 
     def __init__(self, bus: Bus, read_on: Callable[[int], None], cancel: Callable[[], None]) -> None:
@@ -39,68 +39,68 @@ class Parts:
         self._read_on = read_on
         self._cancel = cancel
         self._guard = free_in_children(threading.Lock())
-        self._come: deque[tuple[Any, BaseException | None]] = deque()
+        self._unread: deque[tuple[Any, BaseException | None]] = deque()
         self._readers: deque[Call[Any]] = deque()
         self._read = 0
         self._ended = False
 
     @property
     def ended(self) -> bool:
-        """Whether nothing more comes."""
+        """Whether no more parts will arrive."""
         return self._ended
 
-    def take(self, came: AgentMessage | BaseException) -> None:
-        """Take the next message of the answer, or what came instead."""
+    def put(self, reply: AgentMessage | BaseException) -> None:
+        """Add the next message of the answer, or the error that ends it."""
         with self._guard:
             if self._ended:
-                return  # nobody reads it any more
-            if isinstance(came, BaseException):
-                self._come.append((None, came))
+                return  # the reader has closed the stream
+            if isinstance(reply, BaseException):
+                self._unread.append((None, reply))
                 self._ended = True
             else:
-                if came.more or not came.part:
-                    self._come.append((came.content, None))
-                self._ended = not came.more
-        self._hand_out()
+                if reply.more or not reply.part:
+                    self._unread.append((reply.content, None))
+                self._ended = not reply.more
+        self._wake_readers()
 
     def next(self) -> Call[Any]:
-        """Return the next part, when it is there; `_END` after the last one."""
+        """Return a call for the next part; after the last part its result is `_END`."""
         call: Call[Any] = Call(self.bus, forget=self.close)
         with self._guard:
             self._readers.append(call)
-            waits = not self._come and not self._ended
+            waits = not self._unread and not self._ended
         if waits:
             self._read_on(self._read)
-        self._hand_out()
+        self._wake_readers()
         return call
 
     def close(self) -> None:
-        """Read no more; what is still to come is not wanted."""
+        """Discard the unread parts and cancel the request."""
         with self._guard:
             ended, self._ended = self._ended, True
-            self._come.clear()
+            self._unread.clear()
         if not ended:
             self._cancel()
-        self._hand_out()
+        self._wake_readers()
 
-    def _hand_out(self) -> None:
+    def _wake_readers(self) -> None:
         while True:
             with self._guard:
-                if not self._readers or not (self._come or self._ended):
+                if not self._readers or not (self._unread or self._ended):
                     return
                 call = self._readers.popleft()
-                value, error = self._come.popleft() if self._come else (_END, None)
+                value, error = self._unread.popleft() if self._unread else (_END, None)
                 self._read += value is not _END
             call.settle(value, error)
 
 
 class Stream:
-    """The answer to a request, part by part: an iterator for `async for` and for `for`; `id` is the request's.
+    """An iterator over the parts of an answer, for both `async for` and `for`. `id` is the request's id.
 
-    When it is closed, or let go before its end, the handler that gives the answer is stopped.
+    Closing the stream, or dropping it before its end, cancels the handler that produces the answer.
     """
 
-    def __init__(self, parts: Parts, question: str) -> None:
+    def __init__(self, parts: PartBuffer, question: str) -> None:
         self._parts = parts
         self.id = question
 
@@ -123,17 +123,17 @@ class Stream:
         return part
 
     def close(self) -> None:
-        """Read no more, and stop the handler."""
+        """Stop reading, and cancel the handler."""
         self._parts.close()
 
     async def aclose(self) -> None:
-        """Do as `close`."""
+        """Close the stream; the same as `close`."""
         self._parts.close()
 
     def __del__(self) -> None:
         parts = self._parts
-        if not parts.ended and parts.bus.heeds_drops:
-            # Not here: Python may collect garbage while this very thread takes a part or settles a call.
+        if not parts.ended and parts.bus.cancels_on_gc:
+            # Deferred: the garbage collector may run while this thread holds the buffer's or a call's lock.
             with contextlib.suppress(RuntimeError):  # the loop has ended
                 parts.bus.loop.call_soon_threadsafe(parts.close)
 

@@ -1,6 +1,6 @@
-"""A thread for an agent's plain handlers, so that one that blocks does not stop anything else.
+"""A thread for synchronous handlers, so that one that blocks does not stall the event loop.
 
-Law: one call at a time, in order; after `close()` the thread ends as soon as the current call has ended.
+Calls run one at a time, in order. After `close()`, the thread exits as soon as the current call returns.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _Job: TypeAlias = tuple[asyncio.Future[Any], Callable[..., Any], tuple[Any, ...]
 
 
 class HandlerThread:
-    """A daemon thread that calls functions for a loop.
+    """A daemon thread that runs functions on behalf of an event loop.
 
     Parameters
     ----------
@@ -35,17 +35,20 @@ class HandlerThread:
         self._thread.start()
 
     def run(self, fn: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
-        """Call `fn(*args)` in the thread; return the future of its result."""
+        """Call `fn(*args)` in the thread; return a future for its result."""
         future: asyncio.Future[Any] = self._loop.create_future()
         self._jobs.put((future, fn, args))
         return future
 
     def close(self) -> None:
-        """End the thread after the current call."""
+        """Stop the thread after the current call."""
         self._jobs.put(None)
 
     def join(self, limit_s: float) -> None:
-        """Block until the thread has ended, for `limit_s` seconds at most; in the thread itself, return at once."""
+        """Block until the thread has exited, for at most `limit_s` seconds.
+
+        In the thread itself, return immediately.
+        """
         if self._thread is not threading.current_thread():
             self._thread.join(limit_s)
 
@@ -69,7 +72,7 @@ def _settle(future: asyncio.Future[Any], result: Any, error: BaseException | Non
     if error is None:
         future.set_result(result)
     elif isinstance(error, StopIteration):
-        # A future cannot hold it: it would end the coroutine that awaits.
+        # A future rejects StopIteration, because it would terminate the awaiting coroutine.
         future.set_exception(RuntimeError("the handler raised StopIteration"))
     else:
         future.set_exception(error)

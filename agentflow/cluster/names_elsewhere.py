@@ -1,4 +1,4 @@
-"""What other tools and textbooks call the methods of a `Cluster`, a `Simulation`, a `Run` and an agent, and the arguments.
+"""What other tools and textbooks call the methods of a `Cluster`, a `Simulation` and a `Run`, and the arguments.
 
 Law: whatever is named here is there.
 """
@@ -12,7 +12,6 @@ from agentflow._util.other_names import by_other_name
 __all__ = [
     "ARGUMENTS_OF_CLUSTER",
     "ARGUMENTS_OF_SIMULATION",
-    "OF_AGENT",
     "OF_CLUSTER",
     "OF_RUN",
     "OF_SIMULATION",
@@ -54,20 +53,6 @@ _OF_BOTH: Final = by_other_name(
         "tell(node, message), or ask(node, message) to wait for the reply": (
             "send call invoke send_local local_message client_request"
         ),
-    }
-)
-
-OF_AGENT: Final = by_other_name(
-    {
-        "close()": "leave shutdown stop",
-        "frames.mail()": "conversation conversations messages transcript",
-        "get_history()": "history inbox outbox",
-        "on(topic)": "handler listen on_message receive register",
-        "peers": "agents members others",
-        "request(to, content)": "ask call invoke query rpc",
-        "send_to_agent(message)": "cast post send send_message tell",
-        "start(fn)": "create_task run schedule spawn",
-        "stream(to, content)": "iterate stream_request",
     }
 )
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from agentflow._util.text import plural
 from agentflow._util.views import view
-from agentflow.agents.agent import AgentCommunication
+from agentflow.agents.agent import AgentCommunication, status_of
 from agentflow.check import Outcome, Verdict
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.handles import MasterHandle, WorkerHandle
@@ -55,7 +55,7 @@ from agentflow.notebook.styling import styled
 from agentflow.notebook.terminal import cluster_rich, role_of, run_rich
 from agentflow.notebook.waiting import waiting_line
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
-from agentflow.observe.status.details import held, mailbox, member, registered, waiting_in_queue
+from agentflow.observe.status.details import held, member, registered, waiting_in_queue
 from agentflow.observe.tables.frames import ClusterFrames, RunFrames
 from agentflow.simulation.determinism import Difference, said
 from agentflow.simulation.simulation import Simulation
@@ -285,7 +285,7 @@ def registry_html(registry: WorkerRegistry) -> str:
 @view("html", AgentCommunication)
 def agent_html(agent: AgentCommunication) -> str:
     """Its mailbox and its last messages."""
-    box = mailbox(agent)
+    box = status_of(agent)
     rows = table("last messages", ("", "type", "other", "what"), box.last, TABLE_ROWS)
     said = f"agent {box.id}, {box.state}, {box.waiting} messages waiting"
     return block(image(details.agent_svg(box), said), folded("as a table", rows))

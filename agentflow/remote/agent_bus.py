@@ -23,7 +23,7 @@ from agentflow.cluster.base import ClusterBase
 from agentflow.core.agents.messages import AgentMessage, Presence, Reset
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
-from agentflow.observe.status.details import MailStatus, open_mailbox
+from agentflow.observe.status.details import MailStatus
 from agentflow.remote.agent_registry import AgentRegistry
 from agentflow.remote.agent_stories import AgentStories
 from agentflow.remote.merged_trace import MergedTrace
@@ -64,7 +64,7 @@ class ProcessBus(LiveBus):
         self, driver: NetworkedDriver, cluster: ClusterBase, registry: AgentRegistry, process: NodeId
     ) -> None:
         super().__init__(driver, cluster.began, cluster.called)
-        self.mark = process.partition(".")[2]
+        self.process_tag = process.partition(".")[2]
         self._cluster = cluster
         self._registry = registry
         self._codec = _ContentCodec()
@@ -191,9 +191,9 @@ class ProcessBus(LiveBus):
             for process in tuple(self._others.here):
                 self._say(process, each)
 
-    def fell(self, agent_id: NodeId) -> None:
+    def notify_down(self, agent_id: NodeId) -> None:
         """Tell the agents that wait for its answers that an agent went down."""
-        super().fell(agent_id)
+        super().notify_down(agent_id)
         for process in tuple(self._others.here):
             self._say(process, Reset(), agent_id)
 
@@ -214,7 +214,7 @@ class ProcessBus(LiveBus):
     async def serve(self, peer: Peer, body: bytes) -> bytes:
         """Answer another process: that all before was heard, or what happened here."""
         if body == MAILBOXES:
-            return msgspec.msgpack.encode([open_mailbox(agent) for agent in self.agents.values()])
+            return msgspec.msgpack.encode(self.local_mailboxes())
         return self._stories.tell(body) if body else b""
 
     def _note(self, process: NodeId, told: Presence) -> None:
@@ -234,7 +234,7 @@ class ProcessBus(LiveBus):
             if topics is None:
                 return
             self._home_of[agent] = self._spoke_for[agent] = process
-            self.directory.meet(agent)
+            self.directory.add_remote(agent)
         elif topics is None:
             self._lose(agent)
             return
@@ -245,8 +245,8 @@ class ProcessBus(LiveBus):
     def _lose(self, agent: NodeId) -> None:
         """Forget an agent of another process, and tell those who wait for its answers."""
         del self._home_of[agent]
-        self.directory.forget(agent)
-        super().fell(agent)
+        self.directory.remove_remote(agent)
+        super().notify_down(agent)
         if agent in self._heirs:
             self._note(*self._heirs.pop(agent))
 
@@ -270,7 +270,7 @@ class ProcessBus(LiveBus):
             if isinstance(said, Presence):
                 self._note(process, said)
             elif self._home_of.get(agent) == process:
-                super().fell(agent)
+                super().notify_down(agent)
         else:
             self.host.deliver(sent)
 
@@ -317,11 +317,11 @@ class ProcessBus(LiveBus):
         """The trace of all processes, oldest first."""
         return self._cluster.records()
 
-    def news(self, seq: int) -> list[Record]:
+    def records_since(self, seq: int) -> list[Record]:
         """Return the records of that trace from number `seq` on."""
         return self.read(lambda: self._merged.trace.since(seq))
 
-    def elsewhere(self) -> tuple[MailStatus, ...]:
+    def remote_mailboxes(self) -> tuple[MailStatus, ...]:
         """Read the agents of other processes, as far as these answer."""
         if self.here or not self._others.here:
             return ()

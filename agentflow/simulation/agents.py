@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 
 from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.bus import Bus, BusMember
-from agentflow.agents.call import Call, refuse_here
+from agentflow.agents.call import Call, would_block
 from agentflow.errors import Closed
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.messages import arrivals
+from agentflow.observe.status.details import MailStatus
 from agentflow.simulation.agent_loop import VirtualLoop
 from agentflow.simulation.ports import WorldPort, running
 
@@ -44,17 +45,17 @@ class VirtualBus(Bus):
         self._handles: dict[NodeId, BusMember] = {}
         self._left_behind = False
 
-    def make(self, name: NodeId, settings: dict[str, Any]) -> AgentCommunication:
+    def add_agent(self, name: NodeId, settings: dict[str, Any]) -> AgentCommunication:
         """Make an agent; it is an act, which is in the journal."""
         return self.world.add_agent(name, settings)
 
-    def on_wires(self) -> dict[str, float]:
+    def arrival_times(self) -> dict[str, float]:
         """When the messages that are under way arrive, by id; `inf` if one is held."""
         return arrivals(self.world.driver.pending())
 
-    def joined(self, agent: BusMember) -> None:
+    def joined(self, agent: BusMember, read_status: Callable[[], MailStatus]) -> None:
         """Take note of a new agent."""
-        super().joined(agent)
+        super().joined(agent, read_status)
         self._handles[agent.id] = agent
 
     def do(self, agent: BusMember, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -102,7 +103,7 @@ class VirtualBus(Bus):
         return running.get() is not None
 
     @property
-    def heeds_drops(self) -> bool:
+    def cancels_on_gc(self) -> bool:
         """Whether one of its own handlers runs: what is dropped outside is no act, and another world's is not heard."""
         return running.get() is self.world
 
@@ -123,7 +124,7 @@ class VirtualBus(Bus):
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
         """Move time until a call has ended, for at most an hour unless told otherwise."""
         if self.here:
-            raise refuse_here()
+            raise would_block()
         if self._left_behind:
             gone = "the simulation was rewound to before this was answered; ask again"
             return call.settle(error=Closed(gone))

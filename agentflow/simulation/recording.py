@@ -202,7 +202,7 @@ def write_commands(
 
 def write_spoken(agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Any) -> str:
     """Write what was done to an agent from outside."""
-    if name == "_handle":
+    if name == "_register":
         topics = ", ".join(map(repr, args[1:]))
         return f"sim.agent({agent!r}).on({topics})({source_of(args[0])})"
     return call_of(name, *args, **kwargs).replace("sim.", f"sim.agent({agent!r}).", 1)

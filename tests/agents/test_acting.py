@@ -110,7 +110,7 @@ def test_a_story_longer_than_an_hour_is_waited_for_if_told_so(sim):
     a = sim.agent("a")
     sleeping = a.start(asyncio.sleep, 10_000, "rested")
     with pytest.raises(
-        af.TimedOut, match=r"an hour of virtual time; the call goes on, so result\(timeout=...\)"
+        af.TimedOut, match=r"an hour of virtual time; the call is still pending, so result\(timeout=...\)"
     ):
         sleeping.result()
     assert sleeping.result(timeout=10_000) == "rested"

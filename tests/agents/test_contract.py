@@ -426,7 +426,7 @@ def test_a_patient_request_waits_for_an_agent_to_come_and_for_room_in_its_mailbo
 def test_patience_ends_with_the_agent(home):
     a = home.agent("a")
     asked = a.request("nobody", timeout_ms=60_000, patient=True)
-    assert home.until(lambda: a._pausing)
+    assert home.until(lambda: a._requests.backing_off)
     a.close()
     with pytest.raises(af.Closed):
         asked.result(5)
@@ -515,7 +515,7 @@ def test_whatever_a_handler_raises_is_its_answer(home, error, plain):
 def test_what_a_handler_returns_has_to_be_plain_data(home):
     a, b = home.agents("a", "b")
     b.on("task_request")(lambda message: object())
-    with pytest.raises(af.RemoteError, match="a handler's return value is plain data"):
+    with pytest.raises(af.RemoteError, match="a handler's return value must be plain data"):
         a.request("b").result(60)
 
 
@@ -529,7 +529,7 @@ def test_models_and_numbers_of_numpy_are_sent_as_what_is_in_them(home):
     a, b = home.agents("a", "b")
     b.on("task_request")(lambda message: [message.content, np.int64(7)])
     assert a.request("b", Model()).result(60) == [{"score": 0.5, "at": [0, 1, 2]}, 7]
-    with pytest.raises(af.InvalidConfig, match="a function cannot be sent; send what is in it"):
+    with pytest.raises(af.InvalidConfig, match="a function cannot be sent; send its data"):
         a.request("b", {"f": test_models_and_numbers_of_numpy_are_sent_as_what_is_in_them})
 
 
@@ -611,7 +611,7 @@ def test_a_message_that_outlives_its_ttl_is_not_handled(home):
     assert home.until(lambda: b.stats().mailbox == 3)
     home.let_pass(0.1)
     gate.append(True)
-    with pytest.raises(af.Expired, match="outlived its ttl"):
+    with pytest.raises(af.Expired, match="expired before b could handle it"):
         asked.result(60)
     assert home.until(lambda: "long-lived" in handled)
     assert handled == ["first", "long-lived"]
@@ -675,7 +675,7 @@ def stuffed(home):
 def test_a_full_mailbox_rejects_requests(home, stuffed):
     a, b, handled, release = stuffed
     asked = [a.request("b", number, timeout_ms=60_000) for number in range(4)]
-    with pytest.raises(af.MailboxFull, match="ask again later") as caught:
+    with pytest.raises(af.MailboxFull, match="retry later") as caught:
         asked[3].result(60)
     assert isinstance(caught.value, af.Refused)
     release()

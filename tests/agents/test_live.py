@@ -93,7 +93,7 @@ def test_blocking_for_an_answer_has_its_own_time_out_and_the_call_goes_on(pair):
     gate = threading.Event()
     b.on("task_request")(lambda message: gate.wait(60) and "late but there")
     asked = a.request("b", timeout_ms=60_000)
-    with pytest.raises(af.TimedOut, match="the call goes on"):
+    with pytest.raises(af.TimedOut, match="the call is still pending"):
         asked.result(0.05)
     gate.set()
     assert asked.result(60) == "late but there"

@@ -76,7 +76,7 @@ def test_who_asks_back_an_agent_that_waits_for_it_is_told_of_the_circle(sim):
     told = caught.value.__cause__.__cause__
     assert isinstance(told, af.RequestTimeout)
     assert str(told) == (
-        "planner did not answer critic/1 in time: it has not begun, because it is at work on user/1 of user, which may be "
+        "planner did not answer critic/1 in time: it has not started, because it is still handling user/1 from user, which may be "
         "waiting for critic in turn. Let planner handle several messages at once with parallel=, or allow more with "
         "timeout_ms"
     )

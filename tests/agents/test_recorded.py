@@ -80,7 +80,7 @@ def test_a_changed_agent_is_tried_against_the_record_and_hears_what_is_not_in_it
     async def shout(planner, topic):
         return await planner.request("model", topic.upper())
 
-    with pytest.raises(af.RemoteError, match="in the record nobody asked model this: 'OTTERS'"):
+    with pytest.raises(af.RemoteError, match="model has no recorded answer to 'OTTERS'"):
         team(sim, shout).request("planner", "otters").result()
 
 
@@ -92,5 +92,5 @@ def test_a_message_that_wants_no_answer_needs_none_in_the_record(sim, caplog):
 
 
 def test_who_said_nothing_cannot_be_replayed(sim, mail):
-    with pytest.raises(af.InvalidConfig, match="'user' answers nothing"):
+    with pytest.raises(af.InvalidConfig, match="no answers from 'user'"):
         sim.agent("user").replay(mail)

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 import agentflow as af
-from agentflow.agents.room import READER_SECS
+from agentflow.agents.consumer import READER_TIMEOUT_SECS
 
 
 class Counting:
@@ -197,7 +197,7 @@ def test_a_handler_whose_reader_is_silent_does_not_wait_for_ever(sim):
     b.on("task_request")(counting := Counting())
     next(a.stream("b"))
     sim.partition(["a"], ["b"])
-    sim.run_for(READER_SECS - 10)
+    sim.run_for(READER_TIMEOUT_SECS - 10)
     assert b.stats().handling == 1
     sim.run_for(20)
     assert (counting.ended, b.stats().handling) == (1, 0)

@@ -6,7 +6,7 @@ import math
 from agentflow.core.agents.error_replies import refusal
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.agents.mailbox import Mailbox
-from agentflow.core.agents.pending_requests import Requests
+from agentflow.core.agents.pending_requests import PendingRequests
 from agentflow.core.machine import Answer
 
 
@@ -15,7 +15,7 @@ def copies_are_news():
     receive = AgentMachine._receive
 
     def forgetful(self, source, message):
-        self._heard.pop(source, None)
+        self._last_seqs.pop(source, None)
         receive(self, source, message)
 
     AgentMachine._receive = forgetful
@@ -27,14 +27,14 @@ def a_restart_forgets_who_was_heard():
 
     def fresh(self, *args, **kwargs):
         init(self, *args, **kwargs)
-        self._heard = {}
+        self._last_seqs = {}
 
     AgentMachine.__init__ = fresh
 
 
 def late_replies_go_to_whoever_waits():
     """A reply that nobody waits for any more is given to the next request to the same agent."""
-    settle = AgentMachine._settle
+    settle = AgentMachine._take_reply
 
     def helpful(self, source, question, reply):
         if self.requests.get(question) is None:
@@ -44,7 +44,7 @@ def late_replies_go_to_whoever_waits():
                     break
         return settle(self, source, question, reply)
 
-    AgentMachine._settle = helpful
+    AgentMachine._take_reply = helpful
 
 
 def the_newest_first():
@@ -75,9 +75,9 @@ def the_one_at_work_is_put_back_too():
 
     def doubled(self, message):
         done(self, message)
-        if message.busy and self._in_hand and self._in_hand[0].message.id not in again:
-            again.add(self._in_hand[0].message.id)
-            self.mailbox.put_back(list(self._in_hand))
+        if message.busy and self._handed_over and self._handed_over[0].message.id not in again:
+            again.add(self._handed_over[0].message.id)
+            self.mailbox.put_back(list(self._handed_over))
 
     AgentMachine._done = doubled
 
@@ -86,8 +86,8 @@ def a_full_mailbox_refuses_and_keeps():
     """A request that finds the mailbox full is refused, and handled all the same."""
     put = Mailbox.put
 
-    def greedy(self, item, now, in_hand=0):
-        lost = put(self, item, now, in_hand)
+    def greedy(self, item, now, handed_over=0):
+        lost = put(self, item, now, handed_over)
         if lost and lost[-1][1] is item:
             self._add(item)
         return lost
@@ -101,24 +101,24 @@ def a_time_out_is_a_refusal():
     def give_up(self, pending):
         self._effects.append(Answer(pending.token, refusal("no responders", pending.target, pending.id)))
 
-    AgentMachine._give_up = give_up
+    AgentMachine._time_out = give_up
 
 
 def nobody_gives_up():
     """A request whose answer is lost waits for ever."""
-    Requests.deadline = property(lambda self: math.inf)
+    PendingRequests.deadline = property(lambda self: math.inf)
 
 
 def broken_connections_are_refusals():
     """Who went down with a request in its hands is said to have done nothing."""
-    bounced = AgentMachine._bounced
+    bounced = AgentMachine._unreachable
 
     def sure(self, peer, message):
-        for pending in self.requests.to(peer):
+        for pending in self.requests.pop_all_to(peer):
             self._effects.append(Answer(pending.token, refusal("no responders", peer, pending.id)))
         bounced(self, peer, message)
 
-    AgentMachine._bounced = sure
+    AgentMachine._unreachable = sure
 
 
 def numbers_begin_again():

@@ -54,7 +54,7 @@ class Talk:
 
         @agent.on("task_request", "notification", "status_update")
         async def handle(message):
-            life = agent._life
+            life = agent._node.machine.life
             self.at_work[agent.id, life] += 1
             if self.at_work[agent.id, life] > 1:
                 self.wrong.append(f"{agent.id} handles two messages at once")

@@ -7,10 +7,10 @@ import pytest
 
 import agentflow as af
 from agentflow._util.other_names import OF_PACKAGE
+from agentflow.agents.agent import OF_AGENT
 from agentflow.cluster.names_elsewhere import (
     ARGUMENTS_OF_CLUSTER,
     ARGUMENTS_OF_SIMULATION,
-    OF_AGENT,
     OF_CLUSTER,
     OF_RUN,
     OF_SIMULATION,

@@ -1,7 +1,6 @@
-"""What happened to every message, stage by stage, told from the trace.
+"""The stages of every message, derived from the trace.
 
-Law: the audit is a reading of the one trace and no account beside it. Its rows are numbered without gaps
-in the order of the trace.
+Invariant: the audit is computed from the trace alone. Its rows are numbered without gaps, in trace order.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from agentflow.ids import NodeId
 __all__ = ["STAGES", "AuditRow", "AuditTrail"]
 
 STAGES = ("sent", "delivered", "lost", "handled", "failed", "dead")
-"""What may happen to a message; `lost` is on the wire or with an agent that fell, `dead` a dead letter."""
+"""The stages of a message. `lost` means on the network or in an agent that crashed; `dead` is a dead letter."""
 
 _ENDS = ("crash", "remove", "stop")
 
@@ -35,13 +34,13 @@ class AuditRow(msgspec.Struct, frozen=True):
     time : float
         Seconds since the run began.
     agent : str
-        Where it happened; empty for the wire.
+        The agent at which it happened; empty for the network.
     event : str
         One of `STAGES`.
     message : AgentMessage or None
         The message; None for a forged one that was refused before it was sent.
     id, reason : str
-        The message's id, and why it was lost or died.
+        The message's id, and why it was lost, failed or became a dead letter.
     """
 
     seq: int
@@ -55,7 +54,7 @@ class AuditRow(msgspec.Struct, frozen=True):
 
 
 class AuditTrail:
-    """Turns records of the trace into rows of the audit, one after the other.
+    """Converts trace records to audit rows, incrementally.
 
     Examples
     --------
@@ -71,7 +70,7 @@ class AuditTrail:
         self._delivered: dict[tuple[NodeId, str], AgentMessage] = {}
 
     def feed(self, record: Record) -> list[AuditRow]:
-        """Take the next record; return the rows it makes."""
+        """Process the next record, and return its rows."""
         rows = []
         for agent, event, message, name, reason in self._stages(record):
             rows.append(AuditRow(self.next, record.seq, record.time, agent, event, message, name, reason))

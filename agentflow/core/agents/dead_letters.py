@@ -1,6 +1,6 @@
-"""Messages that reached nobody: the last of them kept, all of them counted by reason.
+"""Messages that were not delivered: the most recent are kept, and all are counted by reason.
 
-Law: no message that was accepted to be sent or came in is lost by an agent without a line here.
+Invariant: a running agent never drops an outgoing or incoming message without recording it here.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ __all__ = ["DeadLetter", "DeadLetters", "Reason"]
 
 
 class Reason(StrEnum):
-    """Why a message ended as a dead letter."""
+    """Why a message became a dead letter."""
 
     NO_RESPONDERS = "no responders"
     UNREACHABLE = "unreachable"
@@ -32,18 +32,23 @@ class Reason(StrEnum):
 
 
 class DeadLetter(msgspec.Struct, frozen=True):
-    """A message that reached nobody.
+    """A message that was not delivered to a handler.
 
     Parameters
     ----------
     time : float
         Seconds since the run began.
     reason : Reason
-        `no responders`: no such agent. `unreachable`: the agent was down. `mailbox full`: refused.
-        `displaced`, `superseded`: a newer one took its place in a full mailbox. `expired`: its time to live
-        was over. `unhandled`: the agent has no handler for it. `late reply`: nobody waits for it any more.
-        `forged`: the sender is somebody else. `stale`: a second copy, or overtaken by a later message.
-        `cancelled`: its sender did not want the answer any more, so it was taken out or its handler was stopped.
+        - `no responders`: there is no such agent.
+        - `unreachable`: the agent was down.
+        - `mailbox full`: the message was rejected.
+        - `displaced`, `superseded`: a newer message replaced it in a full mailbox.
+        - `expired`: its time to live ran out.
+        - `unhandled`: the agent has no handler for it.
+        - `late reply`: its request was no longer pending.
+        - `forged`: it was not sent by the agent that it names.
+        - `stale`: it is a duplicate, or a later message overtook it.
+        - `cancelled`: its sender cancelled it, so it was removed from the mailbox or its handler was stopped.
     message : AgentMessage
         The message.
     """
@@ -54,7 +59,7 @@ class DeadLetter(msgspec.Struct, frozen=True):
 
 
 class DeadLetters:
-    """A ring of dead letters.
+    """A ring buffer of dead letters, with counts by reason.
 
     Examples
     --------
@@ -70,7 +75,7 @@ class DeadLetters:
         self.counts: dict[str, int] = {}
 
     def add(self, letter: DeadLetter) -> None:
-        """Keep one more."""
+        """Record a dead letter."""
         reason = str(letter.reason)
         self.counts[reason] = self.counts.get(reason, 0) + 1
         self.kept.append(letter)

@@ -1,10 +1,11 @@
-"""Who is on the bus, and who subscribed to what: the switchboard that all agents of a bus share.
+"""The members of a bus and their subscriptions, shared by all its agents.
 
-Law: what is read is one state. Every change makes new tables and puts them in place at one stroke, so any
-thread may read while another subscribes.
+Invariant: readers always see a consistent table. Every change builds a new one and swaps it in
+atomically, so any thread may read while another subscribes.
 
-It plays the part of the interest graph in nats-server. Faults apply to messages, not to it: an agent that
-is down or cut off is still listed, and what is sent to it is lost on the way, where the trace shows it.
+It has the role of the interest graph in nats-server. Faults affect messages, not the directory: an agent
+that is down or partitioned is still listed, and messages to it are lost on the network, where the trace
+shows them.
 """
 
 from __future__ import annotations
@@ -37,12 +38,12 @@ class Directory:
         self._tree: Branch = EMPTY
         self._patterns: dict[NodeId, tuple[str, ...]] = {}
         self._lives: dict[NodeId, int] = {}
-        self._heard: dict[NodeId, dict[NodeId, int]] = {}
+        self._last_seqs: dict[NodeId, dict[NodeId, int]] = {}
 
     # --- members ----------------------------------------------------------------------------------------
 
     def join(self, who: NodeId) -> int:
-        """Take note that an agent starts, and return how many lives of this name there were with it."""
+        """Register a start of an agent, and return the number of its life, counted from 1 for each name."""
         if who not in self.present:
             self.agents = (*self.agents, who)
             self.present = self.present | {who}
@@ -50,35 +51,35 @@ class Directory:
         return life
 
     def leave(self, who: NodeId) -> None:
-        """Forget an agent and its subscriptions, though not which messages its name has seen."""
+        """Remove an agent and its subscriptions, but keep the sequence numbers that it has seen."""
         self.unsubscribe(who)
         self.agents = tuple(name for name in self.agents if name != who)
         self.present = self.present - {who}
 
-    def meet(self, who: NodeId) -> None:
-        """Take note of an agent of another process, which numbers its messages anew."""
-        self.forget(who)
+    def add_remote(self, who: NodeId) -> None:
+        """Add an agent of another process, whose sequence numbers start afresh."""
+        self.remove_remote(who)
         self.agents = (*self.agents, who)
         self.present = self.present | {who}
 
-    def forget(self, who: NodeId) -> None:
-        """Forget an agent of another process, and which messages of its were heard."""
+    def remove_remote(self, who: NodeId) -> None:
+        """Remove an agent of another process, and the sequence numbers seen from it."""
         self.leave(who)
-        for heard in self._heard.values():
-            heard.pop(who, None)
+        for last_seqs in self._last_seqs.values():
+            last_seqs.pop(who, None)
 
     def others(self, who: NodeId) -> tuple[NodeId, ...]:
-        """Return every agent but one."""
+        """Return all agents except the given one."""
         return tuple(name for name in self.agents if name != who)
 
-    def heard_by(self, who: NodeId) -> dict[NodeId, int]:
-        """Return the highest number heard of each sender; it outlives the agent's crashes, as a socket would."""
-        return self._heard.setdefault(who, {})
+    def last_seqs(self, who: NodeId) -> dict[NodeId, int]:
+        """Return the highest sequence number that an agent has seen from each sender; it survives crashes."""
+        return self._last_seqs.setdefault(who, {})
 
     # --- subscriptions ------------------------------------------------------------------------------------
 
     def subscribe(self, who: NodeId, patterns: tuple[str, ...]) -> None:
-        """Subscribe an agent to patterns, message types among them."""
+        """Subscribe an agent to subject patterns and message types."""
         tree = self._tree
         for pattern in patterns:
             tree = tree.add(pattern, who)
@@ -87,7 +88,7 @@ class Directory:
         self._patterns = {**self._patterns, who: tuple(dict.fromkeys((*known, *patterns)))}
 
     def unsubscribe(self, who: NodeId, patterns: tuple[str, ...] | None = None) -> None:
-        """End subscriptions; all of the agent's if none are named."""
+        """Remove the given subscriptions of an agent, or all of them."""
         known = self._patterns.get(who, ())
         gone = known if patterns is None else patterns
         tree = self._tree
@@ -99,13 +100,13 @@ class Directory:
         self._patterns = {**rest, who: kept} if kept else rest
 
     def subscriptions(self, who: NodeId) -> tuple[str, ...]:
-        """Return what an agent is subscribed to, in the order it subscribed."""
+        """Return an agent's subscriptions, oldest first."""
         return self._patterns.get(who, ())
 
     def route(self, subject: str, msg_type: MessageType) -> tuple[NodeId, ...]:
-        """Return who gets a message published on a subject: one copy each, however many patterns match.
+        """Return the recipients of a published message, each once, however many of its patterns match.
 
-        Subscribed are those whose pattern matches the subject, and those who want this type by its name.
+        They are the agents with a pattern that matches the subject, and those subscribed to the message's type.
         """
         tree = self._tree
         found = tree.find(subject)

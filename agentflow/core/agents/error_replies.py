@@ -1,7 +1,7 @@
-"""How failures travel: as plain data in an error message, and as an exception again where they arrive.
+"""Converts failures to plain data for an error reply, and back to exceptions at the requester.
 
-Law: what an exception says is definite or not stays so on the way. A refusal means no handler saw the
-message; `RemoteError` means that one did and raised.
+Invariant: the conversion preserves whether a failure is definite. A refusal means that no handler saw the
+message; `RemoteError` means that one did, and raised.
 """
 
 from __future__ import annotations
@@ -12,30 +12,30 @@ from agentflow import errors
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.ids import NodeId
 
-__all__ = ["complaint", "failure", "refusal", "too_busy", "verdict"]
+__all__ = ["busy_timeout", "content_summary", "failure", "refusal", "reply_or_error"]
 
 
 def failure(kind: str, agent: NodeId, detail: Any = None) -> dict[str, Any]:
-    """Return the content of an error message.
+    """Return the content of an error reply.
 
     Parameters
     ----------
     kind : str
         `failed`, `unhandled`, `expired` or `mailbox full`.
     agent : str
-        Who says so.
+        The agent that reports the failure.
     detail : plain data
-        Of a handler that raised: its report; of a message that nobody handles: its type.
+        For `failed`, the report of the exception; for `unhandled`, the message's type.
     """
     return {"error": kind, "agent": agent, "detail": detail}
 
 
-def complaint(message: AgentMessage) -> Any:
-    """Return what a message says; of an error, what went wrong in one line.
+def content_summary(message: AgentMessage) -> Any:
+    """Return a message's content or, for an error reply, a one-line description of the error.
 
     Examples
     --------
-    >>> complaint(AgentMessage(MessageType.ERROR, failure("failed", "b", {"error": "ValueError: no", "traceback": "..."})))
+    >>> content_summary(AgentMessage(MessageType.ERROR, failure("failed", "b", {"error": "ValueError: no", "traceback": "..."})))
     'ValueError: no'
     """
     content = message.content
@@ -51,16 +51,16 @@ def refusal(kind: str, agent: NodeId, request: str, detail: Any = None) -> error
     Examples
     --------
     >>> refusal("mailbox full", "b", "a/1")
-    MailboxFull('the mailbox of b is full, so it turned a/1 away; ask again later')
+    MailboxFull('the mailbox of b is full, so it rejected a/1; retry later')
     """
     facts = {"agent": agent, "request": request}
     if kind == "mailbox full":
         return errors.MailboxFull(
-            f"the mailbox of {agent} is full, so it turned {request} away; ask again later", **facts
+            f"the mailbox of {agent} is full, so it rejected {request}; retry later", **facts
         )
     if kind == "expired":
         return errors.Expired(
-            f"{request} outlived its ttl before {agent} could handle it; send it with a longer one", **facts
+            f"{request} expired before {agent} could handle it; send it with a longer ttl", **facts
         )
     if kind == "unhandled":
         return errors.NoResponders(
@@ -71,13 +71,13 @@ def refusal(kind: str, agent: NodeId, request: str, detail: Any = None) -> error
     )
 
 
-def too_busy(
-    late: errors.RequestTimeout, question: AgentMessage, at_work: AgentMessage
+def busy_timeout(
+    late: errors.RequestTimeout, question: AgentMessage, in_progress: AgentMessage
 ) -> errors.RequestTimeout:
-    """Return the exception for a request that timed out before its agent began on it, with what kept the agent."""
+    """Return the error for a request that timed out in the mailbox, naming the message that blocked it."""
     agent = question.to
-    why = f"it has not begun, because it is at work on {at_work.id} of {at_work.from_}"
-    if at_work.conversation == question.conversation:
+    why = f"it has not started, because it is still handling {in_progress.id} from {in_progress.from_}"
+    if in_progress.conversation == question.conversation:
         why += f", which may be waiting for {question.from_} in turn"
     return errors.RequestTimeout(
         f"{agent} did not answer {question.id} in time: {why}. Let {agent} handle several messages at once with "
@@ -86,8 +86,8 @@ def too_busy(
     )
 
 
-def verdict(reply: AgentMessage) -> AgentMessage | errors.AgentflowError:
-    """Return a reply, or the exception that it stands for."""
+def reply_or_error(reply: AgentMessage) -> AgentMessage | errors.AgentflowError:
+    """Return a reply unchanged or, if it is an error reply, the matching exception."""
     if reply.msg_type is not MessageType.ERROR:
         return reply
     content = reply.content if isinstance(reply.content, dict) else {}

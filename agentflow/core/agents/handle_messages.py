@@ -1,7 +1,7 @@
-"""What an agent's handle asks of its machine, and what the machine hands to the handle.
+"""The messages between an agent's handle and its state machine.
 
-Everything a handle wants goes through one list, in order: that is what makes messages FIFO however they
-were sent.
+Everything from the handle goes through one ordered queue, which keeps messages FIFO whichever method sent
+them. These classes appear in trace records, so their names and fields are fixed.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ __all__ = [
     "Done",
     "Inject",
     "Mail",
+    "OneWay",
     "Outbox",
     "Outcome",
     "Part",
     "Post",
     "ReadOn",
     "Refuse",
-    "Say",
     "Wish",
 ]
 
@@ -38,11 +38,12 @@ class Post(msgspec.Struct, frozen=True, gc=False, tag=True):
     Parameters
     ----------
     draft : AgentMessage
-        What the user wrote: its `requires_response`, `ttl` and `in_reply_to` count.
+        The user's message. It supplies the fields that are not listed here, such as `requires_response`
+        and `ttl`.
     msg_type, content, id, subject, correlation_id
-        What the handle made of the rest.
+        The values that the handle has validated or filled in.
     targets : tuple of str
-        To whom.
+        The recipients.
     """
 
     draft: AgentMessage
@@ -55,40 +56,40 @@ class Post(msgspec.Struct, frozen=True, gc=False, tag=True):
 
 
 class Refuse(msgspec.Struct, frozen=True, tag=True):
-    """Count a message that the handle would not send."""
+    """Record a dead letter for a message that the handle refused to send."""
 
     draft: AgentMessage
     reason: Reason
 
 
 class Ask(msgspec.Struct, frozen=True, gc=False):
-    """Send a request, and answer with the reply or with what came instead within `timeout` seconds."""
+    """Send a request; the machine answers with the reply or an error within `timeout` seconds."""
 
     post: Post
     timeout: float
 
 
 class Cancel(msgspec.Struct, frozen=True, tag=True):
-    """Wait no more for the answers to a message, and have its handlers stopped.
+    """Stop waiting for the answers to a message, and cancel its handlers.
 
-    If that message was an `Ask`, this is its answer.
+    If the message was sent by an `Ask`, this object is also the answer to that `Ask`.
     """
 
     id: str
 
 
 class Attend(msgspec.Struct, frozen=True):
-    """Answer with `Mail` whenever there is some and the last was done with."""
+    """Register the consumer: the machine answers with `Mail` whenever there is some and the last batch is done."""
 
 
 class Inject(msgspec.Struct, frozen=True):
-    """Handle a message that came by another way, and answer with the outcome."""
+    """Handle a message that did not arrive over the bus; the machine answers with the `Outcome`."""
 
     message: AgentMessage
 
 
 class Mail(msgspec.Struct, frozen=True):
-    """Messages to be handled one after the other, with the instants at which they are worth nothing."""
+    """A batch of messages to handle in order, with their deadlines."""
 
     life: int
     messages: tuple[AgentMessage, ...]
@@ -96,7 +97,7 @@ class Mail(msgspec.Struct, frozen=True):
 
 
 class Wish(msgspec.Struct, frozen=True):
-    """What the sender of a message that was handed over wants: the first `parts` parts of an answer, or none any more."""
+    """A requester's control message for a running handler: send up to `parts` parts in total, or stop if it is 0."""
 
     source: NodeId
     id: str
@@ -104,7 +105,7 @@ class Wish(msgspec.Struct, frozen=True):
 
 
 class ReadOn(msgspec.Struct, frozen=True, tag=True):
-    """The first `parts` parts of the answer to a request have been read, and somebody waits for the next one."""
+    """The reader of a stream has consumed `parts` parts and is waiting for the next one."""
 
     id: str
     parts: int
@@ -116,9 +117,9 @@ class Part(msgspec.Struct, frozen=True, tag=True):
     Parameters
     ----------
     life : int
-        The life of the agent to which the message was handed.
+        The life of the agent in which the message was handed over.
     question : AgentMessage
-        The message.
+        The request.
     content : plain data
         The part.
     number : int
@@ -132,19 +133,18 @@ class Part(msgspec.Struct, frozen=True, tag=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
-    """What came of handling a message.
+    """The result of handling a message.
 
     Parameters
     ----------
     kind : str
-        `handled`, `failed` (the handler raised), `unhandled` (there is none), `expired` or `cancelled` (the handler was
-        stopped).
+        `handled`, `failed` (the handler raised), `unhandled` (there is no handler), `expired` or `cancelled`.
     value : plain data
-        What the handler returned; of a failure, its report.
+        The handler's return value, or the report of its exception.
     draft : AgentMessage, optional
-        What the handler returned, if that was a message.
+        The handler's return value, if that was a message.
     part : int
-        The number of this end of an answer that was given in parts; 0 if this is the whole answer.
+        For a streamed answer, the number of the part that ends it; otherwise 0.
     """
 
     kind: str
@@ -154,23 +154,23 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
 
 class Done(msgspec.Struct, frozen=True, tag=True):
-    """The first of the messages handed over have been handled, with these outcomes.
+    """Reports the outcomes of the first messages of the current batch.
 
-    With `aside` and not `busy`, the one that went aside under that number has been handled.
+    With `aside` and without `busy`, it reports the message that was set aside under that number instead.
 
     Parameters
     ----------
     life : int
-        The life of the agent to which they were handed.
+        The life of the agent in which the messages were handed over.
     ids : tuple of str
         Their ids, for the trace.
     outcomes : tuple of Outcome
-        One a message.
+        One for each message.
     busy : bool
-        A handler takes its time over the next one; what is behind it is given back.
+        The handler of the next message has suspended; the messages after it return to the mailbox.
     aside : int
-        With `busy`: the next one goes aside under this number, so that others can be handed over meanwhile. 0 if it
-        does not.
+        With `busy`, the number under which that next message is set aside so that others can be handed
+        over; 0 if it is not set aside.
     """
 
     life: int
@@ -180,14 +180,14 @@ class Done(msgspec.Struct, frozen=True, tag=True):
     aside: int = 0
 
 
-Say: TypeAlias = Post | Refuse | Done | Cancel | ReadOn | Part
-"""What a handle says without waiting for an answer."""
+OneWay: TypeAlias = Post | Refuse | Done | Cancel | ReadOn | Part
+"""The messages from a handle that need no answer."""
 
 
 class Outbox(msgspec.Struct, frozen=True, gc=False):
-    """What a handle did since it was last listened to, in order."""
+    """A batch of one-way messages from a handle, in order."""
 
-    items: tuple[Say, ...]
+    items: tuple[OneWay, ...]
 
 
 Request: TypeAlias = Outbox | Post | Ask | Attend | Inject

@@ -1,7 +1,7 @@
-"""A mailbox: bounded, in order, with one reader.
+"""A bounded FIFO mailbox with one reader.
 
-Law: what is taken out comes in the order it was put in, and no more than `capacity` wait. When it is full,
-a message makes room among its own kind or not at all: a request that was accepted is never pushed out.
+Invariant: messages leave in the order of their arrival, and at most `capacity` wait. In a full mailbox, a
+message can only evict one with the same policy, so an accepted request is never evicted.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ __all__ = ["POLICY", "Item", "Mailbox", "Policy"]
 
 
 class Policy(Enum):
-    """What becomes of a message that comes to a full mailbox."""
+    """How a full mailbox treats a new message."""
 
     REJECT = "reject"
-    """It is turned away; a caller hears `MailboxFull`."""
+    """The message is rejected; a caller gets `MailboxFull`."""
     KEEP_LATEST = "keep latest"
-    """It takes the place of an earlier one of the same sender, type, subject and conversation."""
+    """The message replaces an earlier one with the same sender, type, subject and conversation."""
     DROP_OLDEST = "drop oldest"
-    """The oldest of this policy makes room."""
+    """The oldest message with this policy is dropped."""
 
 
 POLICY: Final = {
@@ -38,13 +38,13 @@ POLICY: Final = {
     MessageType.STATUS_UPDATE: Policy.KEEP_LATEST,
     MessageType.NOTIFICATION: Policy.DROP_OLDEST,
 }
-"""The policy of each type; `REJECT` for all others, and for whatever wants an answer."""
+"""The policy of each type. Other types, and all messages that require a response, have `REJECT`."""
 
 
 class Item(msgspec.Struct, gc=False):
-    """A message that waits, the instant at which it is worth nothing any more, and who waits for its outcome.
+    """A waiting message, its deadline, and the token of the `Inject` that waits for its outcome, if any.
 
-    `cancelled` is set if its sender takes it back while it is handed over.
+    `cancelled` is set if the sender cancels the message after it was handed over.
     """
 
     message: AgentMessage
@@ -62,7 +62,7 @@ class Mailbox:
     Parameters
     ----------
     capacity : int
-        How many may wait.
+        Maximum number of waiting messages.
 
     Examples
     --------
@@ -84,23 +84,23 @@ class Mailbox:
     def __len__(self) -> int:
         return len(self._items)
 
-    def put(self, item: Item, now: float, in_hand: int = 0) -> Sequence[Lost]:
-        """Add a message; return what was lost for it, or itself.
+    def put(self, item: Item, now: float, handed_over: int = 0) -> Sequence[Lost]:
+        """Add a message; return the messages dropped as a result, which may include this one.
 
         Parameters
         ----------
         item : Item
             The message.
         now : float
-            Only what has expired makes room without regard to its kind.
-        in_hand : int
-            How many were taken and not started on; they count as waiting.
+            The current time. Expired messages are dropped first, whatever their policy.
+        handed_over : int
+            The number of messages taken but not started; they count against the capacity.
         """
-        if len(self._items) + in_hand < self.capacity:
+        if len(self._items) + handed_over < self.capacity:
             self._add(item)
             return ()
         lost = self._expire(now)
-        if len(self._items) + in_hand < self.capacity:
+        if len(self._items) + handed_over < self.capacity:
             self._add(item)
             return lost
         message = item.message
@@ -135,17 +135,17 @@ class Mailbox:
         return taken
 
     def withdraw(self, source: NodeId, name: str) -> Item | None:
-        """Remove and return the message of that sender and id, if it waits here."""
+        """Remove and return the waiting message with this sender and id, or None."""
         number = self._number_of(source, name)
         return None if number is None else self._remove(number)
 
     def find(self, source: NodeId, name: str) -> Item | None:
-        """Return the message of that sender and id, if it waits here."""
+        """Return the waiting message with this sender and id, or None."""
         number = self._number_of(source, name)
         return None if number is None else self._items[number]
 
     def put_back(self, taken: list[Item]) -> None:
-        """Put what was taken last and not started on in front again."""
+        """Return messages that were taken but not started to the front of the queue."""
         waiting = list(self._items.values())
         self.take(len(waiting))
         for item in (*taken, *waiting):

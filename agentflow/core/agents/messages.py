@@ -1,7 +1,7 @@
-"""What agents say to one another.
+"""The messages that agents exchange.
 
-Law: who sent a message is for the host to say. `from_`, `timestamp` and `seq` are stamped by the sender's
-own machine, and the receiver's compares `from_` with the node that the transport names.
+Invariant: the host, not the message, determines the sender. The sender's state machine sets `from_`,
+`timestamp` and `seq`, and the receiver's compares `from_` with the source that the transport reports.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from agentflow.ids import NodeId
 __all__ = [
     "MORE",
     "REPLY_TYPE",
+    "SCALAR",
     "STOP",
     "AgentMessage",
     "MessageType",
@@ -29,7 +30,7 @@ __all__ = [
 
 
 class MessageType(StrEnum):
-    """What a message is about; it settles what becomes of it when a mailbox is full.
+    """The type of a message. It also determines how a full mailbox treats the message.
 
     Examples
     --------
@@ -54,14 +55,14 @@ REPLY_TYPE: Final = {
     MessageType.RESOURCE_QUERY: MessageType.RESOURCE_RESPONSE,
     MessageType.COLLABORATION_REQUEST: MessageType.COLLABORATION_RESPONSE,
 }
-"""How a request of a type is answered; what is not listed is answered by its own type."""
+"""The reply type for each request type. A reply to any other type has the type of its request."""
 
 
 STOP: Final = "$stop"
-"""The subject of a message which says that the question it replies to needs no answer any more."""
+"""The subject of the control message that cancels a request."""
 
 MORE: Final = "$more"
-"""The subject of a message which says how many parts of an answer its asker has room for; see `AgentMessage.part`."""
+"""The subject of the control message that widens a stream's window; see `AgentMessage.part`."""
 
 
 class AgentMessage(msgspec.Struct, frozen=True, gc=False):
@@ -70,39 +71,40 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
     Parameters
     ----------
     msg_type : MessageType or str
-        What it is about.
+        The type of the message.
     content : plain data
-        Numbers, strings, lists, dictionaries. The receiver gets a copy of its own.
+        Numbers, strings, lists and dictionaries. Each receiver gets its own copy.
     id : str
-        Its name; given by the sender's handle unless you do.
+        The message's id; generated when it is sent, unless you set one.
     from_ : str
-        Who sent it: stamped by the sender's handle. To be somebody else is refused.
+        The sender; set when the message is sent. Naming another agent is refused.
     to : str
-        Who is to get it.
+        The recipient.
     timestamp : float
-        Unix time at which it was sent, for people and audits; nothing is decided by it.
+        The Unix time at which it was sent. For display and audits only; the protocol does not use it.
     requires_response : bool
         Whether the handler's return value is sent back.
     correlation_id : str, optional
-        The conversation it belongs to. An answer has that of its question, which by default is its id.
+        The conversation that it belongs to. A reply inherits that of its request, which defaults to the
+        request's id.
     ttl : float, optional
-        Milliseconds it may still take until a handler starts on it; the way itself is not counted, since
-        no two clocks are compared.
+        Milliseconds within which a handler must start. They are counted from the arrival, so that the
+        clocks of two nodes are never compared.
     subject : str
-        What it was published on; empty for a message to one agent or to all.
+        The subject it was published on; empty for a direct message or a broadcast.
     in_reply_to : str, optional
-        The question this answers.
+        The id of the request that it answers.
     seq : int
-        Number that grows with every message of its sender, by which copies and stragglers are told.
+        The sender's sequence number, used to detect duplicates and reordered messages.
     traceparent : str
-        The span in which it was sent, as the W3C's header names it; empty if nobody traces.
+        The W3C `traceparent` header of the span in which it was sent; empty without tracing.
     part : int
-        In an answer given in parts, the number of this one, from 1; the last one only ends it. In a question, how many
-        parts may come before its asker has read any; 0 if the answer is to come whole.
+        In a streamed answer, the number of this part, from 1; the last part only marks the end. In a
+        request, the initial window in parts, or 0 for a single reply.
     more : bool
-        Whether other parts of the answer follow.
+        Whether more parts of the answer follow.
     tracestate : str
-        The W3C header that goes with `traceparent`: what tracing systems pass along with a trace.
+        The W3C `tracestate` header: vendor data that accompanies `traceparent`.
 
     Examples
     --------
@@ -129,26 +131,26 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def conversation(self) -> str:
-        """The conversation that it belongs to, or begins."""
+        """The id of the conversation that the message belongs to or starts."""
         return self.correlation_id or self.id
 
     @property
     def type(self) -> str:
-        """The word under which it is in the trace."""
+        """The message type as a string, as it appears in the trace."""
         kind = self.msg_type
         return kind._value_ if kind.__class__ is MessageType else str(kind)
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True):
-    """The connection to an agent broke: its node went down."""
+    """The connection to an agent broke because its node went down."""
 
     type: str = "reset"
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True):
-    """A process tells another that an agent is there, and what it subscribed to; None if it has left.
+    """Announces an agent and its subscriptions to another process; `topics` is None if the agent has left.
 
-    Without a name it lists in `topics` all agents that the process has.
+    If `agent` is empty, `topics` lists all agents of the sending process.
     """
 
     agent: NodeId
@@ -156,7 +158,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
 
 
 def as_type(value: Any) -> MessageType:
-    """Take a message type or its name.
+    """Convert a message type or its name to a `MessageType`.
 
     Examples
     --------
@@ -168,16 +170,16 @@ def as_type(value: Any) -> MessageType:
     except ValueError:
         names = ", ".join(MessageType)
         raise InvalidConfig(
-            f"there is no message type {value!r}; take one of {names}. Words of your own can be the subject of "
-            "publish(subject, content), or stand in the content",
+            f"there is no message type {value!r}; use one of {names}. A custom name can be the subject of "
+            "publish(subject, content), or part of the content",
             field="msg_type",
         ) from None
 
 
 def plain(content: Any, what: str = "a message's content") -> Any:
-    """Copy plain data; refuse what no wire could carry.
+    """Return a copy of plain data; raise if it cannot be serialized.
 
-    Data classes and models of pydantic become dictionaries, numbers and arrays of numpy become Python's.
+    Dataclasses and pydantic models become dictionaries; NumPy numbers and arrays become Python numbers and lists.
 
     Examples
     --------
@@ -188,25 +190,25 @@ def plain(content: Any, what: str = "a message's content") -> Any:
         return msgspec.to_builtins(content, builtin_types=_KEPT, enc_hook=_as_builtin)
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidConfig(
-            f"{what} is plain data (numbers, strings, lists, dictionaries), not {type(content).__name__}: {error}",
+            f"{what} must be plain data (numbers, strings, lists, dictionaries), not {type(content).__name__}: {error}",
             field="content",
         ) from None
 
 
 def _as_builtin(value: Any) -> Any:
-    """Turn an object into plain data if it knows how: those of pydantic and numpy do, by these names."""
+    """Convert a pydantic or NumPy object to plain data, without importing either library."""
     if not isinstance(value, type):
         for name in ("model_dump", "tolist"):
             turn = getattr(value, name, None)
             if callable(turn):
                 return turn()
-    raise TypeError(f"a {type(value).__name__} cannot be sent; send what is in it, or a reference to it")
+    raise TypeError(f"a {type(value).__name__} cannot be sent; send its data, or a reference to it")
 
 
 def copied(content: Any) -> Any:
     """Copy content that is known to be plain."""
-    return content if content.__class__ in _SCALAR else msgspec.to_builtins(content, builtin_types=_KEPT)
+    return content if content.__class__ in SCALAR else msgspec.to_builtins(content, builtin_types=_KEPT)
 
 
-_SCALAR: Final = frozenset((str, int, float, bool, type(None), bytes))
+SCALAR: Final = frozenset((str, int, float, bool, type(None), bytes))
 _KEPT: Final = (bytes, bytearray)

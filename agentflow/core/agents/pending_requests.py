@@ -1,7 +1,7 @@
-"""Requests that wait for their replies.
+"""Requests that are waiting for their replies.
 
-Law: a request is settled once: by the reply of the one it was put to, by what the transport says of that
-one, or by its time. A reply that finds no request waiting is nobody's.
+Invariant: a request ends once: with its target's reply, with a transport error for that target, with a
+cancellation or with a timeout. A reply that matches no pending request is never passed to another one.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import msgspec
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.ids import NodeId
 
-__all__ = ["Pending", "Requests"]
+__all__ = ["Pending", "PendingRequests"]
 
 
 class Pending(msgspec.Struct, gc=False):
-    """A request under way.
+    """A pending request.
 
-    If its answer may come in parts, the first `parts` have come and some after them (`early`), and there is room for the
-    first `room`.
+    For a streamed answer, the first `parts` parts have arrived, `early` holds those that arrived out of
+    order, and the responder may send the first `window`.
     """
 
     id: str
@@ -30,17 +30,17 @@ class Pending(msgspec.Struct, gc=False):
     deadline: float
     timeout: float
     conversation: str = ""
-    room: int = 0
+    window: int = 0
     parts: int = 0
     early: dict[int, AgentMessage] = {}
 
 
-class Requests:
-    """The requests under way, by id and by deadline.
+class PendingRequests:
+    """The pending requests, indexed by id and by deadline.
 
     Examples
     --------
-    >>> requests = Requests()
+    >>> requests = PendingRequests()
     >>> requests.add(Pending("a/1", 7, "b", 5.0, 5.0))
     >>> requests.deadline, requests.due(5.0)[0].token, len(requests)
     (5.0, 7, 0)
@@ -54,34 +54,34 @@ class Requests:
         return len(self._open)
 
     def get(self, request: str) -> Pending | None:
-        """Return a request that waits."""
+        """Return a pending request, or None."""
         return self._open.get(request)
 
     def add(self, pending: Pending) -> None:
-        """Wait for one more."""
+        """Add a request."""
         self._open[pending.id] = pending
         heappush(self._heap, (pending.deadline, pending.id))
 
     def pop(self, request: str) -> Pending | None:
-        """Wait for it no more."""
+        """Remove and return a request, or return None if it is not pending."""
         pending = self._open.pop(request, None)
         if pending is not None:
-            self._tidy()
+            self._compact()
         return pending
 
     def awaits(self, target: NodeId) -> bool:
-        """Whether any was put to that agent."""
+        """Return whether any request to the given agent is pending."""
         return any(pending.target == target for pending in self._open.values())
 
-    def to(self, target: NodeId) -> list[Pending]:
-        """Remove and return all that were put to one agent."""
+    def pop_all_to(self, target: NodeId) -> list[Pending]:
+        """Remove and return all requests to the given agent."""
         found = [pending for pending in self._open.values() if pending.target == target]
         for pending in found:
             del self._open[pending.id]
         return found
 
     def due(self, now: float) -> list[Pending]:
-        """Remove and return all whose time is over, in the order of their deadlines."""
+        """Remove and return the requests that have timed out, in the order of their deadlines."""
         found = []
         while self.deadline <= now:
             _, request = heappop(self._heap)
@@ -90,7 +90,7 @@ class Requests:
 
     @property
     def deadline(self) -> float:
-        """When the next one's time is over."""
+        """The earliest deadline, or `inf`."""
         heap = self._heap
         while heap:
             at, request = heap[0]
@@ -101,34 +101,34 @@ class Requests:
         return math.inf
 
     def set_deadline(self, pending: Pending, deadline: float) -> None:
-        """Give a request another deadline; `inf` while nobody waits for the next part of its answer."""
+        """Change a request's deadline; it is `inf` while a stream's reader is not waiting for a part."""
         pending.deadline = deadline
         if deadline < math.inf:
             heappush(self._heap, (deadline, pending.id))
-            self._tidy()
+            self._compact()
 
     @property
-    def rest(self) -> bool:
-        """Whether nobody waits: of all answers under way, a part has come and is being read."""
+    def all_paused(self) -> bool:
+        """Whether every request is a stream that has received a part, and so may be without a deadline."""
         return all(pending.parts for pending in self._open.values())
 
     def postpone(self, seconds: float) -> None:
-        """Give all of them more time."""
+        """Extend all deadlines."""
         for pending in self._open.values():
             pending.deadline += seconds
         self._rebuild()
 
-    def hurry(self, now: float) -> bool:
-        """Let the one that is due next be due now; return whether there is one."""
+    def expire_next(self, now: float) -> bool:
+        """Move the earliest deadline to `now`; return False if there is none."""
         if self.deadline == math.inf:
             return False
         self._open[self._heap[0][1]].deadline = now
         self._rebuild()
         return True
 
-    def _tidy(self) -> None:
-        # Answered long before their time: else the heap would hold seconds of a busy caller's requests, and every part
-        # of a long answer.
+    def _compact(self) -> None:
+        # Most requests are answered long before their deadline. Without this, the heap would keep seconds'
+        # worth of a busy caller's requests, and an entry for every part of a long stream.
         if len(self._heap) > 2 * len(self._open) + 64:
             self._rebuild()
 

@@ -1,6 +1,7 @@
-"""What clients and masters say to each other so that agents of different processes find one another.
+"""The messages through which client processes find each other's agents by way of the masters.
 
-Law: a master passes on what is for another client, under the name that the sender's certificate has, and reads none of it.
+Invariant: a master forwards a message for another client under the name in the sender's certificate, and
+does not read it.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ __all__ = ["Answered", "Attending", "Neighbour", "Question"]
 
 
 class Attending(msgspec.Struct, frozen=True, array_like=True):
-    """A client tells a master that its process has agents, or looks for some."""
+    """From a client to a master: this process has agents, or is looking for some."""
 
 
 class Neighbour(msgspec.Struct, frozen=True, array_like=True):
-    """A master tells a client that another one attends, or has gone.
+    """From a master to a client: another client has joined or left.
 
-    The client itself is named last: then it knows all that were there.
+    The recipient itself is announced last, which marks the end of the initial list.
     """
 
     process: NodeId
@@ -28,14 +29,14 @@ class Neighbour(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True):
-    """What one client's process asks another."""
+    """A request from one client process to another."""
 
     number: int
     body: bytes
 
 
 class Answered(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a `Question`; None if it was refused."""
+    """The response to a `Question`; `body` is None if it was refused."""
 
     number: int
     body: bytes | None

@@ -1,10 +1,10 @@
 """Subjects and the patterns that match them, as in NATS.
 
-Law: a subject is tokens between dots. In a pattern the token `*` matches any one token, and `>`, only at
-the end, matches one or more. A `*` or `>` beside other characters is an ordinary character.
+A subject consists of dot-separated tokens. In a pattern, the token `*` matches any one token, and a final
+`>` matches one or more. A `*` or `>` next to other characters is an ordinary character.
 
-The index is a trie that is never changed: adding to it makes a new one that shares all other branches, so
-that any thread may read the one it has (nats-server keeps the same tree behind a lock, `sublist.go`).
+The index is an immutable trie: a change creates a new one that shares all other branches, so any thread
+may read without a lock. (nats-server keeps the same tree behind a lock; see `sublist.go`.)
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _BLANK: Final = frozenset(" \t\r\n\f\v\0")
 
 
 def as_subject(value: str) -> str:
-    """Check a subject to publish on.
+    """Validate a subject to publish on.
 
     Examples
     --------
@@ -33,19 +33,19 @@ def as_subject(value: str) -> str:
     >>> as_subject("sensors.*")
     Traceback (most recent call last):
         ...
-    agentflow.errors.InvalidConfig: 'sensors.*' has a wildcard; one publishes on a subject, and subscribes to a pattern
+    agentflow.errors.InvalidConfig: 'sensors.*' has a wildcard; wildcards are allowed only in subscriptions
     """
     tokens = _tokens(value, "a subject")
     if "*" in tokens or ">" in tokens:
         raise InvalidConfig(
-            f"{value!r} has a wildcard; one publishes on a subject, and subscribes to a pattern",
+            f"{value!r} has a wildcard; wildcards are allowed only in subscriptions",
             field="subject",
         )
     return value
 
 
 def as_pattern(value: str) -> str:
-    """Check a pattern to subscribe to.
+    """Validate a pattern to subscribe to.
 
     Examples
     --------
@@ -55,24 +55,25 @@ def as_pattern(value: str) -> str:
     tokens = _tokens(value, "a pattern")
     if ">" in tokens[:-1]:
         raise InvalidConfig(
-            f"{value!r}: '>' stands for the rest of a subject, so it comes last", field="subject"
+            f"{value!r}: '>' matches the rest of a subject, so it must come last", field="subject"
         )
     return value
 
 
 def _tokens(value: str, what: str) -> list[str]:
     if not isinstance(value, str) or not value:
-        raise InvalidConfig(f"{what} is a string with something in it, not {value!r}", field="subject")
+        raise InvalidConfig(f"{what} must be a non-empty string, not {value!r}", field="subject")
     tokens = value.split(".")
     if "" in tokens or not _BLANK.isdisjoint(value):
         raise InvalidConfig(
-            f"{value!r} is not {what}: words between dots, none empty and none with blanks", field="subject"
+            f"{value!r} is not {what}: it must be non-empty words without whitespace, separated by dots",
+            field="subject",
         )
     return tokens
 
 
 def matches(pattern: str, subject: str) -> bool:
-    """Whether a pattern matches a subject; both have been checked.
+    """Return whether a pattern matches a subject. Both must be valid.
 
     Examples
     --------
@@ -98,7 +99,7 @@ def _matches(pattern: str, subject: str) -> bool:
 
 
 class Branch(msgspec.Struct, frozen=True):
-    """A node of the tree: who wants what ends here, who wants all below, and the branches.
+    """A node of the trie: the subscribers of patterns that end `here`, those of `>` (`below`), and the children.
 
     Examples
     --------
@@ -112,15 +113,15 @@ class Branch(msgspec.Struct, frozen=True):
     branches: dict[str, Branch] = {}
 
     def add(self, pattern: str, who: NodeId) -> Branch:
-        """Return the tree with one more subscription; a second one of the same is the first."""
+        """Return a trie with the subscription added; adding it twice has no effect."""
         return self._set(pattern.split("."), 0, who, present=True)
 
     def remove(self, pattern: str, who: NodeId) -> Branch:
-        """Return the tree without a subscription."""
+        """Return a trie without the subscription."""
         return self._set(pattern.split("."), 0, who, present=False)
 
     def find(self, subject: str) -> set[NodeId]:
-        """Return who wants a message on this subject, each once."""
+        """Return the subscribers whose patterns match the subject."""
         found: set[NodeId] = set()
         tokens = subject.split(".")
         for branch in self._walk(tokens, 0):

@@ -15,7 +15,7 @@ from agentflow.check import Verdict
 from agentflow.cluster.bad_moment import BadMoment, with_violations
 from agentflow.cluster.facade import Facade
 from agentflow.cluster.run import Run
-from agentflow.core.agents.error_replies import complaint
+from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, STOP, AgentMessage
 from agentflow.core.record import Record
 from agentflow.core.scheduling import Workflow
@@ -369,5 +369,5 @@ def words_of(message: Any) -> Any:
         return None  # the end of an answer in parts says nothing
     if message.subject == STOP:
         return "cancelled"
-    said = complaint(message)
+    said = content_summary(message)
     return message.type.replace("_", " ") if said is None else said

@@ -113,30 +113,21 @@ def _scored(entries: Iterable[tuple[int, int, float]], now: float) -> tuple[tupl
 # --- agents --------------------------------------------------------------------------------------------------
 
 
-def mailbox(agent: Any) -> MailStatus:
-    """Read one agent; if it is closed or its loop does not answer in time, only its name and state are known."""
-    if agent.closed:
-        return MailStatus(agent.id, "closed")
-    found = within(1.0, lambda: open_mailbox(agent)) if not agent._bus.virtual else open_mailbox(agent)
-    return found or MailStatus(agent.id, "busy")
-
-
-def open_mailbox(agent: Any) -> MailStatus:
-    """Read one agent that is open, if its loop answers."""
+def mail_status(agent: Any, *, is_up: bool, capacity: int, topics: tuple[str, ...]) -> MailStatus:
+    """Return the status of an open agent; `topics` are those that have a handler. Blocks while its loop is busy."""
     stats = agent.stats()
-    up = agent._machine is not None and not agent._machine.over
     return MailStatus(
         agent.id,
-        "up" if up else "down",
+        "up" if is_up else "down",
         stats.mailbox,
-        agent._config.capacity,
+        capacity,
         stats.sent,
         stats.received,
         stats.handled,
         stats.failed,
         stats.pending_requests,
         tuple(sorted(stats.dead_letters.items())),
-        (*agent._handlers.topics(), *agent.subscriptions),
+        (*topics, *agent.subscriptions),
         tuple(
             (
                 "to" if message.from_ == agent.id else "from",
@@ -153,8 +144,8 @@ def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
     """Read every open agent of a cluster, those of other programs included."""
     if cluster.closed:
         return ()
-    bus = cluster._lay_bus()
-    return (*map(mailbox, list(bus.agents.values())), *bus.elsewhere())
+    found: tuple[MailStatus, ...] = cluster._lay_bus().mailboxes()
+    return found
 
 
 def _said(message: AgentMessage) -> str:
@@ -235,7 +226,7 @@ __all__ = [
     "WaitingStatus",
     "held",
     "leases",
-    "mailbox",
+    "mail_status",
     "mailboxes",
     "member",
     "registered",

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from agentflow.core.agents.audit import AuditRow, AuditTrail
-from agentflow.core.agents.error_replies import complaint
+from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, AgentMessage, MessageType
 from agentflow.core.control.command_words import in_words
 from agentflow.core.control.commands import AttemptState, ClientOp, RegisterWorker, Report, WorkerLost, decode
@@ -477,7 +477,7 @@ class _Letter:
 
     def __init__(self, message: AgentMessage, at: float) -> None:
         self.message, self.began = message, at
-        self.content = [] if message.part and message.in_reply_to else complaint(message)
+        self.content = [] if message.part and message.in_reply_to else content_summary(message)
         self.outcome = "sent"
         self.ended: float | None = None
         self.reason: str | None = None

@@ -26,7 +26,7 @@ class World:
         self.wires = []
         self.sent = defaultdict(list)
         self.handled = defaultdict(list)
-        self.in_hand = defaultdict(list)
+        self.handed_over = defaultdict(list)
         self.aside = defaultdict(dict)
         self.asked = {}
         self.answered = {}
@@ -42,8 +42,8 @@ class World:
                     self.sent[name, effect.to].append(effect.message.id)
             elif isinstance(effect, Answer):
                 if isinstance(effect.result, self.kit.Mail):
-                    assert not self.in_hand[name], "mail came before the last was done with"
-                    self.in_hand[name] = list(effect.result.messages)
+                    assert not self.handed_over[name], "mail came before the last was done with"
+                    self.handed_over[name] = list(effect.result.messages)
                 elif (name, effect.token) in self.asked:
                     assert (name, effect.token) not in self.answered, "answered twice"
                     self.answered[name, effect.token] = effect.result
@@ -81,26 +81,26 @@ class World:
                 self.perform(message.from_, self.desks[message.from_].event(event, self.now))
 
     def handle(self, name, kind, busy):
-        if not self.in_hand[name]:
+        if not self.handed_over[name]:
             return
-        message = self.in_hand[name].pop(0)
+        message = self.handed_over[name].pop(0)
         self.handled[message.from_, name].append(message.id)
-        if busy and self.in_hand[name]:
-            self.in_hand[name] = self.in_hand[name][:1]
+        if busy and self.handed_over[name]:
+            self.handed_over[name] = self.handed_over[name][:1]
         else:
             busy = False
-            left = self.in_hand[name]
+            left = self.handed_over[name]
             if left:
                 # Only the first is done; the machine is told of it together with being busy.
-                busy, self.in_hand[name] = True, left[:1]
+                busy, self.handed_over[name] = True, left[:1]
         self.perform(name, self.desks[name].done(Outcome(kind, message.content), now=self.now, busy=busy))
 
     def step_aside(self, name):
-        if self.in_hand[name] and len(self.aside[name]) + 1 < self.desks[name].config.parallel:
+        if self.handed_over[name] and len(self.aside[name]) + 1 < self.desks[name].config.parallel:
             self.serial += 1
-            message = self.aside[name][self.serial] = self.in_hand[name][0]
+            message = self.aside[name][self.serial] = self.handed_over[name][0]
             self.handled[message.from_, name].append(message.id)
-            self.in_hand[name] = []
+            self.handed_over[name] = []
             self.perform(name, self.desks[name].done(now=self.now, busy=True, aside=self.serial))
 
     def end_aside(self, name, which, kind):
@@ -113,7 +113,7 @@ class World:
         desk = self.desks[name]
         for key in [key for key in self.asked if key[0] == name and key not in self.answered]:
             self.answered[key] = errors.PeerDown("own node", node=name)
-        self.in_hand[name], self.aside[name] = [], {}
+        self.handed_over[name], self.aside[name] = [], {}
         desk.start()
         for other in NAMES:
             if other != name:

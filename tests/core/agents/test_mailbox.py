@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.agents.mailbox import Item, Mailbox
 from agentflow.core.agents.messages import AgentMessage, MessageType
-from agentflow.core.agents.pending_requests import Pending, Requests
+from agentflow.core.agents.pending_requests import Pending, PendingRequests
 
 LATEST = {MessageType.HEARTBEAT, MessageType.STATUS_UPDATE}
 
@@ -18,13 +18,13 @@ class SlowMailbox:
         self.capacity = capacity
         self.items = []
 
-    def put(self, item, now, in_hand):
+    def put(self, item, now, handed_over):
         lost = []
-        if len(self.items) + in_hand >= self.capacity:
+        if len(self.items) + handed_over >= self.capacity:
             for old in [old for old in self.items if old.expires <= now]:
                 self.remove(old)
                 lost.append((Reason.EXPIRED, old))
-        if len(self.items) + in_hand >= self.capacity:
+        if len(self.items) + handed_over >= self.capacity:
             victim = self.victim(item.message)
             if victim is None:
                 return [*lost, (Reason.MAILBOX_FULL, item)]
@@ -79,10 +79,10 @@ def test_a_mailbox_does_what_a_list_would(capacity, steps):
     box, slow, now = Mailbox(capacity), SlowMailbox(capacity), 0.0
     for kind, *data in steps:
         if kind == "put":
-            message, ttl, in_hand = data
+            message, ttl, handed_over = data
             item = Item(message, now + ttl)
-            assert [(r, id(i)) for r, i in box.put(item, now, in_hand)] == [
-                (r, id(i)) for r, i in slow.put(item, now, in_hand)
+            assert [(r, id(i)) for r, i in box.put(item, now, handed_over)] == [
+                (r, id(i)) for r, i in slow.put(item, now, handed_over)
             ]
         elif kind == "later":
             now += data[0]
@@ -142,7 +142,7 @@ REQUESTS = st.one_of(
 
 @given(st.lists(REQUESTS, max_size=60))
 def test_open_requests_are_settled_once_and_in_the_order_of_their_deadlines(steps):
-    requests, slow, now = Requests(), {}, 0.0
+    requests, slow, now = PendingRequests(), {}, 0.0
     for kind, *data in steps:
         if kind == "add" and str(data[0]) not in slow:
             pending = Pending(str(data[0]), data[0], data[2], now + data[1], data[1])
@@ -153,7 +153,7 @@ def test_open_requests_are_settled_once_and_in_the_order_of_their_deadlines(step
         elif kind == "to":
             gone = [p for p in slow.values() if p.target == data[0]]
             assert requests.awaits(data[0]) == bool(gone)
-            assert requests.to(data[0]) == gone
+            assert requests.pop_all_to(data[0]) == gone
             slow = {key: p for key, p in slow.items() if p.target != data[0]}
         elif kind == "postpone":
             requests.postpone(data[0])
@@ -169,7 +169,7 @@ def test_open_requests_are_settled_once_and_in_the_order_of_their_deadlines(step
 
 
 def test_answered_requests_leave_nothing_behind():
-    requests = Requests()
+    requests = PendingRequests()
     for number in range(10_000):
         requests.add(Pending(str(number), number, "b", 5.0 + number, 5.0))
         requests.pop(str(number))
@@ -178,7 +178,7 @@ def test_answered_requests_leave_nothing_behind():
 
 
 def test_a_long_answer_leaves_no_deadlines_of_its_parts_behind():
-    requests = Requests()
+    requests = PendingRequests()
     requests.add(pending := Pending("a/1", 7, "b", 5.0, 5.0))
     for part in range(1000):
         requests.set_deadline(pending, 5.0 + part)

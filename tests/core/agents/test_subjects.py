@@ -9,13 +9,13 @@ from agentflow.core.agents.messages import MessageType
 from agentflow.core.agents.subjects import EMPTY, as_pattern, as_subject, matches
 from agentflow.errors import InvalidConfig
 
-WORDS = st.sampled_from(["a", "b", "room", "*x", ">y", "ü"])
-SUBJECTS = st.lists(WORDS, min_size=1, max_size=4).map(".".join)
+CONTROL_SUBJECTS = st.sampled_from(["a", "b", "room", "*x", ">y", "ü"])
+SUBJECTS = st.lists(CONTROL_SUBJECTS, min_size=1, max_size=4).map(".".join)
 
 
 @st.composite
 def patterns(draw):
-    tokens = draw(st.lists(st.one_of(WORDS, st.just("*")), min_size=0, max_size=4))
+    tokens = draw(st.lists(st.one_of(CONTROL_SUBJECTS, st.just("*")), min_size=0, max_size=4))
     if not tokens or draw(st.booleans()):
         tokens = [*tokens, draw(st.sampled_from([">", "a", "*"]))]
     return ".".join(tokens)
@@ -81,7 +81,7 @@ def test_wildcards_are_for_patterns_and_the_rest_comes_last():
     for subject in ("a.*", ">", "*"):
         with pytest.raises(InvalidConfig, match="wildcard"):
             as_subject(subject)
-    with pytest.raises(InvalidConfig, match="comes last"):
+    with pytest.raises(InvalidConfig, match="must come last"):
         as_pattern("a.>.b")
     assert as_subject("a.b*") == "a.b*"
 

@@ -9,6 +9,7 @@ import time
 import pytest
 
 import agentflow as af
+from agentflow.agents.agent import status_of
 from agentflow.locks import DistributedLock, LockInfo
 from agentflow.notebook.pictures import details
 from agentflow.notebook.pictures.picture import cropped, png
@@ -18,7 +19,6 @@ from agentflow.observe.status.details import (
     WaitingStatus,
     held,
     leases,
-    mailbox,
     waiting_in_queue,
 )
 
@@ -144,12 +144,12 @@ def test_an_agents_card_names_its_last_messages():
             return 2 * message.content["x"]
 
         one.request("two", {"x": 21}).result(timeout=60)
-        box = mailbox(two)
+        box = status_of(two)
         assert (box.capacity, box.handled) == (5, 1)
         assert [(way, other) for way, _, other, _ in box.last] == [("from", "one"), ("to", "one")]
         html = two._repr_mimebundle_()["text/html"]
     assert "data:image/svg+xml" in html
-    assert mailbox(two).state == "closed"
+    assert status_of(two).state == "closed"
     assert "closed" in two._repr_mimebundle_()["text/plain"]
 
 
