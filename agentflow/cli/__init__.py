@@ -1,10 +1,10 @@
-"""The command line: `agentflow demo` and its siblings.
+"""The `agentflow` command.
 
-Law: how it ends says what happened, and no traceback is among it. 0: all is well; 1: a promise was broken; 2: it
-could not be done as asked, and a line says why; 130: it was interrupted; 141: who read its output has left. `lock run`
-ends as its command did.
+Errors are reported in one line, without a traceback. The exit status is 0 on success, 1 if a check
+failed, 2 if the command could not be carried out, 130 after an interrupt and 141 if the output pipe was
+closed. `lock run` exits with the status of its command.
 
-`commands` has the commands, `ending` how they end.
+`commands` declares the commands and `exit_status` turns their errors into a status.
 """
 
 from __future__ import annotations
@@ -23,23 +23,25 @@ INTERRUPTED = 130
 
 def main() -> None:
     """Run the command line."""
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # else whoever started it wants it deaf
-        signal.signal(signal.SIGINT, leave)
+    if (
+        signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    ):  # the parent may ignore SIGINT on purpose
+        signal.signal(signal.SIGINT, exit_at_once)
     if hasattr(signal, "SIGPIPE"):
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # `agentflow --help | head -1`
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # Where files are cp1252 or ASCII, what they cannot hold becomes "?", and the rest is told.
+            # In cp1252 or ASCII, print "?" for other characters instead of failing.
             stream.reconfigure(errors="replace")
     app = importlib.import_module("agentflow.cli.commands").app
     try:
         app()
-    except OSError as error:  # not even the version can be written
-        sys.exit(importlib.import_module("agentflow.cli.ending").complain(error))
+    except OSError as error:  # stdout cannot be written
+        sys.exit(importlib.import_module("agentflow.cli.exit_status").report_error(error))
 
 
-def leave(*_: Any) -> None:
-    """End at once: an interrupt before there is any work, or a second one, finds nothing to be tidied up."""
+def exit_at_once(*_: Any) -> None:
+    """Exit immediately. Before a command starts its work, and after it, there is nothing to clean up."""
     os._exit(INTERRUPTED)
 
 

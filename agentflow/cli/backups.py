@@ -1,4 +1,4 @@
-"""`agentflow backup`, `restore` and `recover`: what they tell the operator."""
+"""The `backup`, `restore` and `recover` commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from agentflow.backup.restoring import restore_home, restore_machines
 from agentflow.backup.tables import Survivors
 from agentflow.backup.taking import back_up_home, back_up_machines
 from agentflow.cli.certs import names_in
-from agentflow.cli.stop import home_at
+from agentflow.cli.stop import open_home
 from agentflow.core.control.plane import Plane
 from agentflow.errors import InvalidConfig
 from agentflow.observe.explaining.findings import some
@@ -27,14 +27,14 @@ NOT_CONFIRMED: Final = 1
 
 
 def run_backup(place: str, file: Path, *, tls: Path | None, objects: str | None) -> int:
-    """Write a backup, and say what is in it."""
+    """Write a backup and print a summary of its contents."""
     file = path_of(file, "file")
     if tls is not None:
         plane, absent = back_up_machines(read_addresses(place), path_of(tls, "tls"), objects, file)
     elif objects is not None:
         raise InvalidConfig("a home has its values in its own folder; leave --objects out", field="objects")
     else:
-        plane, absent = back_up_home(home_at(place), file)
+        plane, absent = back_up_home(open_home(place), file)
     print(f"{file} has {_contents(plane)}; {file.stat().st_size:,} bytes")
     # Clients routinely delete the functions and arguments of runs that have ended.
     missed = [
@@ -50,7 +50,7 @@ def run_backup(place: str, file: Path, *, tls: Path | None, objects: str | None)
 
 
 def run_restore(file: Path, target: Path, *, masters: str | None, objects: str | None) -> int:
-    """Restore a backup, and say how to start the cluster."""
+    """Restore a backup and print how to start the cluster."""
     file, target = path_of(file, "file"), path_of(target, "target").absolute()
     if masters is None and objects is None:
         backup = restore_home(file, Home(target))
@@ -74,11 +74,11 @@ def run_restore(file: Path, target: Path, *, masters: str | None, objects: str |
 
 
 def run_recover(place: Path, *, is_confirmed: bool) -> int:
-    """Say what a recovery may lose; if it is confirmed, recover and say how to go on."""
+    """Print what a recovery may lose. If it is confirmed, recover and print the next steps."""
     home = Home(place)
     with disks_at(home.folder) as paths:
         survivors = survivors_of(paths)
-        print(_forecast(survivors), flush=True)
+        print(_describe_loss(survivors), flush=True)
         if not is_confirmed:
             print(
                 "Nothing was changed. If the other masters are lost for good, repeat this command with --yes."
@@ -101,7 +101,7 @@ def run_recover(place: Path, *, is_confirmed: bool) -> int:
     return 0
 
 
-def _forecast(survivors: Survivors) -> str:
+def _describe_loss(survivors: Survivors) -> str:
     newest = survivors.newest
     runs = list(newest.plane.runs)
     lines = [

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from agentflow.cli.ending import Screen
+from agentflow.cli.output import TextConsole
 from agentflow.errors import InvalidConfig
 from agentflow.manifests.secrets import secrets_of
 from agentflow.transport.certificate_folder import CertificateFolder
@@ -14,8 +14,8 @@ from agentflow.transport.certificates import Role
 
 __all__ = ["names_in", "run_certs", "show_secrets"]
 
-LETTERS: Final = {"m": Role.MASTER, "w": Role.WORKER}
-"""What a node is by the first letter of its name, where nothing else is said."""
+ROLE_BY_INITIAL: Final = {"m": Role.MASTER, "w": Role.WORKER}
+"""The role of a node in `--nodes`, by the first letter of its name."""
 
 STEPS: Final = {
     1: "All nodes now trust a second authority.",
@@ -36,13 +36,13 @@ def run_certs(
     days: float,
     replace_authority: bool,
 ) -> int:
-    """Make or renew certificates; give the status to end with."""
+    """Create or renew certificates, and return the exit status."""
     certificates = CertificateFolder(folder)
-    screen = Screen(highlight=False, soft_wrap=True, markup=False)
+    screen = TextConsole(highlight=False, soft_wrap=True, markup=False)
     if replace_authority:
         if named := names_in(",".join((nodes, masters, workers, clients))):
             raise InvalidConfig(
-                f"--replace-authority is for all that have certificates; make those of {', '.join(named)} before or after it",
+                f"--replace-authority applies to all existing certificates; create those of {', '.join(named)} before or after it",
                 field="replace_authority",
             )
         step = certificates.replace_authority(days)
@@ -54,7 +54,7 @@ def run_certs(
     for names, role in ((masters, Role.MASTER), (workers, Role.WORKER), (clients, Role.CLIENT)):
         wanted.update(dict.fromkeys(names_in(names), role))
     if not wanted:
-        raise InvalidConfig("no node is named; say --nodes m1,m2,m3,w1 --clients me", field="nodes")
+        raise InvalidConfig("no node was given; pass --nodes m1,m2,m3,w1 --clients me", field="nodes")
     is_new = certificates.begin(name)
     for each, role in wanted.items():
         certificates.certify(each, role, days)
@@ -64,27 +64,27 @@ def run_certs(
             screen.print(f"{folder / identity.name}: {identity.role} {identity.name}, valid until {day}")
     if is_new:
         screen.print(
-            f"{folder / 'authority'} can make a certificate for anybody: keep it off the nodes. Copy each node its own folder."
+            f"{folder / 'authority'} can sign any certificate: keep it off the nodes. Copy each node's folder to that node."
         )
     return 0
 
 
 def show_secrets(folder: Path) -> int:
-    """Print the certificates as `kubectl apply` takes them."""
+    """Print the certificates as Kubernetes secrets for `kubectl apply`."""
     print(secrets_of(folder))
     return 0
 
 
 def names_in(text: str) -> list[str]:
-    """Read names that are separated by commas."""
+    """Split a comma-separated list of names."""
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
 def _role_of(name: str) -> Role:
-    role = LETTERS.get(name[0])
+    role = ROLE_BY_INITIAL.get(name[0])
     if role is None:
         raise InvalidConfig(
-            f"--nodes cannot tell what {name!r} is: names of masters begin with m there, names of workers with w. Name it "
+            f"--nodes cannot infer the role of {name!r}: masters start with m and workers with w. Pass it "
             "with --masters or --workers",
             field="nodes",
         )

@@ -1,18 +1,20 @@
-"""The commands, with their options and what `--help` says of them."""
+"""Declares the commands with their options and help. Each imports its implementation late, to keep `--help` fast."""
 
 from __future__ import annotations
 
+import importlib
+import os
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from agentflow import __version__
-from agentflow.cli.deploy import deploy
-from agentflow.cli.ending import ending
+from agentflow.cli.deploy import deploy, monitoring
+from agentflow.cli.exit_status import exits_with_status
 from agentflow.cli.lock import lock
-from agentflow.cli.monitoring import monitoring
+from agentflow.errors import InvalidConfig
 
 __all__ = ["app"]
 
@@ -26,8 +28,16 @@ app = typer.Typer(
 )
 
 
+_LEARN = "Commands to learn and teach"
+_SET_UP = "Commands to set up a cluster"
+_OPERATE = "Commands to operate a cluster"
+_BACK_UP = "Commands to back up and recover"
+_AUTOMATE = "Commands to automate jobs"
+
 _JSON = typer.Option("--json", help="Print one JSON object.")
-_LOG_JSON = typer.Option("--log-json", help="Write the log as one JSON object a line, with what tasks log.")
+_LOG_JSON = typer.Option(
+    "--log-json", help="Log one JSON object per line, including the log records of tasks."
+)
 
 
 def _version(wanted: bool) -> None:
@@ -45,67 +55,67 @@ def options(
     """A cluster you can hold in a notebook."""
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_LEARN)
+@exits_with_status
 def demo(
     faults: Annotated[bool, typer.Option(help="Kill the leader and a worker while it runs.")] = True,
-    seed: Annotated[int, typer.Option(help="Decides the election time-outs and which worker dies.")] = 0,
-    masters: Annotated[int, typer.Option(help="How many masters.")] = 3,
-    workers: Annotated[int, typer.Option(help="How many workers.")] = 4,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON object and nothing else.")] = False,
+    seed: Annotated[
+        int, typer.Option(help="Seed for the election timeouts and the choice of worker to kill.")
+    ] = 0,
+    masters: Annotated[int, typer.Option(help="Number of masters.")] = 3,
+    workers: Annotated[int, typer.Option(help="Number of workers.")] = 4,
+    json: Annotated[bool, _JSON] = False,
     report: Annotated[
-        Path | None, typer.Option(help="Write a report to this .html file, which needs no network.")
+        Path | None, typer.Option(help="Write a self-contained HTML report to this file.")
     ] = None,
 ) -> int:
-    """Find out what this interpreter's standard library leans on, and survive a killed leader on the way."""
+    """Analyse the standard library's imports on a cluster while the leader and a worker are killed."""
     from agentflow.cli.demo import run_demo
 
     return run_demo(faults=faults, seed=seed, masters=masters, workers=workers, as_json=json, report=report)
 
 
-@app.command(context_settings={"ignore_unknown_options": True})
-@ending
+@app.command(rich_help_panel=_LEARN, context_settings={"ignore_unknown_options": True})
+@exits_with_status
 def lab(
     words: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[DIR] [OPTIONS OF JUPYTERLAB]...",
+            metavar="[DIR] [JUPYTERLAB OPTIONS]...",
             help="Folder for the notebooks, and options for JupyterLab.",
         ),
     ] = None,
 ) -> int:
-    """Put the notebooks into DIR (`agentflow-notebooks` unless given) and open JupyterLab on them.
+    """Copy the notebooks to DIR (default: agentflow-notebooks) and open them in JupyterLab.
 
-    What you changed there stays. Options, such as --no-browser, are passed on to JupyterLab.
+    Files that you changed are not overwritten. Other options, such as --no-browser, are passed to JupyterLab.
     """
     from agentflow.cli.lab import run_lab, split_words
 
     return run_lab(*split_words(words or []))
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_LEARN)
+@exits_with_status
 def fuzz(
-    seeds: Annotated[str, typer.Option(help="Seeds to try: A:B is A up to B - 1.")] = "0:100",
+    seeds: Annotated[str, typer.Option(help="Range of seeds; A:B excludes B.")] = "0:100",
     masters: Annotated[
         int | None, typer.Option(help="Number of masters; by default 3 or 5, depending on the seed.")
     ] = None,
-    seconds: Annotated[float, typer.Option(help="Virtual seconds of each run.")] = 30.0,
+    seconds: Annotated[float, typer.Option(help="Virtual seconds per run.")] = 30.0,
     nemesis: Annotated[
-        str, typer.Option(help="What breaks: kinds of fault separated by commas, all, or none.")
+        str, typer.Option(help="Comma-separated kinds of fault to inject, all, or none.")
     ] = "all",
     processes: Annotated[
-        int | None, typer.Option(help="Number of processes; by default one for each processor.")
+        int | None, typer.Option(help="Number of processes; by default one per CPU.")
     ] = None,
-    nightly: Annotated[
-        bool, typer.Option("--nightly", help="Try 20,000 seeds, as a run for a night.")
-    ] = False,
+    nightly: Annotated[bool, typer.Option("--nightly", help="Run 20,000 seeds.")] = False,
     shrink: Annotated[
         bool, typer.Option("--shrink", help="Look for fewer faults that cause the same violation.")
     ] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON object and nothing else.")] = False,
+    json: Annotated[bool, _JSON] = False,
 ) -> int:
-    """Let simulated clusters run under faults, a seed each, and judge everything that was promised."""
+    """Run simulated clusters under random faults, one per seed, and check their invariants."""
     from agentflow.cli.fuzz import run_fuzz
     from agentflow.labs.fuzzing import Fuzz
 
@@ -115,51 +125,55 @@ def fuzz(
     )
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_LEARN)
+@exits_with_status
 def grade(
     folder: Annotated[
         Path,
         typer.Argument(metavar="DIR", help="A notebook, .py file, .zip archive or folder for each student."),
     ],
     exercise: Annotated[
-        str, typer.Option(help="Name of an exercise, such as paxos, or one of your own as MODULE:NAME.")
+        str, typer.Option(help="Name of an exercise, such as paxos, or MODULE:NAME for a custom one.")
     ],
     out: Annotated[
         Path | None, typer.Option(help="Write a row for each student and test to this .csv file.")
     ] = None,
     seeds: Annotated[
         Path | None,
-        typer.Option(help="File of hidden seeds; by default the one that AGENTFLOW_SEEDS names, if any."),
+        typer.Option(help="File of hidden seeds; by default AGENTFLOW_SEEDS, if set."),
     ] = None,
     json: Annotated[bool, _JSON] = False,
 ) -> int:
-    """Grade the submissions in DIR: each runs in a process of its own, with limits."""
+    """Grade the submissions in DIR, each in a separate process with resource limits."""
     from agentflow.cli.grade import run_grade
 
     return run_grade(folder, exercise=exercise, out=out, seeds=seeds, as_json=json)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_SET_UP)
+@exits_with_status
 def certs(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder of the certificates.")],
     nodes: Annotated[
-        str, typer.Option(help="Masters, whose names begin with m, and workers, with w: m1,m2,m3,w1.")
+        str, typer.Option(help="Masters (names starting with m) and workers (with w): m1,m2,m3,w1.")
     ] = "",
     masters: Annotated[str, typer.Option(help="Masters with other names.")] = "",
     workers: Annotated[str, typer.Option(help="Workers with other names.")] = "",
-    clients: Annotated[str, typer.Option(help="People and programs that use the cluster.")] = "",
-    name: Annotated[str, typer.Option(help="What a new cluster is called.")] = "cluster",
-    days: Annotated[float, typer.Option(help="How long the certificates are valid.")] = 365.0,
+    clients: Annotated[str, typer.Option(help="Names of the clients.")] = "",
+    name: Annotated[str, typer.Option(help="Name of a new cluster.")] = "cluster",
+    days: Annotated[float, typer.Option(help="Validity of the certificates in days.")] = 365.0,
     replace_authority: Annotated[
-        bool, typer.Option("--replace-authority", help="Take the next of three steps to another authority.")
+        bool,
+        typer.Option(
+            "--replace-authority",
+            help="Perform the next of the three steps that replace the certificate authority.",
+        ),
     ] = False,
     secrets: Annotated[
-        bool, typer.Option("--secrets", help="Only print those that are there, as secrets of Kubernetes.")
+        bool, typer.Option("--secrets", help="Print the existing certificates as Kubernetes secrets.")
     ] = False,
 ) -> int:
-    """Make certificates for the nodes of a cluster on several machines, or new ones in their place."""
+    """Create or renew the TLS certificates of a cluster on several machines."""
     from agentflow.cli.certs import run_certs, show_secrets
 
     if secrets:
@@ -177,36 +191,37 @@ def certs(
 
 
 _METRICS = typer.Option(
-    metavar="[HOST:]PORT", help="Where to serve /metrics, /live and /ready; a port alone is for this machine."
+    metavar="[HOST:]PORT", help="Address for /metrics, /live and /ready; a port alone binds to localhost."
 )
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_SET_UP)
+@exits_with_status
 def master(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its name, as its certificate has it.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the node, as in its certificate.")],
     peers: Annotated[
-        str, typer.Option(help="Where every master listens, this one too: m1=host:port,m2=host:port,...")
+        str, typer.Option(help="Addresses of all masters, including this one: m1=host:port,m2=host:port,...")
     ],
-    data: Annotated[Path, typer.Option(help="Folder for its log, on a disk of this machine.")],
-    tls: Annotated[Path, typer.Option(help="Folder of its certificate.")],
-    listen: Annotated[str, typer.Option(help="Where to listen.")] = "0.0.0.0:6767",
+    data: Annotated[Path, typer.Option(help="Folder for the Raft log, on a local disk.")],
+    tls: Annotated[Path, typer.Option(help="Folder with the node's certificate.")],
+    listen: Annotated[str, typer.Option(help="Address to listen on.")] = "0.0.0.0:6767",
     join: Annotated[
-        bool, typer.Option("--join", help="Join masters that are there; cluster.add_master() admits it.")
+        bool, typer.Option("--join", help="Join an existing cluster; admit it with cluster.add_master().")
     ] = False,
     founders: Annotated[
         str,
         typer.Option(
-            help="The masters that the cluster began with; another one joins. By default all --peers."
+            help="The initial masters of the cluster; any other master joins. By default all of --peers."
         ),
     ] = "",
     election_timeout_ms: Annotated[
-        float, typer.Option(help="Silence of the leader until another is elected; the same for all masters.")
+        float,
+        typer.Option(help="Time without a heartbeat before an election starts; the same for all masters."),
     ] = 1000.0,
     metrics: Annotated[str | None, _METRICS] = None,
     log_json: Annotated[bool, _LOG_JSON] = False,
 ) -> int:
-    """Run a master of a cluster on several machines until it is told to end."""
+    """Run a master of a cluster on several machines."""
     from agentflow.cli.certs import names_in
     from agentflow.server.standalone import run_master
     from agentflow.transport.tcp.addresses import named_addresses, read_address
@@ -221,51 +236,49 @@ def master(
         founders=names_in(founders),
         election_timeout_ms=election_timeout_ms,
         metrics=metrics,
-        ready=_say,
+        ready=_print_line,
         log_json=log_json,
     )
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_SET_UP)
+@exits_with_status
 def worker(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its name, as its certificate has it.")],
-    masters: Annotated[str, typer.Option(help="Where the masters listen: host:port,...")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the node, as in its certificate.")],
+    masters: Annotated[str, typer.Option(help="Addresses of the masters: host:port,...")],
     objects: Annotated[
-        str, typer.Option(help="Where all machines keep values: s3://bucket/values, file:///mnt/shared, ...")
+        str,
+        typer.Option(help="Object store shared by all machines: s3://bucket/values, file:///mnt/shared, ..."),
     ],
-    tls: Annotated[Path, typer.Option(help="Folder of its certificate.")],
+    tls: Annotated[Path, typer.Option(help="Folder with the node's certificate.")],
     listen: Annotated[
         str,
-        typer.Option(
-            help="Where clients can ask it; by default at the address by which it reaches a master."
-        ),
+        typer.Option(help="Address for clients; by default the local address that reaches a master."),
     ] = "",
-    group: Annotated[str, typer.Option(help="Tasks of a group run only on its workers.")] = "default",
+    group: Annotated[
+        str, typer.Option(help="Worker group; tasks of a group run only on its workers.")
+    ] = "default",
     slots: Annotated[
         int | None,
         typer.Option(
-            min=1, help="How many tasks it runs at once: 4, or one for each core with --executor processes."
+            min=1, help="Concurrent tasks; by default 4, or one per core with --executor processes."
         ),
     ] = None,
-    gpus: Annotated[int, typer.Option(min=0, help="How many GPUs it offers, as the resource gpu.")] = 0,
+    gpus: Annotated[int, typer.Option(min=0, help="Number of GPUs, offered as the resource gpu.")] = 0,
     executor: Annotated[
         str,
-        typer.Option(
-            help="What runs its tasks: threads, processes, or an engine's executor or client as MODULE:NAME."
-        ),
+        typer.Option(help="threads, processes, or MODULE:NAME of an executor or Dask client."),
     ] = "threads",
     locks: Annotated[
-        str | None, typer.Option(help="Database of the locks: postgresql+psycopg://..., mysql+pymysql://...")
+        str | None, typer.Option(help="Lock database: postgresql+psycopg://..., mysql+pymysql://...")
     ] = None,
     wait: Annotated[
-        float, typer.Option(metavar="SECONDS", help="How long to look for a master that answers.")
+        float, typer.Option(metavar="SECONDS", help="How long to wait for a master to respond.")
     ] = 0.0,
     metrics: Annotated[str | None, _METRICS] = None,
     log_json: Annotated[bool, _LOG_JSON] = False,
 ) -> int:
-    """Run a worker of a cluster on several machines until it is told to end."""
-    from agentflow.cli.named_executor import named_executor
+    """Run a worker of a cluster on several machines."""
     from agentflow.deploy.checks import places_of
     from agentflow.deploy.worker_spec import WorkerSpec
     from agentflow.server.standalone import run_worker
@@ -283,49 +296,49 @@ def worker(
         tls=tls,
         wait_secs=wait,
         metrics=metrics,
-        ready=_say,
+        ready=_print_line,
         log_json=log_json,
     )
 
 
-app.command()(deploy)
-app.command()(monitoring)
+app.command(rich_help_panel=_SET_UP)(deploy)
+app.command(rich_help_panel=_SET_UP)(monitoring)
 
 
 _PLACE = typer.Argument(
-    metavar="HOME-OR-ADDRESS", help="Folder of a cluster at a home, or where masters listen."
+    metavar="HOME-OR-ADDRESS", help="Home folder of the cluster, or addresses of its masters."
 )
-_TLS = typer.Option(help="Folder of your certificate, if you name masters.")
+_TLS = typer.Option(help="Folder with your certificate; required with addresses.")
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def status(
     place: Annotated[str, _PLACE],
     tls: Annotated[Path | None, _TLS] = None,
     json: Annotated[bool, _JSON] = False,
 ) -> int:
-    """Show the nodes of a cluster that runs, and what is wrong."""
+    """Show the nodes of a running cluster and diagnose problems."""
     from agentflow.cli.operate import run_status
 
     return run_status(place, tls, as_json=json)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def runs(
     place: Annotated[str, _PLACE],
     tls: Annotated[Path | None, _TLS] = None,
     json: Annotated[bool, _JSON] = False,
 ) -> int:
-    """Show the runs of a cluster that runs."""
+    """List the runs of a running cluster."""
     from agentflow.cli.operate import run_runs
 
     return run_runs(place, tls, as_json=json)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def watch(
     place: Annotated[str, _PLACE],
     tls: Annotated[Path | None, _TLS] = None,
@@ -333,20 +346,20 @@ def watch(
         str | None,
         typer.Option(
             metavar="[HOST:]PORT",
-            help="Where browsers find it; by default port 6768 of this machine, or a free one.",
+            help="Address to listen on; by default localhost:6768, or a free port.",
         ),
     ] = None,
     control: Annotated[
-        bool, typer.Option("--control", help="Let browsers change the cluster: kill nodes, cancel runs.")
+        bool, typer.Option("--control", help="Allow browsers to kill nodes and cancel runs.")
     ] = False,
     public_host: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Name by which others reach it, such as that of a proxy."),
+        typer.Option(metavar="NAME", help="Public host name, for example that of a proxy."),
     ] = None,
     no_browser: Annotated[bool, typer.Option("--no-browser", help="Only print the address.")] = False,
 ) -> int:
-    """Show a cluster that runs in a browser, live, until interrupted."""
-    from agentflow.cli.watch import run_watch
+    """Serve a live dashboard of a running cluster."""
+    from agentflow.cli.operate import run_watch
 
     return run_watch(
         place,
@@ -358,80 +371,80 @@ def watch(
     )
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def metrics(
     place: Annotated[str, _PLACE],
     tls: Annotated[Path | None, _TLS] = None,
     listen: Annotated[
         str | None,
-        typer.Option(metavar="[HOST:]PORT", help="Serve them there for Prometheus, until interrupted."),
+        typer.Option(metavar="[HOST:]PORT", help="Serve the metrics at this address until interrupted."),
     ] = None,
 ) -> int:
-    """Print the metrics of a cluster that runs, in Prometheus' text format."""
-    from agentflow.cli.metrics import run_metrics
+    """Print or serve the Prometheus metrics of a running cluster."""
+    from agentflow.cli.operate import run_metrics
 
     return run_metrics(place, tls, listen=listen)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def stop(place: Annotated[str, _PLACE], tls: Annotated[Path | None, _TLS] = None) -> int:
-    """End every node of a cluster; what it has done stays on disk."""
+    """Stop all nodes of a cluster. Its runs and results stay on disk."""
     from agentflow.cli.stop import run_stop
 
     return run_stop(place, tls)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_BACK_UP)
+@exits_with_status
 def backup(
     place: Annotated[str, _PLACE],
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The new file to write.")],
     tls: Annotated[Path | None, _TLS] = None,
     objects: Annotated[
         str | None,
-        typer.Option(help="Where the values are, if you name masters; by default the workers tell it."),
+        typer.Option(help="Object store, with addresses; by default the one that the workers report."),
     ] = None,
 ) -> int:
-    """Write the runs, values and keys of a cluster to a file, while it goes on working."""
+    """Back up the runs, values and keys of a cluster without stopping it."""
     from agentflow.cli.backups import run_backup
 
     return run_backup(place, file, tls=tls, objects=objects)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_BACK_UP)
+@exits_with_status
 def restore(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `agentflow backup`.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file written by `agentflow backup`.")],
     target: Annotated[
         Path,
-        typer.Argument(metavar="DIR", help="A new or empty folder: the home, or for the masters' disks."),
+        typer.Argument(metavar="DIR", help="A new or empty folder for the home, or for the masters' disks."),
     ],
     masters: Annotated[
         str | None, typer.Option(help="For several machines: the masters to write disks for, m1,m2,m3.")
     ] = None,
     objects: Annotated[
-        str | None, typer.Option(help="For several machines: a new place for the values.")
+        str | None, typer.Option(help="For several machines: a new object store for the values.")
     ] = None,
 ) -> int:
-    """Make a cluster from a backup."""
+    """Create a cluster from a backup."""
     from agentflow.cli.backups import run_restore
 
     return run_restore(file, target, masters=masters, objects=objects)
 
 
-@app.command()
-@ending
+@app.command(rich_help_panel=_BACK_UP)
+@exits_with_status
 def recover(
     place: Annotated[
         Path, typer.Argument(metavar="DIR", help="A stopped home, or the --data folder of a stopped master.")
     ],
     yes: Annotated[
-        bool, typer.Option("--yes", help="Do it. Without this, only say what may be lost.")
+        bool, typer.Option("--yes", help="Recover. Without this option, only print what may be lost.")
     ] = False,
 ) -> int:
-    """Make a working cluster from a surviving disk, when a majority of the masters is lost for good."""
+    """Rebuild a cluster from a surviving disk after a majority of masters is lost."""
     from agentflow.cli.backups import run_recover
 
     return run_recover(place, is_confirmed=yes)
@@ -440,30 +453,58 @@ def recover(
 git = typer.Typer(
     help="Run workflows from git repositories.", no_args_is_help=True, pretty_exceptions_enable=False
 )
-app.add_typer(git, name="git")
-app.add_typer(lock, name="lock")
+app.add_typer(git, name="git", rich_help_panel=_AUTOMATE)
+app.add_typer(lock, name="lock", rich_help_panel=_AUTOMATE)
 
 
 @git.command("serve")
-@ending
+@exits_with_status
 def git_serve(
     config: Annotated[
-        Path, typer.Option(help="TOML file with the forge, the secrets' files and the workflows.")
+        Path, typer.Option(help="TOML file that configures the git server, secrets and workflows.")
     ],
-    home: Annotated[Path | None, typer.Option(help="Folder of the cluster, if it is at a home.")] = None,
-    masters: Annotated[str, typer.Option(help="Where the masters listen otherwise: host:port,...")] = "",
+    home: Annotated[Path | None, typer.Option(help="Home folder of the cluster.")] = None,
+    masters: Annotated[
+        str, typer.Option(help="Addresses of the masters, instead of --home: host:port,...")
+    ] = "",
     tls: Annotated[Path | None, _TLS] = None,
     listen: Annotated[
-        str, typer.Option(help="Where to take web hooks: PORT for this machine alone, or HOST:PORT.")
+        str, typer.Option(help="Address for webhooks: HOST:PORT, or PORT for localhost.")
     ] = "9419",
 ) -> int:
-    """Run what is pushed to Gitea or Forgejo, and report the status of each commit."""
+    """Run workflows on pushes to Gitea or Forgejo, and report a status for each commit."""
     from agentflow.cli.git import run_service
 
-    return run_service(config=config, home=home, masters=masters, tls=tls, listen=listen, say=_say)
+    return run_service(config=config, home=home, masters=masters, tls=tls, listen=listen, say=_print_line)
 
 
-def _say(line: str) -> None:
-    """Tell whoever started the node, who may read a pipe."""
+def named_executor(text: str) -> Any:
+    """Return the executor that `--executor` names: a built-in name, or an object imported from a module.
+
+    Parameters
+    ----------
+    text : str
+        "threads", "processes", or "module:name"; the module may lie in the current folder.
+
+    Examples
+    --------
+    >>> named_executor("threads"), named_executor("os:getpid")
+    ('threads', <built-in function getpid>)
+    """
+    module, colon, name = text.partition(":")
+    if not colon:
+        return text
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())  # a console script lacks this entry, unlike `python -m`
+    try:
+        return getattr(importlib.import_module(module), name)
+    except Exception as error:  # the module is the user's, and may raise anything
+        raise InvalidConfig(
+            f"--executor {text} cannot be used: {error}; write MODULE:NAME", field="executor"
+        ) from error
+
+
+def _print_line(line: str) -> None:
+    """Print a line and flush it, because the parent process may be waiting for it on a pipe."""
     typer.echo(line)
     sys.stdout.flush()

@@ -1,7 +1,7 @@
-"""`agentflow demo`: a real job on a real cluster, with its leader and a worker killed on the way.
+"""`agentflow demo`: runs a job on a cluster while its leader and a worker are killed.
 
-It analyses the standard library of the interpreter it runs on, shows what happens while it does, compares
-the result with a serial computation, and fails if they differ.
+The job analyses the standard library of the running interpreter. The command fails if the result differs
+from a serial computation.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from rich.panel import Panel
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from agentflow.cli.ending import Screen, complain
+from agentflow.cli.exit_status import report_error
+from agentflow.cli.output import TextConsole
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.run import Run
 from agentflow.core.control.commands import AttemptState
@@ -36,17 +37,17 @@ from agentflow.observe.tables.elections import candidacies
 
 LEADER_DIES_AT = 0.35
 WORKER_DIES_AT = 0.6
-"""When, as a share of the tasks that have settled."""
+"""The fraction of finished tasks at which each node is killed."""
 
-SUCCESSION_SECS = 30.0
-"""How long the end waits for a successor of the killed leader; it takes half a second."""
+ELECTION_WAIT_SECS = 30.0
+"""How long to wait for a new leader at the end. An election normally takes half a second."""
 
 
 class Summary(msgspec.Struct):
-    """What `--json` prints.
+    """The output of `--json`.
 
-    `rerun` counts attempts that had to be made again because their worker was lost; `lost` counts tasks
-    that were submitted and never settled.
+    `rerun` counts the attempts that were repeated because their worker was lost. `lost` counts the tasks
+    that never finished.
     """
 
     tasks: int
@@ -64,8 +65,8 @@ class Summary(msgspec.Struct):
 def run_demo(
     *, faults: bool, seed: int, masters: int, workers: int, as_json: bool, report: Path | None = None
 ) -> int:
-    """Run the demonstration; give the exit status."""
-    console = Screen(quiet=as_json)
+    """Run the demo and return the exit status."""
+    console = TextConsole(quiet=as_json)
     try:
         if report is not None:
             check_writable(report)
@@ -74,12 +75,12 @@ def run_demo(
                 "--workers must be at least 1, because the demo's tasks would wait forever", field="workers"
             )
         with Cluster(masters=masters, workers=workers, seed=seed) as cluster:
-            summary, table = _perform(cluster, console, faults, seed)
+            summary, table = _run(cluster, console, faults, seed)
             if report is not None:
                 run_report(next(iter(cluster.runs.values())), report)
                 console.print(f"report written to {escape(str(report))}", highlight=False)
     except AgentflowError as error:
-        return complain(error)
+        return report_error(error)
     if as_json:
         print(json.dumps(msgspec.to_builtins(summary)))
     else:
@@ -87,7 +88,7 @@ def run_demo(
     return 0 if summary.equal_to_serial and not summary.lost else 1
 
 
-def _perform(cluster: Cluster, console: Screen, faults: bool, seed: int) -> tuple[Summary, Any]:
+def _run(cluster: Cluster, console: TextConsole, faults: bool, seed: int) -> tuple[Summary, Any]:
     sources = stdlib.modules()
     console.print(
         f"[bold]agentflow demo[/]: {len(sources)} modules of the standard library, "
@@ -96,36 +97,38 @@ def _perform(cluster: Cluster, console: Screen, faults: bool, seed: int) -> tupl
     )
     began = time.perf_counter()
     run = cluster.submit(stdlib.workflow(sources))
-    story = _Story(cluster, run, random.Random(f"{seed}/demo"), console, faults)
-    with _screen(console, run) as advance:
+    story = _FaultScript(cluster, run, random.Random(f"{seed}/demo"), console, faults)
+    with _progress_bar(console, run) as advance:
         for _ in run.as_completed():
             advance()
-            story.go_on()
+            story.task_done()
     seconds = time.perf_counter() - began
     story.end()
     console.print("comparing with a serial computation ...", style="dim")
     return _summary(cluster, run, sources, seconds, seed, story.killed), run.result("ranking")
 
 
-class _Story:
-    """The faults, and what the cluster makes of them, as lines on the screen."""
+class _FaultScript:
+    """Kills nodes as the run progresses, and prints how the cluster reacts."""
 
-    def __init__(self, cluster: Cluster, run: Run, rng: random.Random, console: Screen, faults: bool) -> None:
+    def __init__(
+        self, cluster: Cluster, run: Run, rng: random.Random, console: TextConsole, faults: bool
+    ) -> None:
         self.cluster = cluster
         self.run = run
         self.rng = rng
         self.console = console
         self.killed: list[NodeId] = []
         self._done = 0
-        self._told = 0
+        self._next_record = 0
         self._plan: list[tuple[float, Callable[[], NodeId | None]]] = []
         if faults and len(cluster.masters) > 2:
             self._plan.append((LEADER_DIES_AT, lambda: self.cluster.leader))
         if faults and len(cluster.workers) > 1:
             self._plan.append((WORKER_DIES_AT, lambda: self.rng.choice(sorted(self.cluster.workers))))
 
-    def go_on(self) -> None:
-        """One more task has settled."""
+    def task_done(self) -> None:
+        """Count a finished task, and kill the next node if it is due."""
         self._done += 1
         if self._plan and self._done >= self._plan[0][0] * len(self.run):
             victim = self._plan[0][1]()
@@ -133,31 +136,31 @@ class _Story:
                 self._plan.pop(0)
                 self.cluster.kill(victim)
                 self.killed.append(victim)
-                self._say(f"[red]✗ killed {victim}[/] after {self._done} of {len(self.run)} tasks")
-        self._tell_news()
+                self._print_line(f"[red]✗ killed {victim}[/] after {self._done} of {len(self.run)} tasks")
+        self._print_events()
 
     def end(self) -> None:
-        """Tell what is left to tell, and not before somebody leads again."""
-        self.cluster.wait(None, lambda: self.cluster.leader is not None, SUCCESSION_SECS)
-        self._tell_news()
+        """Wait for a leader, then print the remaining events."""
+        self.cluster.wait(None, lambda: self.cluster.leader is not None, ELECTION_WAIT_SECS)
+        self._print_events()
 
-    def _tell_news(self) -> None:
+    def _print_events(self) -> None:
         trace = self.cluster._deployment.trace
-        for record in trace.since(self._told):
-            self._told = record.seq + 1
+        for record in trace.since(self._next_record):
+            self._next_record = record.seq + 1
             if record.kind == "serve":
-                self._say(f"[green]● {record.node} leads term {record.payload}[/]")
+                self._print_line(f"[green]● {record.node} leads term {record.payload}[/]")
             elif record.kind == "lost":
                 worker, moved = record.payload
-                self._say(f"[yellow]↻ {worker} declared dead; {moved} tasks start elsewhere[/]")
+                self._print_line(f"[yellow]↻ {worker} declared dead; {moved} tasks start elsewhere[/]")
 
-    def _say(self, line: str) -> None:
+    def _print_line(self, line: str) -> None:
         self.console.print(f"  {self.cluster.now:6.2f} s  {line}", highlight=False)
 
 
 @contextlib.contextmanager
-def _screen(console: Screen, run: Run) -> Iterator[Callable[[], None]]:
-    """A progress bar; where there is no terminal, nothing that would fill a log."""
+def _progress_bar(console: TextConsole, run: Run) -> Iterator[Callable[[], None]]:
+    """Show a progress bar on a terminal, and nothing in a log."""
     bar = Progress(
         TextColumn("  tasks"),
         BarColumn(bar_width=40),
@@ -210,7 +213,7 @@ def _summary(
 
 
 def _leaderless(records: list[Record]) -> dict[Term, float]:
-    """How long nobody led before each term's leader, in seconds; the first waits since the start."""
+    """Return for each term the seconds without a leader before it, counting from the start for the first."""
     vacant, found = 0.0, {}
     for reign in reigns_of(records):
         found[reign.term] = reign.started - vacant
@@ -218,7 +221,7 @@ def _leaderless(records: list[Record]) -> dict[Term, float]:
     return found
 
 
-def _report(console: Screen, summary: Summary, frame: Any) -> None:
+def _report(console: TextConsole, summary: Summary, frame: Any) -> None:
     table = Table(
         title="What the standard library imports most",
         title_justify="left",
@@ -235,7 +238,7 @@ def _report(console: Screen, summary: Summary, frame: Any) -> None:
     elections = Table(
         title="Elections", title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False
     )
-    for column in ("term", "candidate", "outcome", "votes counted in", "nobody led for"):
+    for column in ("term", "candidate", "outcome", "votes counted in", "without a leader"):
         elections.add_column(column, justify="left" if column in ("candidate", "outcome") else "right")
     for each in summary.elections:
         times = (
@@ -251,7 +254,7 @@ def _report(console: Screen, summary: Summary, frame: Any) -> None:
     console.print(
         Panel.fit(
             f"{summary.tasks} tasks, {summary.attempts} attempts, {summary.rerun} re-run, "
-            f"lost = {summary.lost}, {summary.seconds:.1f} s\nkilled: {', '.join(summary.killed) or 'nobody'}\n{verdict}"
+            f"lost = {summary.lost}, {summary.seconds:.1f} s\nkilled: {', '.join(summary.killed) or 'none'}\n{verdict}"
         ),
         highlight=False,
     )

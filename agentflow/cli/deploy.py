@@ -1,4 +1,4 @@
-"""`agentflow deploy`: writes what runs a cluster in containers."""
+"""`agentflow deploy` and `agentflow monitoring`: write configuration files for other tools."""
 
 from __future__ import annotations
 
@@ -12,49 +12,43 @@ from typing import Annotated, Final
 import typer
 
 from agentflow import __version__
-from agentflow.cli.ending import ending
+from agentflow.cli.exit_status import exits_with_status
 from agentflow.user_files.text import read_text
 
-__all__ = ["deploy"]
+__all__ = ["deploy", "monitoring"]
 
 
 class Target(StrEnum):
-    """What runs the containers."""
+    """The container platform."""
 
     COMPOSE = "compose"
     KUBERNETES = "kubernetes"
 
 
 MASTERS_FILE: Final = {Target.COMPOSE: "compose.yaml", Target.KUBERNETES: "masters.yaml"}
-"""Where the command lines of masters are."""
+"""The file that contains the command lines of the masters."""
 
 
-@ending
+@exits_with_status
 def deploy(
     target: Annotated[Target, typer.Argument(help="Docker Compose on one machine, or Kubernetes.")],
-    masters: Annotated[
-        int, typer.Option(help="How many masters; best an odd number, as a majority must be up.")
-    ] = 3,
-    workers: Annotated[int, typer.Option(help="How many workers.")] = 4,
+    masters: Annotated[int, typer.Option(help="Number of masters, preferably odd.")] = 3,
+    workers: Annotated[int, typer.Option(help="Number of workers.")] = 4,
     out: Annotated[
         Path | None,
         typer.Option(metavar="DIR", help="Folder for the files; by default ./compose or ./kubernetes."),
     ] = None,
     name: Annotated[
-        str, typer.Option(help="What the cluster is called, and its project or namespace.")
+        str, typer.Option(help="Name of the cluster and of its project or namespace.")
     ] = "agentflow",
     image: Annotated[str, typer.Option(help="The image of all containers.")] = f"agentflow:{__version__}",
     objects: Annotated[
         str | None,
-        typer.Option(
-            help="Where to keep values: s3://bucket/values, ...; by default a folder that all containers have."
-        ),
+        typer.Option(help="Object store, such as s3://bucket/values; by default a shared volume."),
     ] = None,
     founders: Annotated[
         str,
-        typer.Option(
-            help="The masters that the cluster began with; by default those that the folder's files name, or all."
-        ),
+        typer.Option(help="The initial masters; by default those in the existing files, or all."),
     ] = "",
     wheel: Annotated[
         Path | None,
@@ -62,7 +56,7 @@ def deploy(
     ] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that differ.")] = False,
 ) -> int:
-    """Write an image and the manifests that run a cluster in containers. Nothing is started."""
+    """Write a Dockerfile and manifests for Docker Compose or Kubernetes."""
     from agentflow.cli.certs import names_in
     from agentflow.manifests.compose import compose_files, compose_steps
     from agentflow.manifests.folder import write_files
@@ -82,7 +76,7 @@ def deploy(
     )
     before = folder / MASTERS_FILE[target]
     if not plan.founders and before.is_file():
-        # Those that have left the cluster since do not count.
+        # Masters that have left the cluster are ignored.
         # The names are ASCII, so any code page will do for the rest.
         manifest = read_text(before, field="out", fallback="latin-1")
         known = [each for each in founders_in(manifest) if each in plan.master_names]
@@ -99,8 +93,31 @@ def deploy(
     return 0
 
 
+@exits_with_status
+def monitoring(
+    nodes: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST[:PORT],...",
+            help="Metrics addresses of the nodes; the port is 9464 by default.",
+        ),
+    ] = "127.0.0.1",
+    name: Annotated[str, typer.Option(help="Name of the cluster in Prometheus.")] = "agentflow",
+    out: Annotated[Path, typer.Option(metavar="DIR", help="Folder for the files.")] = Path("monitoring"),
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that differ.")] = False,
+) -> int:
+    """Write a Prometheus configuration, alert rules and a Grafana dashboard."""
+    from agentflow.manifests.folder import write_files
+    from agentflow.monitoring.metrics_files import monitoring_files
+
+    files = monitoring_files(nodes.split(","), name)
+    write_files(out, files, copies={}, overwrite=overwrite)
+    print(f"{', '.join(files)} are in {out}")
+    return 0
+
+
 def _owner() -> str:
-    """Who owns what is written, as numbers: a container that runs as somebody else could not read the keys."""
+    """Return the `uid:gid` of the written files. A container that runs as another user could not read the keys."""
     if sys.platform == "win32":
         return "1000:1000"
     return f"{os.getuid()}:{os.getgid()}"

@@ -1,7 +1,7 @@
-"""`agentflow fuzz`: clusters drawn from seeds, under faults and work, with every judge watching.
+"""`agentflow fuzz`: runs simulated clusters under random faults and checks their invariants.
 
-It ends with a table, and with a status other than 0 if a promise was broken, if a run did not get to its
-end, or if the faults that were ordered had no effect: a fuzz under which nothing breaks proves nothing.
+The command fails if an invariant is violated, a run does not finish, or a requested kind of fault never
+took effect, since such a run would prove nothing.
 """
 
 from __future__ import annotations
@@ -21,37 +21,38 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from agentflow.cli import INTERRUPTED
-from agentflow.cli.ending import Screen, complain
+from agentflow.cli.exit_status import report_error
+from agentflow.cli.output import TextConsole
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.labs.fuzzing import Fuzz, Totals, check_seconds
 from agentflow.simulation.sweep import Trial, trials
 
-NIGHT = 20_000
-"""Seeds of a night."""
+NIGHTLY_SEEDS = 20_000
+"""The number of seeds for `--nightly`."""
 
 SHOWN = 5
-"""Violations told in full."""
+"""The number of violations that are printed in full."""
 
 SHRINKS = 60
-"""Runs that `--shrink` may take."""
+"""The maximum number of runs for `--shrink`."""
 
 
 def run_fuzz(
     *, seeds: str, fuzz: Fuzz, processes: int | None, nightly: bool, shrink: bool, as_json: bool
 ) -> int:
-    """Fuzz; give the exit status: 1 is for a broken promise, and for faults without effect in a whole fuzz."""
-    console = Screen(quiet=as_json)
+    """Run the seeds and return the exit status."""
+    console = TextConsole(quiet=as_json)
     try:
         wanted = seed_range(seeds)
         if nightly:
-            wanted = range(wanted.start, wanted.start + max(NIGHT, len(wanted)))
+            wanted = range(wanted.start, wanted.start + max(NIGHTLY_SEEDS, len(wanted)))
         kinds = fuzz.kinds
-        # A wrong setting is found here, in words, and not in another process.
+        # Validate the settings here, for a clear error before any process starts.
         check_seconds(fuzz.seconds)
         fuzz.scenario.func(wanted.start, masters=fuzz.masters, seconds=0.01, nemesis="none")
         totals, seconds = _try_all(wanted, fuzz, processes, console)
     except AgentflowError as error:
-        return complain(error)
+        return report_error(error)
     is_whole = totals.seeds == len(wanted)
     missed = totals.missed(kinds) if is_whole else []
     totals.violations.sort(key=lambda trial: trial.seed)
@@ -59,9 +60,9 @@ def run_fuzz(
         print(json.dumps(summary(totals, fuzz, missed, seconds) | {"interrupted": not is_whole}))
     else:
         _report(console, totals, kinds, seconds)
-        _doubt(console, totals, missed)
+        _print_warnings(console, totals, missed)
         if shrink and totals.violations:
-            with contextlib.suppress(KeyboardInterrupt):  # the promise is as broken with more faults
+            with contextlib.suppress(KeyboardInterrupt):  # the violation has been reported already
                 _shrink(console, totals.violations[0], fuzz)
     if totals.violations or missed:
         return 1
@@ -69,7 +70,7 @@ def run_fuzz(
 
 
 def seed_range(text: str) -> range:
-    """Read `A:B`: the seeds from A up to, and without, B.
+    """Parse `A:B` as the seeds from A up to, but excluding, B.
 
     Examples
     --------
@@ -83,19 +84,19 @@ def seed_range(text: str) -> range:
     return found
 
 
-def _try_all(wanted: range, fuzz: Fuzz, processes: int | None, console: Screen) -> tuple[Totals, float]:
-    """Try all seeds, or as many as there is patience for: what was found by then counts."""
+def _try_all(wanted: range, fuzz: Fuzz, processes: int | None, console: TextConsole) -> tuple[Totals, float]:
+    """Run the seeds until done or interrupted, and return the totals and the elapsed seconds."""
     totals = Totals()
     began = time.perf_counter()
     with (
-        _screen(console, len(wanted)) as advance,
+        _progress_bar(console, len(wanted)) as advance,
         contextlib.suppress(KeyboardInterrupt),
         contextlib.closing(trials(fuzz.scenario, wanted, processes=processes)) as tried,
     ):
         for trial in tried:
             totals.add(trial)
             if trial.failed and len(totals.violations) <= SHOWN:
-                _accuse(console, trial, fuzz)
+                _print_violation(console, trial, fuzz)
             advance(len(totals.violations))
     if totals.seeds < len(wanted):
         console.print(f"[yellow]interrupted after {totals.seeds} of {len(wanted)} seeds[/]", highlight=False)
@@ -103,8 +104,8 @@ def _try_all(wanted: range, fuzz: Fuzz, processes: int | None, console: Screen) 
 
 
 @contextlib.contextmanager
-def _screen(console: Screen, total: int) -> Iterator[Callable[[int], None]]:
-    """A progress bar; without a terminal, one line for each tenth and each minute."""
+def _progress_bar(console: TextConsole, total: int) -> Iterator[Callable[[int], None]]:
+    """Show a progress bar on a terminal. Otherwise print a line for each tenth and each minute."""
     if console.is_terminal:
         bar = Progress(
             TextColumn("  seeds"),
@@ -117,23 +118,23 @@ def _screen(console: Screen, total: int) -> Iterator[Callable[[int], None]]:
         )
         with bar:
             task = bar.add_task("seeds", total=total, found="")
-            yield lambda broken: bar.update(task, advance=1, found=f"{broken} broken" if broken else "")
+            yield lambda broken: bar.update(task, advance=1, found=f"{broken} failed" if broken else "")
         return
-    done, told = 0, time.perf_counter()
+    done, last_report = 0, time.perf_counter()
     step = max(1, total // 10)
 
-    def tell(broken: int) -> None:
-        nonlocal done, told
+    def report(broken: int) -> None:
+        nonlocal done, last_report
         done += 1
-        if done % step == 0 or time.perf_counter() > told + 60:
-            told = time.perf_counter()
-            console.print(f"  {done} of {total} seeds, {broken} broken", highlight=False)
+        if done % step == 0 or time.perf_counter() > last_report + 60:
+            last_report = time.perf_counter()
+            console.print(f"  {done} of {total} seeds, {broken} failed", highlight=False)
 
-    yield tell
+    yield report
 
 
 def summary(totals: Totals, fuzz: Fuzz, missed: list[str], seconds: float) -> dict[str, Any]:
-    """What `--json` prints."""
+    """Return the output of `--json`."""
     found: dict[str, Any] = msgspec.to_builtins(totals)
     found["violations"] = [_plain(trial) | {"replay": fuzz.replay(trial.seed)} for trial in totals.violations]
     return found | {
@@ -151,13 +152,13 @@ def _plain(trial: Trial) -> dict[str, Any]:
     }
 
 
-def _report(console: Screen, totals: Totals, kinds: tuple[str, ...], seconds: float) -> None:
+def _report(console: TextConsole, totals: Totals, kinds: tuple[str, ...], seconds: float) -> None:
     table = Table(
         title="What happened", title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False
     )
     table.add_column("")
-    table.add_column("in all", justify="right")
-    table.add_column("a seed", justify="right")
+    table.add_column("total", justify="right")
+    table.add_column("per seed", justify="right")
     rows = {
         "seeds": totals.seeds,
         "virtual seconds": totals.virtual_s,
@@ -165,9 +166,9 @@ def _report(console: Screen, totals: Totals, kinds: tuple[str, ...], seconds: fl
         "messages sent": totals.messages,
         "messages delivered": totals.delivered,
         "entries committed": totals.commits,
-        "answers about keys": totals.operations,
+        "key-value operations": totals.operations,
         "task attempts": totals.tasks,
-        "events judged": totals.events,
+        "events checked": totals.events,
     }
     for name, value in rows.items():
         each = "" if name == "seeds" else f"{value / max(1, totals.seeds):,.1f}"
@@ -175,7 +176,11 @@ def _report(console: Screen, totals: Totals, kinds: tuple[str, ...], seconds: fl
     console.print(table)
     if kinds:
         faults = Table(
-            title="Faults that landed", title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False
+            title="Faults that took effect",
+            title_justify="left",
+            box=SIMPLE_HEAD,
+            padding=(0, 1),
+            pad_edge=False,
         )
         faults.add_column("kind")
         faults.add_column("times", justify="right")
@@ -183,13 +188,13 @@ def _report(console: Screen, totals: Totals, kinds: tuple[str, ...], seconds: fl
             faults.add_row(kind, f"{totals.landed[kind]:,}")
         console.print(faults)
     console.print(
-        f"{totals.seeds:,} seeds in {seconds:.1f} s, {totals.delivered / max(seconds, 1e-9):,.0f} messages a "
+        f"{totals.seeds:,} seeds in {seconds:.1f} s, {totals.delivered / max(seconds, 1e-9):,.0f} messages per "
         f"second; [bold]violations: {len(totals.violations)}[/]",
         highlight=False,
     )
 
 
-def _accuse(console: Screen, trial: Trial, fuzz: Fuzz) -> None:
+def _print_violation(console: TextConsole, trial: Trial, fuzz: Fuzz) -> None:
     console.print(f"[red]seed {trial.seed}: {escape(trial.violated)}[/]", highlight=False)
     console.print(f"  {escape(trial.explanation)}", highlight=False)
     console.print(f"  reproduce with: {fuzz.replay(trial.seed)}", highlight=False, soft_wrap=True)
@@ -197,12 +202,12 @@ def _accuse(console: Screen, trial: Trial, fuzz: Fuzz) -> None:
         console.print(f"  or in Python:   {escape(trial.line)}", highlight=False, soft_wrap=True)
 
 
-def _doubt(console: Screen, totals: Totals, missed: list[str]) -> None:
+def _print_warnings(console: TextConsole, totals: Totals, missed: list[str]) -> None:
     if totals.unknown:
         few = ", ".join(map(str, totals.unknown[:SHOWN]))
         console.print(
-            f"[yellow]not judged to the end: {len(totals.unknown)} seeds[/] ({few}): the search for an order "
-            "of what clients saw was given up",
+            f"[yellow]not fully checked: {len(totals.unknown)} seeds[/] ({few}): the linearizability search "
+            "reached its limit",
             highlight=False,
         )
     if missed:
@@ -211,13 +216,13 @@ def _doubt(console: Screen, totals: Totals, missed: list[str]) -> None:
         )
 
 
-def _shrink(console: Screen, trial: Trial, fuzz: Fuzz) -> None:
+def _shrink(console: TextConsole, trial: Trial, fuzz: Fuzz) -> None:
     """Look for fewer faults under which the first seed still fails."""
     if trial.verdict != "violated":
         console.print("  a run that raised cannot be shrunk", highlight=False)
         return
     with console.status("looking for fewer faults"):
         fewer = fuzz.scenario(trial.seed, judged=False).check().shrink(limit=SHRINKS)
-    console.print(f"  of its faults these suffice ({len(fewer)}):", highlight=False)
+    console.print(f"  these faults are enough to reproduce it ({len(fewer)}):", highlight=False)
     for fault in fewer:
         console.print(f"    {escape(str(fault))}", highlight=False, soft_wrap=True)

@@ -1,4 +1,4 @@
-"""`agentflow git serve`: runs what is pushed, until it is told to end."""
+"""`agentflow git serve`: runs workflows when commits are pushed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from agentflow.cli.told_to_end import ToldToEnd
+from agentflow.cli.signals import StopSignal
 from agentflow.errors import InvalidConfig
 from agentflow.git.service import GitService
 from agentflow.git.settings import read_settings
@@ -25,7 +25,7 @@ def run_service(
     listen: str,
     say: Callable[[str], None],
 ) -> int:
-    """Be the service; give the status to end with."""
+    """Run the service until SIGINT or SIGTERM, and return the exit status."""
     if (home is None) == (not masters):
         raise InvalidConfig(
             "name the cluster with --home DIR, or with --masters HOST:PORT,... and --tls DIR", field="home"
@@ -38,10 +38,10 @@ def run_service(
     )
     logging.basicConfig(level=logging.WARNING, handlers=[LineHandler(json=False)])
     logging.getLogger("agentflow").setLevel(logging.INFO)
-    end = ToldToEnd()
+    end = StopSignal()
     service = GitService(settings, place, listen)
     try:
-        say(f"takes web hooks at {service.url} for {', '.join(settings.workflows)}")
+        say(f"listening for webhooks at {service.url} for {', '.join(settings.workflows)}")
         end.wait()
     finally:
         service.close()

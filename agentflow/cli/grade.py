@@ -15,7 +15,7 @@ import msgspec
 from rich.markup import escape
 
 from agentflow._util.paths import path_of
-from agentflow.cli.ending import Screen
+from agentflow.cli.output import TextConsole
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import seeds_in
 from agentflow.labs.exercises.grading import Grade, grades, write_grades
@@ -25,18 +25,18 @@ from agentflow.labs.exercises.submissions import Submission, ignored_names, subm
 def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | None, as_json: bool) -> int:
     """Grade, print each student's points, and write the rows to `out` if it is given."""
     if os.getcwd() not in sys.path:
-        sys.path.insert(0, os.getcwd())  # an exercise of the teacher's own lies there
+        sys.path.insert(0, os.getcwd())  # for a custom exercise in the current folder
     chosen = get(exercise)
     hidden = seeds_in(seeds)
     found = submissions(folder)
-    console = Screen(quiet=as_json)
+    console = TextConsole(quiet=as_json)
     ignored = ignored_names(found)
     with _opened(out) as file:
 
-        def tell(_: Submission, rows: Sequence[Grade]) -> None:
+        def report(_: Submission, rows: Sequence[Grade]) -> None:
             if file is not None:
                 write_grades(file, rows)
-                file.flush()  # what is graded is kept if somebody interrupts
+                file.flush()  # keep the grades so far after an interrupt
             earned, possible = sum(row.points for row in rows), sum(row.possible for row in rows)
             reasons = {row.hint for row in rows}
             why = f": {rows[0].hint}" if earned == 0 and len(reasons) == 1 else ""
@@ -46,7 +46,7 @@ def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | No
                 soft_wrap=True,
             )
 
-        made = grades(found, chosen, hidden, tell)
+        made = grades(found, chosen, hidden, report)
     for note in _notes(made, ignored):
         console.print(escape(note), highlight=False, soft_wrap=True)
     if as_json:
@@ -59,7 +59,7 @@ def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | No
 def _notes(rows: Sequence[Grade], ignored: Sequence[str]) -> Iterator[str]:
     """Point out what a teacher could overlook when adding up the rows."""
     if ignored:
-        yield f"not graded, taken for your own files or imported modules: {', '.join(ignored)}"
+        yield f"not graded, assumed to be your files or imported modules: {', '.join(ignored)}"
     scored = Counter(student for student, _ in {(row.student, row.file) for row in rows if row.points})
     if several := sorted(student for student, files in scored.items() if files > 1):
         yield f"points in more than one notebook, so do not add up their rows: {', '.join(several)}"
@@ -70,7 +70,7 @@ def _opened(out: Path | None) -> Iterator[TextIO | None]:
     if out is None:
         yield None
         return
-    # With this mark spreadsheets read umlauts; names of files that are no text are written with "?".
+    # Spreadsheets need the byte order mark to detect UTF-8. Undecodable file names are written with "?".
     with path_of(out, "out").open("w", encoding="utf-8-sig", errors="replace", newline="") as file:
         write_grades(file)
         yield file

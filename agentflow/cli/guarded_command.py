@@ -1,10 +1,9 @@
-"""A command that never outlives the lock under which it runs.
+"""Runs a command that cannot outlive the process that holds its lock.
 
-Law: two processes watch each other while the command is at work. `GuardedCommand` belongs to the one that holds the lock;
-its child, the guard, runs the command. If the holder is killed, the guard kills the command.
+The lock holder forks a guard process, which runs the command and kills it if the holder dies.
 
-At a terminal the command stays in the group of processes that the terminal knows, so that Ctrl-C and Ctrl-Z reach it.
-Elsewhere it gets a group of its own, and what is said to it is said to all that it started.
+At a terminal the command stays in the foreground process group, so that Ctrl-C and Ctrl-Z reach it.
+Otherwise it gets its own group, and signals are sent to the whole group.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ FATAL: Final = 128
 
 
 class GuardedCommand:
-    """A command that is ready to start.
+    """A command and its guard process.
 
-    Make it before any thread is started: its guard is a fork of this process.
+    Create it before any thread is started, because the guard is a fork of this process.
 
     Parameters
     ----------
@@ -44,20 +43,20 @@ class GuardedCommand:
     def __init__(self, words: Sequence[str]) -> None:
         self._has_group = not os.isatty(0)
         self._has_ended = False
-        order, self._order = os.pipe()
+        pipe_fd, self._pipe_fd = os.pipe()
         self._guard = os.fork()
         if not self._guard:
-            os.close(self._order)
-            _guard(words, order, has_group=self._has_group)
-        os.close(order)
+            os.close(self._pipe_fd)
+            _guard(words, pipe_fd, has_group=self._has_group)
+        os.close(pipe_fd)
         if self._has_group:
             with contextlib.suppress(PermissionError, ProcessLookupError):  # the guard did it, or has ended
                 os.setpgid(self._guard, self._guard)
 
     def run(self, environment: Mapping[str, str]) -> int:
-        """Start it with more variables in its environment; return the status with which it ended."""
+        """Run the command with additional environment variables, and return its exit status."""
         with contextlib.suppress(OSError):
-            os.write(self._order, msgspec.json.encode(environment) + b"\n")
+            os.write(self._pipe_fd, msgspec.json.encode(environment) + b"\n")
         _, status = os.waitpid(self._guard, 0)
         self._has_ended = True
         ended = os.waitstatus_to_exitcode(status)
@@ -65,46 +64,46 @@ class GuardedCommand:
             self._signal(signal.SIGKILL)
         return ended if ended >= 0 else FATAL - ended
 
-    def tell(self, number: int) -> None:
-        """Send it a signal, if the terminal has not done so."""
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the command, unless the terminal has already delivered it."""
         if self._has_group or number != signal.SIGINT:
             self._signal(number)
 
     def kill(self) -> None:
-        """Let the guard kill it; a command that was not started will not be."""
-        order, self._order = self._order, -1
-        if order >= 0:
-            os.close(order)
+        """Make the guard kill the command, or never start it."""
+        pipe_fd, self._pipe_fd = self._pipe_fd, -1
+        if pipe_fd >= 0:
+            os.close(pipe_fd)
 
     def _signal(self, number: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             if self._has_group:
                 os.killpg(self._guard, number)
-            elif not self._has_ended:  # else its number may be another process's
+            elif not self._has_ended:  # afterwards the pid may have been reused
                 os.kill(self._guard, number)
 
 
-def _guard(words: Sequence[str], order: int, *, has_group: bool) -> NoReturn:
+def _guard(words: Sequence[str], pipe_fd: int, *, has_group: bool) -> NoReturn:
     status = NOT_EXECUTABLE
     try:
         if has_group:
             os.setpgid(0, 0)
-        status = _serve(words, order, has_group=has_group)
+        status = _serve(words, pipe_fd, has_group=has_group)
     finally:
         os._exit(status)
 
 
-def _serve(words: Sequence[str], order: int, *, has_group: bool) -> int:
-    news = os.fdopen(order, "rb")
-    line = news.readline()
-    if not line:  # there is no lock to run it under
+def _serve(words: Sequence[str], pipe_fd: int, *, has_group: bool) -> int:
+    pipe = os.fdopen(pipe_fd, "rb")
+    line = pipe.readline()
+    if not line:  # the lock was not acquired
         return 0
     process: subprocess.Popen[bytes] | None = None
-    told: list[int] = []
+    pending: list[int] = []
 
     def relay(number: int, _: object) -> None:
         if process is None:
-            told.append(number)
+            pending.append(number)
         elif not has_group:
             process.send_signal(number)
 
@@ -118,11 +117,11 @@ def _serve(words: Sequence[str], order: int, *, has_group: bool) -> int:
         print(f"{words[0]}: {error.strerror}", file=sys.stderr, flush=True)
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
 
-    for early in told:
+    for early in pending:
         process.send_signal(early)
 
     def watch() -> None:
-        news.read()  # ends with the process that holds the lock
+        pipe.read()  # returns when the lock holder exits
         if has_group:
             os.killpg(0, signal.SIGKILL)
         process.kill()

@@ -1,6 +1,6 @@
-"""`agentflow lab`: the notebooks and the manual in a folder of your own, and JupyterLab open on them.
+"""`agentflow lab`: copies the notebooks and the manual to a folder and opens JupyterLab there.
 
-Law: a notebook that you changed is never overwritten.
+Existing files are never overwritten.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from agentflow.errors import InvalidConfig
 FOLDER: Final = "agentflow-notebooks"
 FIRST: Final = "00_quickstart.ipynb"
 
-VALUED: Final = frozenset(
+OPTIONS_WITH_VALUE: Final = frozenset(
     {
         *(
             "app-dir",
@@ -38,13 +38,13 @@ VALUED: Final = frozenset(
         *("notebook-dir", "port", "port-retries", "pylab", "sock", "sock-mode", "transport"),
     }
 )
-"""Options of JupyterLab's that have a value. To ask JupyterLab for them takes longer than to start it."""
+"""JupyterLab's options that take a value. Querying JupyterLab for them would take longer than starting it."""
 SHOWN: Final = {".ipynb", ".md", ".svg"}
-"""What people open: the notebooks, the manual, and the pictures in it."""
+"""The suffixes of the files to copy."""
 
 
 def notebooks_folder() -> Path:
-    """Where the notebooks are: within an installed package, or beside it in a checkout.
+    """Return the folder of the notebooks: inside the installed package, or next to it in a checkout.
 
     Examples
     --------
@@ -56,8 +56,8 @@ def notebooks_folder() -> Path:
     return shipped if shipped.is_dir() else package.parent / "notebooks"
 
 
-def lay_out(folder: Path) -> tuple[list[str], list[str]]:
-    """Copy what is missing; give the names of what was copied, and of what differs and was left alone."""
+def copy_notebooks(folder: Path) -> tuple[list[str], list[str]]:
+    """Copy the missing files. Return their names, and those of existing files that differ."""
     source = notebooks_folder()
     copied, kept = [], []
     for path in sorted(each for each in source.rglob("*") if each.suffix in SHOWN):
@@ -73,7 +73,7 @@ def lay_out(folder: Path) -> tuple[list[str], list[str]]:
 
 
 def trust(folder: Path, names: Sequence[str]) -> None:
-    """Sign notebooks as the user's own: JupyterLab then shows their pictures in the colours of its theme."""
+    """Mark notebooks as trusted, so that JupyterLab shows their pictures in the colours of its theme."""
     notebooks = [name for name in names if name.endswith(".ipynb")]
     if notebooks:
         command = [sys.executable, "-m", "jupyter", "trust", *notebooks]
@@ -81,7 +81,7 @@ def trust(folder: Path, names: Sequence[str]) -> None:
 
 
 def split_words(words: Sequence[str]) -> tuple[Path, list[str]]:
-    """The folder, wherever it stands among the options, and what is meant for JupyterLab.
+    """Split the arguments into the folder and the options for JupyterLab.
 
     Examples
     --------
@@ -107,7 +107,7 @@ def split_words(words: Sequence[str]) -> tuple[Path, list[str]]:
 
 
 def takes_value(option: str) -> bool:
-    """Whether the word after an option of JupyterLab's belongs to it.
+    """Return whether a JupyterLab option consumes the next argument.
 
     Examples
     --------
@@ -115,26 +115,26 @@ def takes_value(option: str) -> bool:
     [True, False, True, False]
     """
     name = option.lstrip("-")
-    return "=" not in name and ("." in name or name in VALUED)
+    return "=" not in name and ("." in name or name in OPTIONS_WITH_VALUE)
 
 
 def run_lab(folder: Path, options: Sequence[str]) -> int:
-    """Lay the notebooks out and run JupyterLab until it ends; give its exit status."""
+    """Copy the notebooks, run JupyterLab, and return its exit status."""
     if folder.exists() and not folder.is_dir():
         raise InvalidConfig(f"{folder} is a file; give a folder for the notebooks", field="folder")
     try:
-        copied, kept = lay_out(folder)
+        copied, kept = copy_notebooks(folder)
     except OSError as error:
         raise InvalidConfig(
             f"the notebooks cannot be put into {folder} ({error.strerror}: {error.filename}); give another folder",
             field="folder",
         ) from None
     trust(folder, copied)
-    said = [f"{len(copied)} new" if copied else "nothing new"]
+    message = [f"{len(copied)} new" if copied else "nothing new"]
     if kept:
-        said.append(f"kept with your changes: {', '.join(kept)}")
-    typer.echo(f"notebooks in {folder}: {'; '.join(said)}")
-    # A workspace of its own: JupyterLab would look here for what was open in other folders.
+        message.append(f"kept with your changes: {', '.join(kept)}")
+    typer.echo(f"notebooks in {folder}: {'; '.join(message)}")
+    # A separate workspace, or JupyterLab would try to reopen the files of other folders here.
     first = (
         []
         if any("default_url" in option for option in options)
@@ -147,5 +147,5 @@ def run_lab(folder: Path, options: Sequence[str]) -> int:
         try:
             return server.wait()
         except KeyboardInterrupt:
-            # The server heard it too, asks whether it is meant, and ends by itself.
+            # The server got the signal too. It asks for confirmation and exits by itself.
             continue

@@ -1,4 +1,4 @@
-"""`agentflow lock`: runs a command under a lock, shows the locks that are held, and frees one."""
+"""`agentflow lock`: runs a command under a lock, lists locks, or releases one by force."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from agentflow._util.text import visible
-from agentflow.cli.ending import Screen, complain, ending
-from agentflow.cli.tables import table_of
+from agentflow.cli.exit_status import exits_with_status, report_error
+from agentflow.cli.output import TextConsole, table_of
 
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
@@ -21,10 +21,10 @@ __all__ = ["lock"]
 
 BUSY: Final = 75
 """EX_TEMPFAIL of sysexits.h: try again later."""
-FACTS: Final = ("key", "owner", "pid", "token", "acquired_at", "expires_at", "metadata")
+JSON_FIELDS: Final = ("key", "owner", "pid", "token", "acquired_at", "expires_at", "metadata")
 
 lock = typer.Typer(
-    help="Run a command under a lock, show the locks that are held, or free one.",
+    help="Run a command under a lock, list locks, or release one by force.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
 )
@@ -34,35 +34,36 @@ _LOCKS = typer.Option(
     "--locks",
     metavar="URL",
     envvar="AGENTFLOW_LOCKS",
-    help="Its database: sqlite:///locks.db, postgresql+psycopg://..., mysql+pymysql://...",
+    help="Lock database: sqlite:///locks.db, postgresql+psycopg://..., mysql+pymysql://...",
 )
 
 
 @lock.command("run")
-@ending
+@exits_with_status
 def run(
     key: Annotated[str, _KEY],
-    command: Annotated[list[str], typer.Argument(metavar="COMMAND", help="What to run.")],
+    command: Annotated[list[str], typer.Argument(metavar="COMMAND", help="The command and its arguments.")],
     locks: Annotated[str, _LOCKS],
     wait: Annotated[
-        float, typer.Option(metavar="SECONDS", help="How long to wait for a lock that another has.")
+        float, typer.Option(metavar="SECONDS", help="How long to wait if the lock is held.")
     ] = 0.0,
     keep: Annotated[
         float,
         typer.Option(
             metavar="SECONDS",
-            help="Keep the lock at least so long, so that a machine whose clock is late does not run the job again.",
+            help="Minimum time to hold the lock, so that a machine with a slow clock does not repeat the job.",
         ),
     ] = 0.0,
-    holders: Annotated[int, typer.Option(metavar="N", help="How many may hold the lock at once.")] = 1,
+    holders: Annotated[int, typer.Option(metavar="N", help="Maximum number of concurrent holders.")] = 1,
     ttl: Annotated[
-        float, typer.Option(metavar="SECONDS", help="How long the lock outlives a machine that dies.")
+        float,
+        typer.Option(metavar="SECONDS", help="Lease duration: how long the lock outlives a crashed holder."),
     ] = 30.0,
-    quiet: Annotated[bool, typer.Option("--quiet", help="Say nothing if another has the lock.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", help="Print nothing if the lock is held.")] = False,
 ) -> int:
-    """Run COMMAND while holding the lock KEY; if another has it, end with status 75.
+    """Run COMMAND while holding the lock KEY. Exit with status 75 if the lock is held.
 
-    AGENTFLOW_LOCK_TOKEN tells the command its fencing token. If the lock is lost, the command is ended.
+    The fencing token is in AGENTFLOW_LOCK_TOKEN. If the lock is lost, the command is terminated.
     """
     from agentflow.errors import LockHeld, Refused
 
@@ -79,7 +80,7 @@ def run(
     def relay(number: int, _: Any) -> None:
         if not has_begun:
             raise SystemExit(128 + number)
-        guarded.tell(number)
+        guarded.send_signal(number)
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:
@@ -90,8 +91,8 @@ def run(
     database = DistributedLock(locks, ttl_secs=ttl)
 
     def end(_: str) -> None:
-        # Until the lease ends nobody else can have the lock, unless it was taken away.
-        guarded.tell(signal.SIGTERM)
+        # The lease is still valid for a moment, unless it was released by force, so allow a clean exit.
+        guarded.send_signal(signal.SIGTERM)
         last = threading.Timer(margin(ttl), guarded.kill)
         last.daemon = True
         last.start()
@@ -111,7 +112,7 @@ def run(
             return guarded.run({"AGENTFLOW_LOCK": held.key, "AGENTFLOW_LOCK_TOKEN": str(held.token)})
     except LockHeld as error:
         if not quiet:
-            complain(LockHeld(str(error).replace("max_duration=", "--wait SECONDS")))
+            report_error(LockHeld(str(error).replace("max_duration=", "--wait SECONDS")))
         return BUSY
     finally:
         guarded.kill()
@@ -119,12 +120,12 @@ def run(
 
 
 @lock.command("list")
-@ending
+@exits_with_status
 def list_locks(
     locks: Annotated[str, _LOCKS],
     as_json: Annotated[bool, typer.Option("--json", help="Print a JSON list.")] = False,
 ) -> int:
-    """Show the locks that are held, and who has them."""
+    """List the held locks and their owners."""
     from agentflow.locks import DistributedLock, LockTable
 
     database = DistributedLock(locks)
@@ -133,16 +134,16 @@ def list_locks(
     finally:
         database.shutdown()
     if as_json:
-        print(json.dumps([{name: getattr(info, name) for name in FACTS} for info in held], default=str))
+        print(json.dumps([{name: getattr(info, name) for name in JSON_FIELDS} for info in held], default=str))
     elif held:
-        Screen(highlight=False).print(table_of([_shown(info) for info in held]))
+        TextConsole(highlight=False).print(table_of([_shown(info) for info in held]))
     else:
         print("no lock is held")
     return 0
 
 
 def _shown(info: LockInfo) -> dict[str, Any]:
-    # By the database's clock alone: the two instants are its own, and so is what is left.
+    # All three values come from the database's clock, so the local clock does not matter.
     held_s = (info.expires_at - info.acquired_at).total_seconds() - info.remaining_s
     return {
         "key": info.key,
@@ -156,13 +157,13 @@ def _shown(info: LockInfo) -> dict[str, Any]:
 
 
 @lock.command("free")
-@ending
+@exits_with_status
 def free(
     key: Annotated[str, _KEY],
     locks: Annotated[str, _LOCKS],
-    reason: Annotated[str | None, typer.Option(help="Why; it is stored beside the lock.")] = None,
+    reason: Annotated[str | None, typer.Option(help="A reason to store with the lock.")] = None,
 ) -> int:
-    """Take the lock KEY from its holder, whose token is refused from then on."""
+    """Release the lock KEY by force. The holder's token is rejected from then on."""
     from agentflow.locks import DistributedLock
     from agentflow.runtime.loops import run_sync
 
@@ -171,5 +172,5 @@ def free(
         forced = run_sync(database.force_release(key, reason))
     finally:
         database.shutdown()
-    print(visible(f"{key} was taken from its holder" if forced else f"nobody holds {key}"))
+    print(visible(f"{key} was released by force" if forced else f"{key} is not held"))
     return 0

@@ -1,21 +1,21 @@
-"""`agentflow status` and `runs`: a cluster that runs already, at a home or on several machines.
-
-Law: none of them starts a node.
-"""
+"""The `status`, `runs`, `metrics` and `watch` commands, which inspect a running cluster and never start a node."""
 
 from __future__ import annotations
 
 import json
+import os
+import threading
+import webbrowser
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from rich.markup import escape
 
-from agentflow._util.text import visible
-from agentflow.cli.ending import Screen
-from agentflow.cli.stop import alive_at, home_at, idle
-from agentflow.cli.tables import table_of
+from agentflow._util.text import visible, visible_lines
+from agentflow.cli.output import TextConsole, table_of
+from agentflow.cli.signals import StopSignal
+from agentflow.cli.stop import not_running_message, open_home, running_nodes
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.status import ClusterStatus, cluster_status
@@ -23,31 +23,36 @@ from agentflow.remote.connected_cluster import reach
 from agentflow.remote.home import Home
 from agentflow.remote.home_cluster import Onlooker
 
-__all__ = ["run_runs", "run_status", "with_cluster"]
+__all__ = ["run_metrics", "run_runs", "run_status", "run_watch"]
 
 NOT_RUNNING: Final = 1
 
+TOKEN: Final = "AGENTFLOW_TOKEN"
+"""The environment variable for a fixed access token. Other users of the machine could read a command-line option."""
+
 
 def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
-    """Show the nodes and what is wrong; give 0 if a master leads."""
+    """Print the nodes and a diagnosis. Return 0 if there is a leader."""
 
     def show(cluster: Cluster) -> int:
-        status, said = cluster_status(cluster), str(cluster.diagnose())
+        status, message = cluster_status(cluster), str(cluster.diagnose())
         if status.leader is None and tls is None:
-            said += f'\naf.Cluster(home="{home_at(place).folder}") starts the masters that are down.'
+            message += f'\naf.Cluster(home="{open_home(place).folder}") starts the masters that are down.'
         nodes = [
             *map(_master, status.masters),
             *(_worker(each) for each in status.workers if each.reason != "removed"),
         ]
         if as_json:
-            _print_json({"cluster": status.title, "leader": status.leader, "nodes": nodes, "diagnosis": said})
+            _print_json(
+                {"cluster": status.title, "leader": status.leader, "nodes": nodes, "diagnosis": message}
+            )
         else:
-            screen = Screen(highlight=False)
-            screen.print(f"[b]{escape(visible(status.title))}[/]: {escape(said)}", soft_wrap=True)
+            screen = TextConsole(highlight=False)
+            screen.print(f"[b]{escape(visible(status.title))}[/]: {escape(message)}", soft_wrap=True)
             screen.print(table_of(nodes))
         return 0 if status.leader else NOT_RUNNING
 
-    def tell(home: Home) -> None:
+    def on_stopped(home: Home) -> None:
         if as_json:
             names = home.settings()
             kinds = [(each, "master") for each in names.masters] + [
@@ -55,16 +60,21 @@ def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
             ]
             nodes = [{"node": node, "kind": kind, "state": "down", "details": ""} for node, kind in kinds]
             _print_json(
-                {"cluster": home.folder.name, "leader": None, "nodes": nodes, "diagnosis": idle(home)}
+                {
+                    "cluster": home.folder.name,
+                    "leader": None,
+                    "nodes": nodes,
+                    "diagnosis": not_running_message(home),
+                }
             )
         else:
-            Screen(highlight=False, soft_wrap=True, markup=False).print(idle(home))
+            TextConsole(highlight=False, soft_wrap=True, markup=False).print(not_running_message(home))
 
-    return with_cluster(place, tls, show, tell)
+    return with_cluster(place, tls, show, on_stopped)
 
 
 def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
-    """Show the runs that the masters know, the newest last."""
+    """List the runs, newest last."""
 
     def show(cluster: Cluster) -> int:
         rows = list(_runs(cluster_status(cluster)))
@@ -72,39 +82,91 @@ def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
             _print_json(rows)
         elif rows:
             is_from_git = any(row["commit"] for row in rows)
-            Screen(highlight=False).print(
+            TextConsole(highlight=False).print(
                 table_of(
                     [{name: row[name] for name in row if is_from_git or name != "commit"} for row in rows]
                 )
             )
         else:
-            Screen(highlight=False, markup=False).print(f"{cluster.called} has no runs")
+            TextConsole(highlight=False, markup=False).print(f"{cluster.called} has no runs")
         return 0
 
     return with_cluster(place, tls, show)
 
 
-def say_idle(home: Home) -> None:
-    """Say that nothing runs there, apart from what a program may read."""
-    Screen(stderr=True, highlight=False, soft_wrap=True, markup=False).print(idle(home))
+def run_metrics(place: str, tls: Path | None, *, listen: str | None) -> int:
+    """Print the metrics, or serve them until interrupted."""
+
+    def show(cluster: Cluster) -> int:
+        if listen is None:
+            # The format allows control characters in labels, and no escapes but those of a backslash, a quote and a newline.
+            print(visible_lines(cluster.metrics(), backslash="\\\\"), end="")
+            return 0
+        server, end = cluster.serve_metrics(listen), StopSignal()
+        screen = TextConsole(highlight=False, soft_wrap=True, markup=False)
+        screen.print(
+            f"{cluster.called} serves its metrics at {server.url}. Ctrl-C stops the server; the cluster keeps running."
+        )
+        screen.file.flush()
+        return end.wait()
+
+    return with_cluster(place, tls, show)
+
+
+def run_watch(
+    place: str,
+    tls: Path | None,
+    *,
+    listen: str | None,
+    control: bool,
+    public_host: str | None,
+    open_browser: bool,
+) -> int:
+    """Serve the dashboard until SIGINT or SIGTERM."""
+
+    def show(cluster: Cluster) -> int:
+        page = cluster.serve(
+            listen, control=control, token=os.environ.get(TOKEN) or None, public_host=public_host
+        )
+        may = "Browsers can control it" if control else "The page is read-only"
+        screen = TextConsole(highlight=False, soft_wrap=True, markup=False)
+        end = StopSignal()
+        screen.print(
+            f"{cluster.called} is at {page.shown_url}\n{may}. Ctrl-C stops the server; the cluster keeps running."
+        )
+        screen.file.flush()
+        if open_browser:
+            # A terminal browser blocks until it is closed.
+            threading.Thread(target=webbrowser.open, args=(page.url,), daemon=True).start()
+        try:
+            return end.wait()
+        finally:
+            page.close()
+
+    return with_cluster(place, tls, show)
+
+
+def _report_stopped(home: Home) -> None:
+    """Report on stderr that the cluster is not running."""
+    TextConsole(stderr=True, highlight=False, soft_wrap=True, markup=False).print(not_running_message(home))
 
 
 def with_cluster(
-    place: str, tls: Path | None, show: Callable[[Cluster], int], tell: Callable[[Home], None] = say_idle
+    place: str,
+    tls: Path | None,
+    show: Callable[[Cluster], int],
+    on_stopped: Callable[[Home], None] = _report_stopped,
 ) -> int:
-    """Show something of a cluster that runs; tell of a home where none does."""
+    """Connect to a running cluster and call `show`. For a stopped home, call `on_stopped` instead."""
     if tls is not None:
         with reach(place, tls) as cluster:
             return show(cluster)
-    home = home_at(place)
-    if not alive_at(home):
-        tell(home)
+    home = open_home(place)
+    if not running_nodes(home):
+        on_stopped(home)
         return NOT_RUNNING
     with Onlooker(home=home.folder) as cluster:
         return show(cluster)
-
-
-# --- rows ---------------------------------------------------------------------------------------------------
 
 
 def _master(status: Any) -> dict[str, Any]:

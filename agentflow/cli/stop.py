@@ -1,6 +1,6 @@
-"""`agentflow stop`, and what other commands ask of a home too.
+"""`agentflow stop`, and helpers for commands that take a home.
 
-Law: what ends a home imports little. On a busy machine, where somebody wants to end a cluster, imports take longest.
+Stopping a home imports little, because imports are slowest on the overloaded machine where it is most needed.
 """
 
 from __future__ import annotations
@@ -10,30 +10,30 @@ import warnings
 from pathlib import Path
 from typing import Final
 
-from agentflow.cli.ending import Screen
+from agentflow.cli.output import TextConsole
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.remote.home import Home
 from agentflow.remote.node_lock import Signal
 
-__all__ = ["alive_at", "home_at", "idle", "run_stop"]
+__all__ = ["not_running_message", "open_home", "run_stop", "running_nodes"]
 
 END_SECS: Final = 10.0
-"""How long the processes of a home may take to end before they are killed."""
+"""How long the processes of a home get to exit before they are killed."""
 
 
 def run_stop(place: str, tls: Path | None) -> int:
-    """End every node."""
-    screen = Screen(highlight=False, soft_wrap=True, markup=False)
+    """Stop all nodes."""
+    screen = TextConsole(highlight=False, soft_wrap=True, markup=False)
     if tls is None:
         home = Home(place)
-        if not home.living():  # what runs is ended whatever state the files are in
-            home_at(place, may_be_damaged=True)
+        if not home.living():  # running processes are stopped even if the files are damaged
+            open_home(place, may_be_damaged=True)
         ended = _end_home(home)
         screen.print(
             f"{len(ended)} process{'' if len(ended) == 1 else 'es'} ended; the runs and values stay in {home.folder}"
             if ended
-            else idle(home)
+            else not_running_message(home)
         )
         return 0
     from agentflow._util.text import plural
@@ -46,12 +46,12 @@ def run_stop(place: str, tls: Path | None) -> int:
     for each in warned:
         screen.print(str(each.message))
     nodes = plural(len(cluster.told_to_end), "node")
-    screen.print(f"{cluster.called} was told to end: {nodes}. The masters' disks keep its runs")
+    screen.print(f"{cluster.called} was asked to stop: {nodes}. The masters' disks keep its runs")
     return int(bool(warned))
 
 
-def home_at(place: str, *, may_be_damaged: bool = False) -> Home:
-    """Return the home that a command names."""
+def open_home(place: str, *, may_be_damaged: bool = False) -> Home:
+    """Return the home at `place`, or raise an error that explains why it is not one."""
     home = Home(place)
     if not home.exists and ":" in place:
         raise InvalidConfig(
@@ -59,23 +59,23 @@ def home_at(place: str, *, may_be_damaged: bool = False) -> Home:
             field="tls",
         )
     if not (may_be_damaged and (home.folder / "disks").is_dir()):
-        home.settings()  # or what is wrong with it
+        home.settings()  # raises if they cannot be read
     return home
 
 
-def alive_at(home: Home) -> list[NodeId]:
-    """Name the nodes whose processes live."""
+def running_nodes(home: Home) -> list[NodeId]:
+    """Return the nodes whose processes are alive."""
     settings = home.settings()
     return [node for node in (*settings.masters, *settings.workers) if home.is_alive(node)]
 
 
-def idle(home: Home) -> str:
-    """Say that nothing runs there."""
-    return f'the cluster at {home.folder} does not run; af.Cluster(home="{home.folder}") starts it again, with its runs'
+def not_running_message(home: Home) -> str:
+    """Return the message for a home whose cluster is stopped."""
+    return f'the cluster at {home.folder} is not running; af.Cluster(home="{home.folder}") starts it again, with its runs'
 
 
 def _end_home(home: Home) -> list[NodeId]:
-    """End every process of a home, whether or not a master leads; name them."""
+    """Stop all processes of a home, with or without a leader, and return their nodes."""
     alive = home.living()
     for node in alive:
         home.signal(node, Signal.END)

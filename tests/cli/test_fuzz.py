@@ -46,7 +46,7 @@ def test_some_hundred_seeds_keep_every_promise_under_every_fault(first):
 def test_the_table_says_what_happened(capsys):
     assert fuzz() == 0
     text = capsys.readouterr().out
-    for words in ("elections", "messages delivered", "Faults that landed", "worker_crash", "violations: 0"):
+    for words in ("elections", "messages delivered", "Faults that took effect", "worker_crash", "violations: 0"):
         assert words in text
 
 
@@ -57,7 +57,7 @@ def test_a_broken_promise_ends_with_its_line(capsys, monkeypatch):
     text = capsys.readouterr().out
     assert "reproduce with: agentflow fuzz --seeds" in text
     assert "--masters 3 --seconds 15 --nemesis partition,crash" in text
-    assert "of its faults these suffice" in text or "cannot be shrunk" in text
+    assert "these faults are enough" in text or "cannot be shrunk" in text
 
 
 def test_faults_that_have_no_effect_prove_nothing(capsys):

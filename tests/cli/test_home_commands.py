@@ -7,8 +7,7 @@ import json
 import pytest
 
 import agentflow as af
-from agentflow.cli.metrics import run_metrics
-from agentflow.cli.operate import run_runs, run_status
+from agentflow.cli.operate import run_metrics, run_runs, run_status
 from agentflow.cli.stop import run_stop
 from agentflow.errors import InvalidConfig
 from agentflow.remote import home_cluster
@@ -28,14 +27,14 @@ def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, 
     assert run_stop(home, None) == 0
     assert "2 processes ended" in capsys.readouterr().out
     assert run_status(home, None, as_json=False) == 1
-    assert "does not run" in capsys.readouterr().out
+    assert "is not running" in capsys.readouterr().out
     assert run_status(home, None, as_json=True) == 1
     shown = json.loads(capsys.readouterr().out)
     assert (shown["leader"], [node["state"] for node in shown["nodes"]]) == (None, ["down", "down"])
     # What programs read holds no sentence.
     assert run_runs(home, None, as_json=True) == run_metrics(home, None, listen=None) == 1
     told = capsys.readouterr()
-    assert (told.out, told.err.count("does not run")) == ("", 2)
+    assert (told.out, told.err.count("is not running")) == ("", 2)
     assert run_stop(home, None) == 0
 
 

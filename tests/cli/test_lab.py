@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from agentflow.cli.lab import FIRST, VALUED, lay_out, run_lab, split_words
+from agentflow.cli.lab import FIRST, OPTIONS_WITH_VALUE, copy_notebooks, run_lab, split_words
 from agentflow.errors import InvalidConfig
 
 
 def test_the_notebooks_are_laid_out_once_and_what_was_changed_is_kept(tmp_path):
-    copied, kept = lay_out(tmp_path / "course")
+    copied, kept = copy_notebooks(tmp_path / "course")
     assert {FIRST, "guide/README.md", "pictures/space-time.svg"} <= {*copied}
     assert kept == []
     mine = tmp_path / "course" / FIRST
     mine.write_text("mine")
-    assert lay_out(tmp_path / "course") == ([], [FIRST])
+    assert copy_notebooks(tmp_path / "course") == ([], [FIRST])
     assert mine.read_text() == "mine"
 
 
@@ -60,8 +60,8 @@ def test_two_folders_are_refused():
 def test_the_options_with_a_value_are_jupyterlabs():
     app = pytest.importorskip("jupyterlab.labapp").LabApp
     flags = {name for each in app.flags for name in (each if isinstance(each, tuple) else (each,))}
-    assert not VALUED & flags
-    assert set(app.aliases) - flags <= VALUED
+    assert not OPTIONS_WITH_VALUE & flags
+    assert set(app.aliases) - flags <= OPTIONS_WITH_VALUE
 
 
 def test_a_folder_that_cannot_be_written_is_a_line_and_no_server():

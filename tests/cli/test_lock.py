@@ -88,7 +88,7 @@ def test_a_command_that_loses_its_lock_is_ended(job, url):
     holder, _ = job
     listed = json.loads(end(begin(url, "list", "--json"))[1])
     assert [(row["key"], row["pid"], row["token"]) for row in listed] == [("etl", holder.pid, 1)]
-    assert end(begin(url, "free", "etl", "--reason", "stuck"))[:2] == (0, "etl was taken from its holder\n")
+    assert end(begin(url, "free", "etl", "--reason", "stuck"))[:2] == (0, "etl was released by force\n")
     status, _, complaint = end(holder)
     assert status == 2
     assert "LockLost: 'etl' (token 1) was lost" in complaint

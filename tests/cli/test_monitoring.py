@@ -18,7 +18,7 @@ from grafana_foundation_sdk.models.dashboard import Dashboard
 from own_program import running
 
 import agentflow as af
-from agentflow.cli.monitoring import monitoring
+from agentflow.cli.deploy import monitoring
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -323,7 +323,7 @@ def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, 
         assert "1 of 3 masters is up, and a majority needs 2" in shown["diagnosis"]
         assert run_stop(alone.places["m2"], tls) == 1
         assert "m1, m3" in (said := capsys.readouterr().out)
-        assert "was told to end: 1 node." in said
+        assert "was asked to stop: 1 node." in said
         assert alone.await_end("m2") == 0
     finally:
         for name in list(alone.running):

@@ -73,7 +73,7 @@ class Service:
             text=True,
         )
         line = self.process.stdout.readline()
-        assert "takes web hooks at http" in line, (self.folder / "log").read_text()
+        assert "listening for webhooks at http" in line, (self.folder / "log").read_text()
         self.url = line.split()[4]
         return self
 

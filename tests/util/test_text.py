@@ -8,8 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentflow._util.text import visible, visible_lines
-from agentflow.cli.ending import Screen
-from agentflow.cli.tables import table_of
+from agentflow.cli.output import TextConsole, table_of
 from agentflow.monitoring.logs import LineHandler
 from agentflow.observe.explaining import Explanation, Finding
 
@@ -25,7 +24,7 @@ def test_control_characters_are_escaped_and_printable_text_stays(text):
 
 
 def test_lines_and_tables_of_commands_show_a_name_escaped():
-    screen = Screen(file=io.StringIO(), width=200)
+    screen = TextConsole(file=io.StringIO(), width=200)
     screen.print(NAME)
     screen.print(table_of([{"name": f"{NAME}\n[/b]"}]))
     line, table = screen.file.getvalue().split("\n", 1)

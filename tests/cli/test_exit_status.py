@@ -10,8 +10,8 @@ import time
 import psutil
 import pytest
 
-from agentflow.cli.ending import complain
-from agentflow.cli.told_to_end import ToldToEnd
+from agentflow.cli.exit_status import report_error
+from agentflow.cli.signals import StopSignal
 
 FUZZ = ["fuzz", "--seeds", "0:1", "--seconds", "1", "--nemesis", "none", "--processes", "1"]
 
@@ -46,7 +46,7 @@ def test_a_full_disk_is_one_line(words, monkeypatch):
 
 
 def test_an_error_of_the_system_names_the_file_and_the_reason(capsys):
-    assert complain(PermissionError(errno.EACCES, "Permission denied", "/etl/certs")) == 2
+    assert report_error(PermissionError(errno.EACCES, "Permission denied", "/etl/certs")) == 2
     assert capsys.readouterr().err == "PermissionError: /etl/certs: Permission denied\n"
 
 
@@ -131,7 +131,7 @@ def test_a_command_that_serves_hears_an_interrupt_that_comes_before_it_waits():
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        end = ToldToEnd()
+        end = StopSignal()
         signal.raise_signal(signal.SIGINT)
         signal.raise_signal(signal.SIGTERM)
         assert end.wait() == 130
