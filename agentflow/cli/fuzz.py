@@ -176,7 +176,7 @@ def _report(console: TextConsole, totals: Totals, kinds: tuple[str, ...], second
     console.print(table)
     if kinds:
         faults = Table(
-            title="Faults that took effect",
+            title="Effective faults",
             title_justify="left",
             box=SIMPLE_HEAD,
             padding=(0, 1),

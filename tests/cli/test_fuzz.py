@@ -46,7 +46,7 @@ def test_some_hundred_seeds_keep_every_promise_under_every_fault(first):
 def test_the_table_says_what_happened(capsys):
     assert fuzz() == 0
     text = capsys.readouterr().out
-    for words in ("elections", "messages delivered", "Faults that took effect", "worker_crash", "violations: 0"):
+    for words in ("elections", "messages delivered", "Effective faults", "worker_crash", "violations: 0"):
         assert words in text
 
 
