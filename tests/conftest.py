@@ -220,6 +220,7 @@ class Traces:
 
 
 PASSING = {
+    ".out",
     ".hypothesis",
     "__pycache__",
     ".pytest_cache",

@@ -68,7 +68,9 @@ def imported_by(node):
 def test_every_imported_package_is_a_dependency_or_in_an_extra():
     project = tomllib.loads((PACKAGE.parent / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = [
-        lines for name, lines in project["optional-dependencies"].items() if name not in ("test", "bench")
+        lines
+        for name, lines in project["optional-dependencies"].items()
+        if name not in ("dev", "test", "docs", "bench")
     ]
     declared = {
         canonicalize_name(Requirement(line).name)
