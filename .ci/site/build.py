@@ -69,7 +69,8 @@ def _navigation() -> list[dict[str, Any]]:
     sections = [{"Home": [{"Overview": "index.md"}, {"Contents and glossary": "guide/README.md"}]}]
     for section in re.split(r"^## ", _read(NOTEBOOKS / "guide" / "README.md"), flags=re.MULTILINE)[1:]:
         if links := re.findall(r"^- \[(.+?)\]\((.+?)\)", section, re.MULTILINE):
-            sections.append({section.partition("\n")[0]: [{title: _page_of(link)} for title, link in links]})
+            heading = section.partition("\n")[0]
+            sections.append({heading: [{title: _page_of(link)} for title, link in links]})
     sections[-1]["For contributors"].insert(0, {"Contributing": "guide/contributing.md"})
     return [*sections, {"API reference": [{title: _reference_page(title)} for title in _reference()]}]
 
