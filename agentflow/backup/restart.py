@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RemoveWorker
-from agentflow.core.control.incarnations import new_incarnation
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.snapshot import save
+from agentflow.core.control.snapshot import new_incarnation, save
 from agentflow.core.raft import Snapshot, Stored, Write
 from agentflow.ids import Index, NodeId, Term
 from agentflow.storage.sqlite import SqliteDisk
@@ -40,7 +39,7 @@ def first_write(plane: Plane, index: Index, term: Term, masters: Iterable[NodeId
     plane.workers.clear()
     plane.sessions.of.clear()
     runs, attempts, delays = plane.made
-    plane.made = (jump(runs, RUNS_PER_SEC_MAX), attempts, delays)
+    plane.tables.made = (jump(runs, RUNS_PER_SEC_MAX), attempts, delays)
     stored = Stored(snapshot=Snapshot(index, term, data=save(plane)))
     return new_incarnation(stored, masters, secrets.token_hex(8))
 

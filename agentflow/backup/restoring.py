@@ -79,7 +79,7 @@ def restore_machines(path: Path, target: Path, masters: Sequence[NodeId], object
         # The old place has no folder of this name, so a worker that still names that place is refused.
         token = secrets.token_hex(8)
         before = backup.plane.identity or ClusterIdentity(token, folder="")
-        identity = backup.plane.identity = msgspec.structs.replace(before, folder=token)
+        identity = backup.plane.tables.identity = msgspec.structs.replace(before, folder=token)
         write = _first_write(backup, masters)
         with _staged(target) as folder:
             if remote_values(objects).stats().count:

@@ -17,8 +17,8 @@ from typing import Final
 import msgspec
 
 from agentflow.core.control.identity import Incarnation
-from agentflow.core.control.incarnations import replayed
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.snapshot import replayed
 from agentflow.core.raft.quorum import WON, joint_vote_result
 from agentflow.core.raft.report import RaftReport
 from agentflow.deploy.masters import master_config

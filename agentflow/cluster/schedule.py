@@ -191,7 +191,7 @@ class Schedule:
         moment = dt.datetime.fromtimestamp(due, dt.UTC).isoformat(timespec="milliseconds")
         key = key_of(self.name, moment)
         # The masters would refuse it too, but only after its functions and arguments were stored.
-        before = cluster.read(lambda: open_run_of(cluster.plane(), self.name))
+        before = cluster.read(lambda: open_run_of(cluster.plane().tables, self.name))
         if before is not None and self.last is None:
             self.last = cluster.attach(before.id)
         is_known_done = (

@@ -14,7 +14,7 @@ from agentflow.cluster.run_home import RunHome
 from agentflow.cluster.run_news import News
 from agentflow.cluster.submission import Submission
 from agentflow.core.control.commands import SubmitRun, Tick
-from agentflow.core.control.placement import DEEPEST
+from agentflow.core.control.placement import MAX_NESTING
 from agentflow.core.nodes.client import Watch
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
@@ -375,10 +375,10 @@ def flow_of(work: Workflow | Callable[..., Any], args: tuple[Any, ...], kwargs: 
 
 def deeper(command: SubmitRun, level: int) -> SubmitRun:
     """The submission of a task; one too many levels below what people submit is refused."""
-    if level > DEEPEST:
+    if level > MAX_NESTING:
         raise Refused(
             f"{command.name!r} would be the {level}th run in a row that a task of the one before submitted, and "
-            f"{DEEPEST} is the most. If you intend that, let the tasks return a Workflow: then none has to wait"
+            f"{MAX_NESTING} is the most. If you intend that, let the tasks return a Workflow: then none has to wait"
         )
     return msgspec.structs.replace(command, level=level)
 

@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from agentflow.cluster.run import Run
-from agentflow.core.control.command_words import key_call
-from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet
+from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet, key_call
 from agentflow.core.scheduling import Workflow
 from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.ids import NodeId, TaskId

@@ -11,8 +11,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from agentflow.check.history import Failed, Invoked, Returned, Uncertain
-from agentflow.core.control.command_words import key_call
-from agentflow.core.control.commands import ClientCommand, SubmitRun
+from agentflow.core.control.commands import ClientCommand, SubmitRun, key_call
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.deploy.masters import nobody
 from agentflow.errors import Refused

@@ -16,8 +16,8 @@ from agentflow.backup.tables import read_disks
 from agentflow.backup.taking import back_up_home
 from agentflow.cli.backups import run_recover, run_restore
 from agentflow.core.control.commands import Batch, ClientOp, RegisterWorker, SubmitRun, TaskOptions, encode
-from agentflow.core.control.incarnations import replayed
 from agentflow.core.control.runs import StateCode
+from agentflow.core.control.snapshot import replayed
 from agentflow.core.nodes.standing import Standing
 from agentflow.core.raft import Entry, HardState, Write
 from agentflow.errors import InvalidConfig, NoQuorum, Refused

@@ -41,7 +41,7 @@ def simulated(flow: af.Workflow, slots: int, masters: int, ranked: bool) -> tupl
     sim = af.Simulation(masters=masters, workers=slots // SLOTS_OF_A_WORKER, seed=1)
     sim.run_until(lambda s: s.leader)
     began = time.process_time()
-    with nullcontext() if ranked else patch("agentflow.core.control.plane.rank_all"):
+    with nullcontext() if ranked else patch("agentflow.core.control.commands.SubmitRun.ranks", ()):
         run = sim.submit(flow).wait(1e7)
     took = time.process_time() - began
     assert run.ok, run

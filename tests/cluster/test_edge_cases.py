@@ -524,7 +524,7 @@ def test_34_a_late_completion_from_a_worker_declared_dead_is_refused(sim):
     applied = [row for row in sim.plane().runs[run.id].history if row.state is AttemptState.COMPLETED]
     assert len(applied) == 1
     assert applied[0].worker != live.worker.id
-    assert sim.plane().refused_completions or sim.plane().workers[live.worker.id].epoch > 1 << 20
+    assert sim.plane().tables.refused_completions or sim.plane().workers[live.worker.id].epoch > 1 << 20
 
 
 def test_34_messages_that_arrive_twice_take_effect_once(sim):

@@ -228,13 +228,13 @@ def test_a_worker_cut_off_is_replaced_and_what_it_reports_later_is_refused(sim):
     sim.partition({"worker-1"}, set(MASTERS))
     sim.run_for(30)
     assert run.ok
-    before = sim.plane().refused_completions
+    before = sim.plane().tables.refused_completions
     sim.heal()
     rest(sim)
     assert sim.frames.workers().set_index("id").status["worker-1"] == "ACTIVE", "it began a new life"
     history = sim.plane().runs[run.id].history
     assert sum(row.state == 1 for row in history) == 2
-    assert sim.plane().refused_completions >= before
+    assert sim.plane().tables.refused_completions >= before
 
 
 def test_a_slow_worker_is_slow_and_alive(sim):

@@ -491,7 +491,7 @@ mutant(
     "lost_leadership_is_unknown",
     "calls what it had appended refused when it is deposed",
     (
-        "nodes.open_commands",
+        "nodes.pending_requests",
         "            effects.append(Send(client, Unsure(number)))\n        self._doubtful.update",
         "            effects.append(Send(client, Redirect(number, leader)))\n        self._doubtful.update",
     ),

@@ -17,7 +17,7 @@ mutant(
     SUBTLE,
     "a_reader_waits_for_its_input",
     "queues a returned task although its input in the batch has no value yet",
-    ("control.task_life", "        if live.batch and any(", "        if False and any("),
+    ("control.task_life", "    if live.batch and any(", "    if False and any("),
     killers=FUZZER,
 )
 mutant(

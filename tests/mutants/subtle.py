@@ -260,7 +260,7 @@ mutant(
     SUBTLE,
     "a_second_copy_is_no_word_of_the_first",
     "says of a command that it had appended that nothing was done",
-    ("nodes.open_commands", "if (client, number) in self._doubtful or", "if"),
+    ("nodes.pending_requests", "if (client, number) in self._doubtful or", "if"),
     killers=[
         "tests/core/nodes/test_master.py::test_a_second_copy_of_what_a_leader_took_is_not_told_that_nothing_was_done"
     ],
@@ -282,7 +282,7 @@ mutant(
     SUBTLE,
     "who_dies_alone_has_done_it",
     "fails a task for the deaths of workers on which others ran too",
-    ("control.plane", "deaths >= POISON_DEATHS and len(lost) == 1", "deaths >= POISON_DEATHS"),
+    ("control.plane", "deaths >= poison.POISON_DEATHS and len(lost) == 1", "deaths >= poison.POISON_DEATHS"),
     killers=[
         "tests/core/control/test_poison.py::test_a_suspect_that_came_among_others_again_is_not_failed_for_their_death"
     ],
@@ -300,7 +300,7 @@ mutant(
     SUBTLE,
     "sessions_are_in_the_snapshot",
     "forgets in a snapshot which commands were applied",
-    ("control.snapshot", "sessions=plane.sessions.of", "sessions={}"),
+    ("control.snapshot", "sessions=tables.sessions.of", "sessions={}"),
     killers=[
         "tests/core/control/test_plane.py::test_a_numbered_command_takes_effect_once_although_a_snapshot_came_between"
     ],
@@ -318,7 +318,7 @@ mutant(
     SUBTLE,
     "submission_keys_are_in_the_snapshot",
     "forgets in a snapshot which submissions had a key",
-    ("control.snapshot", "run_of_key=plane.run_of_key", "run_of_key={}"),
+    ("control.snapshot", "run_of_key=tables.run_of_key", "run_of_key={}"),
     killers=[
         "tests/core/control/test_plane.py::test_a_key_of_a_submission_is_known_although_a_snapshot_came_between"
     ],
@@ -349,14 +349,14 @@ mutant(
     SUBTLE,
     "time_in_commands_never_goes_back",
     "lets a new leader's clock set back the plane's",
-    ("control.plane", "self.at = at = max(self.at, batch.at)", "self.at = at = batch.at"),
+    ("control.plane", "tables.at = at = max(tables.at, batch.at)", "tables.at = at = batch.at"),
     killers=["tests/core/control/test_plane.py::test_time_never_goes_back"],
 )
 mutant(
     SUBTLE,
     "reads_wait_until_applied",
     "answers a proved read from tables that are behind",
-    ("nodes.key_reads", "        while due and due[0][0] <= applied:\n", "        while due:\n"),
+    ("nodes.pending_requests", "        while due and due[0][0] <= applied:\n", "        while due:\n"),
     killers=[
         "tests/core/nodes/test_key_reads.py::test_a_proved_read_waits_until_the_tables_hold_what_was_committed_when_it_was_asked"
     ],

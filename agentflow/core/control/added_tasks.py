@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from agentflow.core.control.commands import Grown, TaskKind
-from agentflow.core.control.ranks import rank_graft, rank_items
+from agentflow.core.control.graph import ranks
 from agentflow.core.control.retention import drop_needs, note_need
 from agentflow.core.control.runs import (
     SETTLED,
@@ -138,7 +138,9 @@ def _append_items(
         run.functions = longer(run.functions, [run.functions[expander]] * count)
     _wait_also(run, gather, added)
     run.waiting[gather] += count
-    rank_items(run, expander, count)
+    if run.ranks:
+        # The expander's rank already includes the duration of one item, and the same tasks follow both.
+        run.ranks = longer(run.ranks, [run.ranks[expander]] * count)
     priority = run.priority(expander)
     for i, task in enumerate(added):
         for before in needs[i]:
@@ -191,7 +193,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
             run.lifted[each] = run.priority(task)
         note_need(run, each)
     ends = tuple(base + each for each in grown.ends)
-    rank_graft(run, task, base, ends)
+    _rank_graft(run, task, base, ends)
     for end in ends:
         run.later.setdefault(end, []).append(task)
     run.grafts[task] = Graft(base, attempt, ends)
@@ -215,3 +217,20 @@ def origin_of(run: RunState, task: int) -> tuple[int, AttemptId]:
         if first <= task < end:
             return first, attempt
     return 0, -1
+
+
+def _rank_graft(run: RunState, task: int, base: int, ends: Iterable[int]) -> None:
+    """Rank the tasks from `base` on, a workflow that takes a task's place; its ends lead where the task led."""
+    if not run.ranks:
+        if not any(run.option(each).duration for each in range(base, len(run.ids))):
+            return
+        run.ranks = [0.0] * base
+    needs = [[each - base for each in before if each >= base] for before in run.dependencies[base:]]
+    behind = [0] * len(needs)
+    for before in needs:
+        for each in before:
+            behind[each] += 1
+    rest = run.ranks[task] - run.option(task).duration
+    led = [(end - base, rest) for end in ends]
+    durations = [run.option(each).duration for each in range(base, len(run.ids))]
+    run.ranks = longer(run.ranks, ranks(durations, needs, behind, led))

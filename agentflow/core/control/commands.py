@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.text import short_repr
 from agentflow.core.control.graph import dependents, ranks
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.origin import Origin
@@ -421,3 +422,36 @@ def decode(data: bytes) -> Batch:
     batch = _decoder.decode(data)
     _read.append((data, batch))
     return batch
+
+
+def in_words(command: ClientCommand) -> str:
+    """Say what a command asks.
+
+    Examples
+    --------
+    >>> in_words(KeySet("x", 1)), in_words(KeyGet("x")), in_words(KeyCas("x", 1, 2))
+    ('set x = 1', 'get x', 'cas x: 1 → 2')
+    """
+    tag = str(command.__struct_config__.tag)
+    if isinstance(command, KeyGet):
+        return f"{tag} {command.key}"
+    if isinstance(command, KeySet):
+        return f"{tag} {command.key} = {short_repr(command.value, 40)}"
+    if isinstance(command, KeyCas):
+        return f"{tag} {command.key}: {short_repr(command.expected, 40)} → {short_repr(command.value, 40)}"
+    if isinstance(command, SubmitRun):
+        return f"{tag} {short_repr(command.name, 40)}"
+    return tag
+
+
+def key_call(command: ClientCommand) -> tuple[str, tuple[Any, ...]] | None:
+    """Give the method of a client that makes this command on a key, and its arguments; None for other commands.
+
+    Examples
+    --------
+    >>> key_call(KeyCas("x", 1, 2))
+    ('cas', ('x', 1, 2))
+    """
+    if isinstance(command, KeySet | KeyGet | KeyCas):
+        return str(command.__struct_config__.tag), msgspec.structs.astuple(command)
+    return None

@@ -1,11 +1,14 @@
-"""Places that are lent: a task that waits for a run leaves its slot and its resources to others meanwhile.
+"""Slot lending: a task that waits for another run frees its slot and resources in the meantime.
 
-Law: what waits cannot keep what it waits for from running. A run that a task submits is one level deeper than the
-task's own. On each worker at most as many attempts as it has slots wait for deeper runs than a task that is placed
-there, so the deepest tasks always find a place, and the attempts of a worker are bounded by its slots and `DEEPEST`.
+Invariant: a waiting task cannot block the run that it waits for. A run submitted by a task is one level
+deeper than the
+task's own run. A worker accepts a task only if fewer of its attempts than it has slots are waiting for
+deeper runs. The
+deepest tasks therefore always find a slot, and a worker's attempts are bounded by its slots times `MAX_NESTING`.
 
-Whoever comes back goes on at once: until one of them ends, a worker may run more than its slots, and more of a resource
-than it has. Locks are never lent.
+A task resumes as soon as its wait ends, so a worker may exceed its slots and resources until another task
+finishes.
+Locks are never lent.
 """
 
 from __future__ import annotations
@@ -17,37 +20,41 @@ from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["Lending"]
+__all__ = ["lend_slots", "lent_levels", "reclaim_slots"]
 
 
-class Lending(Tables):
-    """The moves of places that are lent, and come back."""
+def lent_levels(
+    tables: Tables, worker: WorkerState, waits: Iterable[tuple[AttemptId, RunId]]
+) -> dict[AttemptId, int]:
+    """Return, for each waiting attempt on a worker, the lowest level of task that may borrow its slot."""
+    found = {}
+    for attempt, run_id in waits:
+        if attempt in worker.running:
+            run = tables.runs.get(run_id)
+            # The attempt waits for something other than a run, such as a lock. The lock's holder may be
+            # waiting for any nested run.
+            found[attempt] = 1 if run is None else min(tables.live[attempt].run.level + 1, run.level)
+    return found
 
-    def lent_by(self, worker: WorkerState, waits: Iterable[tuple[AttemptId, RunId]]) -> dict[AttemptId, int]:
-        """To which level on a worker lends the places of those that wait."""
-        found = {}
-        for attempt, run_id in waits:
-            if attempt in worker.running:
-                run = self.runs.get(run_id)
-                # Anything else is for example a lock, whose holder may wait for any run that a task submitted.
-                found[attempt] = 1 if run is None else min(self.live[attempt].run.level + 1, run.level)
-        return found
 
-    def _lend(self, waits: Waits) -> None:
-        worker = self.workers.get(waits.worker)
-        if worker is None or worker.epoch != waits.epoch or not worker.alive:
-            return
-        told = self.lent_by(worker, waits.runs)
-        self._take_back_places(worker, [attempt for attempt in worker.lent if attempt not in told])
-        for attempt in [each for each in told if each not in worker.lent]:
-            live = self.live[attempt]
+def lend_slots(tables: Tables, waits: Waits) -> None:
+    """Free the slots and resources of the attempts in `waits`, and reclaim those of attempts that have resumed."""
+    worker = tables.workers.get(waits.worker)
+    if worker is None or worker.epoch != waits.epoch or not worker.alive:
+        return
+    told = lent_levels(tables, worker, waits.runs)
+    reclaim_slots(tables, worker, [attempt for attempt in worker.lent if attempt not in told])
+    for attempt in [each for each in told if each not in worker.lent]:
+        live = tables.live[attempt]
+        for name, amount in live.run.option(live.task).resources:
+            worker.free[name] += amount
+    worker.lent = told
+
+
+def reclaim_slots(tables: Tables, worker: WorkerState, attempts: Iterable[AttemptId]) -> None:
+    """Charge the worker again for those of these attempts whose slots and resources were lent."""
+    for attempt in attempts:
+        if worker.lent.pop(attempt, None) is not None:
+            live = tables.live[attempt]
             for name, amount in live.run.option(live.task).resources:
-                worker.free[name] += amount
-        worker.lent = told
-
-    def _take_back_places(self, worker: WorkerState, attempts: Iterable[AttemptId]) -> None:
-        for attempt in attempts:
-            if worker.lent.pop(attempt, None) is not None:
-                live = self.live[attempt]
-                for name, amount in live.run.option(live.task).resources:
-                    worker.free[name] -= amount
+                worker.free[name] -= amount

@@ -41,7 +41,7 @@ TOLERANCE = 1e-9
 POOLED = -1
 """In place of a task in the queue: whichever of its run's ready tasks comes first in the run's order."""
 
-DEEPEST = 64
+MAX_NESTING = 64
 """How many levels of runs there may be that tasks of other runs submitted."""
 
 Demand: TypeAlias = tuple[
@@ -126,7 +126,8 @@ class WorkerState(msgspec.Struct):
         """Whether it takes tasks of this level, as far as those go that wait there; see `lending`."""
         lent = self.lent
         return not lent or (
-            sum(least > level for least in lent.values()) < self.slots and len(lent) <= self.slots * DEEPEST
+            sum(least > level for least in lent.values()) < self.slots
+            and len(lent) <= self.slots * MAX_NESTING
         )
 
     def meets(self, demand: Demand) -> bool:

@@ -14,8 +14,8 @@ import heapq
 import math
 from typing import Any, TypeAlias
 
+from agentflow.core.control import lending, poison, task_life
 from agentflow.core.control.batching import BatchPlan, cost_of
-from agentflow.core.control.clock_steps import take_step
 from agentflow.core.control.commands import (
     AttemptState,
     Batch,
@@ -40,13 +40,10 @@ from agentflow.core.control.commands import (
 )
 from agentflow.core.control.identity import BeginEra, ClusterIdentity, DiskSeen
 from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
-from agentflow.core.control.poison import POISON_DEATHS, poison_message
-from agentflow.core.control.ranks import rank_all
 from agentflow.core.control.retention import keep_value
 from agentflow.core.control.retry import still_lost, unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
-from agentflow.core.control.tables import Live, Start, Stop, is_plain
-from agentflow.core.control.task_life import TaskLife
+from agentflow.core.control.tables import Live, Probe, Start, Stop, Tables, is_plain
 from agentflow.core.control.ticks import decide_tick
 from agentflow.ids import AttemptId, NodeId, RunId
 
@@ -62,34 +59,61 @@ Applied: TypeAlias = tuple[NodeId, int, Any]
 """What a batch answered to a client's command: whose it was, its number, and the result."""
 
 
-class Plane(TaskLife):
-    """Workflows, attempts, workers, sessions and keys: everything that a killed leader must not lose.
+class Plane:
+    """The replicated state machine: runs, attempts, workers, client sessions and keys.
 
-    Its attributes are those of `Tables`.
+    Parameters
+    ----------
+    tables : Tables, optional
+        The state to continue from. By default the plane is empty.
+
+    Attributes
+    ----------
+    tables : Tables
+        All of the state. Its containers are also available as attributes of the plane, for reading.
     """
 
-    # --- the door -----------------------------------------------------------------------------------------
+    def __init__(self, tables: Tables | None = None) -> None:
+        self.tables = tables = Tables() if tables is None else tables
+        # These containers are changed in place and never replaced, so the aliases stay valid.
+        self.runs, self.run_of_key, self.takers = tables.runs, tables.run_of_key, tables.takers
+        self.workers, self.live = tables.workers, tables.live
+        self.queue, self.gate = tables.queue, tables.gate
+        self.keys, self.sessions = tables.keys, tables.sessions
+
+    # --- applying the log -----------------------------------------------------------------------------------
+
+    @property
+    def directing(self) -> bool:
+        """Whether effects are collected for `take_effects`. True at the leader; it changes no decision."""
+        return self.tables.directing
+
+    @directing.setter
+    def directing(self, directing: bool) -> None:
+        self.tables.directing = directing
 
     @property
     def deadline(self) -> float:
         """When a back-off or a time-out next falls due, or a lock is asked for again; `inf` if none is."""
-        due = self.delayed[0][0] if self.delayed else math.inf
+        tables = self.tables
+        due = tables.delayed[0][0] if tables.delayed else math.inf
         if self.gate.held_up:
-            due = min(due, *self.gate.due(self.at), math.inf)
-        while self.timeouts and self.timeouts[0][1] not in self.live:
-            heapq.heappop(self.timeouts)
-        return min(due, self.timeouts[0][0]) if self.timeouts else due
+            due = min(due, *self.gate.due(tables.at), math.inf)
+        while tables.timeouts and tables.timeouts[0][1] not in self.live:
+            heapq.heappop(tables.timeouts)
+        return min(due, tables.timeouts[0][0]) if tables.timeouts else due
 
     def apply(self, batch: Batch) -> list[Applied]:
         """Apply one log entry; give the answers to clients' commands."""
+        tables = self.tables
         if batch.step:
-            take_step(self, batch.step)
-        self.at = at = max(self.at, batch.at)
+            tables.step_time(batch.step)
+        tables.at = at = max(tables.at, batch.at)
         answers: list[Applied] = []
-        self._fall_due(at)
+        task_life.fire_timers(tables, at)
         for op in batch.ops:
             if type(op) is ClientOp:
-                answers.append((op.client, op.number, self._once(op)))
+                answers.append((op.client, op.number, self._execute_once(op)))
             elif type(op) is Report:
                 self._report(op)
             elif isinstance(op, RegisterWorker):
@@ -97,13 +121,13 @@ class Plane(TaskLife):
             elif isinstance(op, WorkerLost):
                 self._lose(op)
             elif isinstance(op, Waits):
-                self._lend(op)
+                lending.lend_slots(tables, op)
             elif isinstance(op, BeginEra):
                 self._begin_era(op)
-            elif isinstance(op, DiskSeen) and self.identity is not None:
-                self.identity = self.identity.after(op)
-        while self._fed:
-            self._feed(*self._fed.popleft())
+            elif isinstance(op, DiskSeen) and tables.identity is not None:
+                tables.identity = tables.identity.after(op)
+        while tables.settled_sources:
+            task_life.forward_outcome(tables, *tables.settled_sources.popleft())
         if self.queue.unsorted:
             self.queue.sort()
         self._place()
@@ -111,25 +135,49 @@ class Plane(TaskLife):
 
     def take_effects(self) -> tuple[list[Start], list[Stop], dict[RunId, RunState]]:
         """Hand over, and forget, what the commands since the last call ask of the leader."""
-        effects = (self.starts, self.stops, self.changed)
-        self.starts, self.stops, self.changed = [], [], {}
+        tables = self.tables
+        effects = (tables.starts, tables.stops, tables.changed)
+        tables.starts, tables.stops, tables.changed = [], [], {}
         return effects
+
+    def check_invariants(self) -> None:
+        """Assert the invariants that hold between any two commands."""
+        self.tables.check_invariants()
 
     def _begin_era(self, op: BeginEra) -> None:
         # A log of an older release has no identity, but it may have values, which stay where they are.
-        is_founding = self.identity is None and not self._runs_made
-        identity = self.identity or ClusterIdentity(op.token, folder=op.token if is_founding else "")
-        self.identity = identity.after(op)
-        self._attempts_made = op.attempts_after(self._attempts_made, is_founding=is_founding)
+        tables = self.tables
+        is_founding = tables.identity is None and not tables.runs_made
+        identity = tables.identity or ClusterIdentity(op.token, folder=op.token if is_founding else "")
+        tables.identity = identity.after(op)
+        tables.attempts_made = op.attempts_after(tables.attempts_made, is_founding=is_founding)
 
-    # --- clients' commands --------------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------------------
 
-    def _once(self, op: ClientOp) -> Any:
-        known, answer = self.sessions.lookup(op.client, op.number)
-        if not known:
-            answer = self._execute(op.client, op.command)
-            self.sessions.remember(op.client, op.number, op.floor, answer)
-        return answer
+    @property
+    def at(self) -> float:
+        """The plane's time, which is the time of the last applied batch."""
+        return self.tables.at
+
+    @property
+    def identity(self) -> ClusterIdentity | None:
+        """The identity of the cluster's history, if it has one."""
+        return self.tables.identity
+
+    @property
+    def made(self) -> tuple[int, int, int]:
+        """The counters that number runs, attempts and retry delays."""
+        return self.tables.made
+
+    @property
+    def probe(self) -> Probe | None:
+        """The suspect task that is being tested on a worker by itself, if any."""
+        return self.tables.probe
+
+    @property
+    def footprint(self) -> tuple[int, ...]:
+        """Numbers that are others as soon as anything came of a run: what was made, and what has settled."""
+        return (*self.made, sum(len(run.changes) for run in self.runs.values()))
 
     def attempts_in_slots(self) -> list[Live]:
         """Return one live attempt for each slot at work; for a batch, its first that has not been reported."""
@@ -141,6 +189,19 @@ class Plane(TaskLife):
     def value_of(self, key: str) -> Any:
         """The value of a key; None if it was never written."""
         return self.keys.get(key)
+
+    def reserved_worker(self, probe: Probe) -> WorkerState | None:
+        """Return the worker reserved for a suspect task."""
+        return poison.reserved_worker(self.tables, probe)
+
+    # --- client commands -- --------------------------------------------------------------------------------
+
+    def _execute_once(self, op: ClientOp) -> Any:
+        known, answer = self.sessions.lookup(op.client, op.number)
+        if not known:
+            answer = self._execute(op.client, op.command)
+            self.sessions.remember(op.client, op.number, op.floor, answer)
+        return answer
 
     def _execute(self, client: NodeId, command: LoggedCommand) -> Any:
         # Clients of keys ask for little else, and a pattern takes many times as long as a look at the type.
@@ -167,7 +228,8 @@ class Plane(TaskLife):
                 return self._remove(worker)
 
     def _submit(self, client: NodeId, command: SubmitRun) -> Any:
-        if command.tick is not None and (refusal := decide_tick(self, command.tick, command.key)):
+        tables = self.tables
+        if command.tick is not None and (refusal := decide_tick(tables, command.tick, command.key)):
             return refusal
         if command.key and command.key in self.run_of_key:
             known = self.runs[self.run_of_key[command.key]]
@@ -177,21 +239,20 @@ class Plane(TaskLife):
                 return _unknown_run(source)
             if name not in self.runs[source].ids:
                 return _unknown_task(source, name)
-        self._runs_made += 1
-        run = start_run(f"run-{self._runs_made}", command, client, self.at)
-        rank_all(run, command)
+        tables.runs_made += 1
+        run = start_run(f"run-{tables.runs_made}", command, client, tables.at)
         self.runs[run.id] = run
         if command.key:
             self.run_of_key[command.key] = run.id
-        if self.directing:
-            self.changed[run.id] = run
+        if tables.directing:
+            tables.changed[run.id] = run
         for task, attempt in command.taken:
             run.value[task] = attempt
-            self._mark_settled(run, task, int(StateCode.COMPLETED))
+            task_life.mark_settled(tables, run, task, int(StateCode.COMPLETED))
         for task, _ in command.taken:
-            self._go_on(run, task)
+            task_life.propagate(tables, run, task)
         for task in run.borrowed:
-            self._link(run, task)
+            task_life.link_source(tables, run, task)
         always = bool(run.tallies) and any(each.when == "always" for each in run.options)
         first = [
             task
@@ -200,9 +261,9 @@ class Plane(TaskLife):
         ]
         if command.taken or run.borrowed:
             first = [task for task in first if not run.state[task] and task not in run.borrowed]
-        self._ready_all(run, first)
+        tables.make_all_ready(run, first)
         if run.done:
-            run.finished_at = self.at
+            run.finished_at = tables.at
         return run.id
 
     def _retry(self, command: RetryRun) -> Any:
@@ -220,7 +281,7 @@ class Plane(TaskLife):
             if command.lost:
                 tasks = still_lost(run, tasks, command.lost)
                 run.recomputed.clear()  # the limit is against loops, and a reader has one of its own
-                self._recompute_sources(run, tasks)
+                task_life.recompute_sources(self.tables, run, tasks)
             for task in tasks:
                 keep_value(run, task)  # who names a task wants its value
         else:
@@ -228,11 +289,12 @@ class Plane(TaskLife):
         before = len(run.changes)
         if tasks or not command.lost:
             run.cancelled = False
-            self._reopen(run, tasks)
+            task_life.rerun(self.tables, run, tasks)
         version = len(run.changes)
         return [version, len(tasks), run.changes[before:version]]
 
     def _cancel(self, run_id: RunId) -> Any:
+        tables = self.tables
         run = self.runs.get(run_id)
         if run is None:
             return _unknown_run(run_id)
@@ -240,13 +302,13 @@ class Plane(TaskLife):
             return 0
         run.cancelled = True
         for attempt in [number for number, live in self.live.items() if live.run is run]:
-            self._end(attempt, AttemptState.CANCELLED)
-            if self.directing:
-                self.stops.append(Stop(run.history[-1].worker, attempt))
+            task_life.end_attempt(tables, attempt, AttemptState.CANCELLED)
+            if tables.directing:
+                tables.stops.append(Stop(run.history[-1].worker, attempt))
         cancelled = 0
         for task, state in enumerate(run.state):
             if state not in SETTLED:
-                self._mark_settled(run, task, StateCode.CANCELLED)
+                task_life.mark_settled(tables, run, task, StateCode.CANCELLED)
                 cancelled += 1
         self.queue.purge()
         return cancelled
@@ -277,7 +339,7 @@ class Plane(TaskLife):
         worker = self.workers.get(worker_id)
         if worker is None:
             return self._no_such_worker(worker_id)
-        self._bury(worker, "removed", blame=False)
+        self._mark_dead(worker, "removed", blame=False)
         return None
 
     def _no_such_worker(self, worker_id: NodeId) -> Denied:
@@ -298,43 +360,45 @@ class Plane(TaskLife):
             if known.epoch > command.epoch:
                 return
             if known.alive:
-                self._bury(known, "registered again", blame=True)
-        self.workers[command.worker] = enlist(command, self.at)
+                self._mark_dead(known, "registered again", blame=True)
+        self.workers[command.worker] = enlist(command, self.tables.at)
 
     def _lose(self, command: WorkerLost) -> None:
         worker = self.workers.get(command.worker)
         if worker is not None and worker.alive and worker.epoch == command.epoch:
-            self._bury(worker, command.reason, blame=True)
+            self._mark_dead(worker, command.reason, blame=True)
 
-    def _bury(self, worker: WorkerState, reason: str, *, blame: bool) -> None:
+    def _mark_dead(self, worker: WorkerState, reason: str, *, blame: bool) -> None:
         """Declare a worker dead: what it ran starts elsewhere, and what it still says is refused."""
+        tables = self.tables
         worker.alive = False
-        worker.lost_at = self.at
+        worker.lost_at = tables.at
         worker.reason = reason
-        lost = [self._end(attempt, AttemptState.LOST) for attempt in list(worker.running)]
+        lost = [task_life.end_attempt(tables, attempt, AttemptState.LOST) for attempt in list(worker.running)]
         # Blame the tasks that have already seen most workers die; fail one only if it ran alone.
         most = max((live.run.deaths.get(live.task, 0) for live in lost), default=0)
         for live in lost:
             run, task = live.run, live.task
             before = run.deaths.get(task, 0)
             deaths = run.deaths[task] = before + (blame and before == most)
-            if blame and deaths >= POISON_DEATHS and len(lost) == 1:
+            if blame and deaths >= poison.POISON_DEATHS and len(lost) == 1:
                 run.errors[task] = ErrorReport(
-                    "TaskFailed", poison_message(run.ids[task], deaths, worker.id, reason)
+                    "TaskFailed", poison.poison_message(run.ids[task], deaths, worker.id, reason)
                 )
-                self._settle(run, task, StateCode.FAILED)
+                task_life.settle(tables, run, task, StateCode.FAILED)
             elif live.batch:
-                self._try_batched_again(run, task)
+                task_life.requeue_batched(tables, run, task)
             else:
-                self._try_again(run, task)
+                task_life.requeue(tables, run, task)
 
     def _report(self, report: Report) -> None:
+        tables = self.tables
         worker = self.workers.get(report.worker)
         if worker is None or worker.epoch != report.epoch or not worker.alive:
-            self.refused_completions += len(report.completions)
+            tables.refused_completions += len(report.completions)
             return
         if worker.lent:
-            self._take_back_places(worker, [each.attempt for each in report.completions])
+            lending.reclaim_slots(tables, worker, [each.attempt for each in report.completions])
         under_way, running = self.live, worker.running
         ends: list[tuple[Live, Completion]] = []
         wanted: list[Live] = []
@@ -344,11 +408,11 @@ class Plane(TaskLife):
             attempt = completion.attempt
             live = under_way.get(attempt)
             if live is None or live.worker is not worker:
-                self.refused_completions += 1
+                tables.refused_completions += 1
                 continue
             if live.run is not run:
                 if run is not None and ends:
-                    self._complete_all(run, worker, ends)
+                    tables.complete_all(run, worker, ends)
                     ends = []
                 run = live.run
                 is_ordinary = is_plain(run)
@@ -366,30 +430,31 @@ class Plane(TaskLife):
                 ends.append((live, completion))
                 continue
             if ends:
-                self._complete_all(live.run, worker, ends)
+                tables.complete_all(live.run, worker, ends)
                 ends = []
-            self._finish(completion)
+            task_life.finish_attempt(tables, completion)
             if completion.is_unstored and live.task in live.run.keep:
                 wanted.append(live)
             run = None  # it may be of another kind now
         if run is not None and ends:
-            self._complete_all(run, worker, ends)
+            tables.complete_all(run, worker, ends)
         for live in wanted:
             # Another run asked for the value after its batch was sent.
             if live.task in live.run.released:
-                self._reopen(live.run, [live.task])
+                task_life.rerun(tables, live.run, [live.task])
 
     # --- placing ------------------------------------------------------------------------------------------
 
     def _place(self) -> None:
         """Give waiting tasks to workers until no task fits a free slot."""
+        tables = self.tables
         queue = self.queue
         demands = queue.demands()
-        if not demands and self.probe is None:
+        if not demands and tables.probe is None:
             return
         open_workers = [worker for worker in self.workers.values() if worker.open_slots > 0]
-        if self.probe is not None:
-            open_workers = self._hold_probe(self.probe, open_workers)
+        if tables.probe is not None:
+            open_workers = poison.run_probe(tables, tables.probe, open_workers)
         if not demands or not open_workers:
             return
         demands = self._admitted(demands)
@@ -407,7 +472,7 @@ class Plane(TaskLife):
             worker = least_loaded(free, demand)
             if worker is None:
                 demands.remove(demand)
-                if takes and waiting.at + PATIENCE_SECS <= self.at:
+                if takes and waiting.at + PATIENCE_SECS <= tables.at:
                     self._reserve(demand, takes, reserved)
                 continue
             self._serve(waiting, demand, lane, worker)
@@ -433,7 +498,7 @@ class Plane(TaskLife):
 
     def _admitted(self, demands: list[Demand]) -> list[Demand]:
         """Those that want no lock, or one that may be asked for now."""
-        return [each for each in demands if not each[3] or self.gate.is_open(each[3], self.at)]
+        return [each for each in demands if not each[3] or self.gate.is_open(each[3], self.tables.at)]
 
     def _place_alike(self, demand: Demand, workers: list[WorkerState]) -> None:
         """Place tasks that all ask for the same and take no resources: the usual case, and the fast one."""
@@ -459,15 +524,16 @@ class Plane(TaskLife):
 
     def _serve(self, waiting: Waiting, demand: Demand, lane: Lane, worker: WorkerState) -> None:
         """Give the head of a lane to a free slot, alone or as the first task of a batch."""
+        tables = self.tables
         self.queue.serve(waiting, lane)
         if worker.takes_batches and cost_of(waiting.run, waiting.task) is not None:
             slots = sum(each.slots for each in self.workers.values() if each.alive and each.meets(demand))
             until = self.queue.overtaken_after(lane, worker)
-            tasks = BatchPlan(waiting, lane, slots=slots, now=self.at, overtaken_after=until).choose()
+            tasks = BatchPlan(waiting, lane, slots=slots, now=tables.at, overtaken_after=until).choose()
             if len(tasks) > 1:
-                self._assign_batch(waiting, tasks, lane, worker)
+                tables.assign_batch(waiting, tasks, lane, worker)
                 return
-        self._assign(waiting, worker)
+        tables.assign(waiting, worker)
 
 
 def _unknown_run(run_id: RunId) -> Denied:

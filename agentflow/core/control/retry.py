@@ -18,7 +18,7 @@ from agentflow.ids import AttemptId
 LINEAGE_LIMIT = 3
 """How often the value of a task is computed again because it was lost."""
 
-UNMET = frozenset({StateCode.FAILED, StateCode.CANCELLED})
+FAILED_STATES = frozenset({StateCode.FAILED, StateCode.CANCELLED})
 
 
 def unfinished(run: RunState, everything: bool) -> list[int]:
@@ -97,7 +97,7 @@ def recount(run: RunState, task: int) -> Decision:
         state = run.state[each]
         if state == StateCode.COMPLETED or (state in SETTLED and run.is_excused(task, each)):
             tally.succeeded += 1
-        elif state in UNMET or (state == StateCode.SKIPPED and each in run.root):
+        elif state in FAILED_STATES or (state == StateCode.SKIPPED and each in run.root):
             tally.failed += 1
         elif state == StateCode.SKIPPED:
             tally.skipped += 1

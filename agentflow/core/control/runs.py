@@ -302,6 +302,7 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         left=size,
         keep=dict.fromkeys(command.keep),
         budget=command.budget,
+        ranks=command.ranks,
         level=command.level,
         origin=command.origin,
         order=command.order,
@@ -357,3 +358,21 @@ def _lift(run: RunState, tasks: Iterable[int]) -> None:
             if run.priority(before) < priority:
                 run.lifted[before] = priority
                 waiting += run.dependencies[before]
+
+
+def backdate(run: RunState, at: float) -> None:
+    """Date a finished run back so that it ends at `at`: it is to run again, and time has stepped back since its end."""
+    back = run.finished_at - at
+
+    def moved(time: float) -> float:
+        return time if time < 0 else max(0.0, time - back)
+
+    run.submitted_at, run.finished_at = moved(run.submitted_at), at
+    run.ready_at, run.settled_at = list(map(moved, run.ready_at)), list(map(moved, run.settled_at))
+    run.reopened = tuple((moved(time), attempt, task) for time, attempt, task in run.reopened)
+    run.history = [
+        msgspec.structs.replace(
+            row, assigned=moved(row.assigned), started=moved(row.started), finished=moved(row.finished)
+        )
+        for row in run.history
+    ]

@@ -5,17 +5,20 @@ Law: a plane made from an image is equal to the one it was taken of, and goes on
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
+from agentflow.core.control.commands import decode
 from agentflow.core.control.gate import HeldUp
 from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.sessions import Session
-from agentflow.core.control.tables import Live, Probe
+from agentflow.core.control.tables import Live, Probe, Tables
+from agentflow.core.raft.messages import ConfState, HardState, Snapshot, Stored, Write
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId
 
@@ -64,40 +67,41 @@ _decoder = msgspec.msgpack.Decoder(PlaneImage)
 
 def save(plane: Plane) -> bytes:
     """Give the plane as bytes."""
+    tables = plane.tables
     waiting = sorted(
         (entry.at, entry.order, entry.run.id, entry.task, retries)
-        for entry, _, retries in plane.queue.waiting()
+        for entry, _, retries in tables.queue.waiting()
     )
     return _encoder.encode(
         PlaneImage(
             version=VERSION,
-            at=plane.at,
-            runs=list(plane.runs.values()),
-            keys=plane.keys,
-            workers=list(plane.workers.values()),
+            at=tables.at,
+            runs=list(tables.runs.values()),
+            keys=tables.keys,
+            workers=list(tables.workers.values()),
             live=[
                 (attempt, each.run.id, each.task, each.number, each.worker.id, each.assigned, each.order)
-                for attempt, each in plane.live.items()
+                for attempt, each in tables.live.items()
             ],
             queue=waiting,
-            entered=plane.queue.entered,
-            sessions=plane.sessions.of,
-            refused_completions=plane.refused_completions,
-            run_of_key=plane.run_of_key,
-            made=plane.made,
+            entered=tables.queue.entered,
+            sessions=tables.sessions.of,
+            refused_completions=tables.refused_completions,
+            run_of_key=tables.run_of_key,
+            made=tables.made,
             # Heaps may hold what is no longer due in any order they like; images are alike when planes are.
             delayed=sorted(
                 (at, order, run.id, task)
-                for at, order, run, task in plane.delayed
+                for at, order, run, task in tables.delayed
                 if run.state[task] == StateCode.RETRYING
             ),
-            timeouts=sorted(each for each in plane.timeouts if each[1] in plane.live),
-            held_up=list(plane.gate.held_up.items()),
-            probe=None if (probe := plane.probe) is None else (probe.run.id, probe.task, probe.attempt),
-            batches=[(attempt, each.batch) for attempt, each in plane.live.items() if each.batch],
-            identity=plane.identity,
-            steps=plane.steps,
-            ticks=plane.ticks,
+            timeouts=sorted(each for each in tables.timeouts if each[1] in tables.live),
+            held_up=list(tables.gate.held_up.items()),
+            probe=None if (probe := tables.probe) is None else (probe.run.id, probe.task, probe.attempt),
+            batches=[(attempt, each.batch) for attempt, each in tables.live.items() if each.batch],
+            identity=tables.identity,
+            steps=tables.steps,
+            ticks=tables.ticks,
         )
     )
 
@@ -122,39 +126,71 @@ def load(data: bytes) -> Plane:
             f"{READABLE[0]} to {VERSION}; use the agentflow that stored it, and one release on all nodes"
         )
     image = _decoder.decode(data)
-    plane = Plane()
-    plane.at, plane.identity, plane.steps = image.at, image.identity, image.steps
-    plane.runs = {run.id: run for run in image.runs}
+    tables = Tables()
+    tables.at, tables.identity, tables.steps = image.at, image.identity, image.steps
+    tables.runs = {run.id: run for run in image.runs}
     for taker in image.runs:
         for source, _ in taker.borrowed.values():
-            if source in plane.runs:
-                plane.takers.setdefault(source, {})[taker.id] = None
-    plane.keys = image.keys
-    plane.workers = {worker.id: worker for worker in image.workers}
+            if source in tables.runs:
+                tables.takers.setdefault(source, {})[taker.id] = None
+    tables.keys = image.keys
+    tables.workers = {worker.id: worker for worker in image.workers}
     batches = dict(image.batches)
-    plane.live = {
+    tables.live = {
         attempt: Live(
-            plane.runs[run], task, number, plane.workers[worker], assigned, order, batches.get(attempt, 0)
+            tables.runs[run], task, number, tables.workers[worker], assigned, order, batches.get(attempt, 0)
         )
         for attempt, run, task, number, worker, assigned, order in image.live
     }
     waiting = [
-        (at, -plane.runs[run].rank(task), order, run, task, n) for at, order, run, task, n in image.queue
+        (at, -tables.runs[run].rank(task), order, run, task, n) for at, order, run, task, n in image.queue
     ]
     for at, _, order, run, task, retries in sorted(waiting):
-        plane.queue.restore(plane.runs[run], task, at, order, retries)
-    plane.queue.entered = image.entered
-    plane.sessions.of = image.sessions
-    plane.refused_completions = image.refused_completions
-    plane.run_of_key = image.run_of_key
-    plane.ticks = image.ticks
-    plane.made = image.made
-    plane.delayed = [(at, order, plane.runs[run], task) for at, order, run, task in image.delayed]
-    plane.timeouts = image.timeouts
-    plane.gate.held_up = dict(image.held_up)
+        tables.queue.restore(tables.runs[run], task, at, order, retries)
+    tables.queue.entered = image.entered
+    tables.sessions.of = image.sessions
+    tables.refused_completions = image.refused_completions
+    tables.run_of_key = image.run_of_key
+    tables.ticks = image.ticks
+    tables.made = image.made
+    tables.delayed = [(at, order, tables.runs[run], task) for at, order, run, task in image.delayed]
+    tables.timeouts = image.timeouts
+    tables.gate.held_up = dict(image.held_up)
     if image.probe is not None:
         run_id, task, attempt = image.probe
-        plane.probe = Probe(plane.runs[run_id], task, attempt)
-    for attempt, live in plane.live.items():
-        plane.gate.enter(live.run.option(live.task).locks, attempt)
+        tables.probe = Probe(tables.runs[run_id], task, attempt)
+    for attempt, live in tables.live.items():
+        tables.gate.enter(live.run.option(live.task).locks, attempt)
+    return Plane(tables)
+
+
+def replayed(stored: Stored) -> Plane:
+    """Return the control plane after all entries of a disk, also those that it does not know to be committed."""
+    plane = load(stored.snapshot.data) if stored.snapshot.data else Plane()
+    plane.directing = False
+    for entry in stored.entries:
+        if entry.data and not entry.kind:
+            plane.apply(decode(entry.data))
     return plane
+
+
+def new_incarnation(stored: Stored, members: Iterable[NodeId], token: str) -> Write:
+    """Return the write that starts a new incarnation: one snapshot with all that `stored` holds.
+
+    Save it to the closed disk that `stored` came from, or to empty disks. The other members may start with empty disks.
+
+    Parameters
+    ----------
+    stored : Stored
+        What a disk or a backup holds.
+    members : iterable of str
+        The masters of the new incarnation.
+    token : str
+        Random, and drawn once for all disks of the incarnation.
+    """
+    plane = replayed(stored)
+    plane.tables.identity = (plane.identity or ClusterIdentity(token, folder="")).next_incarnation(token)
+    last = stored.entries[-1] if stored.entries else stored.snapshot
+    index, term = last.index + 1, max(last.term, stored.hard_state.term) + 1
+    snapshot = Snapshot(index, term, ConfState(voters=tuple(sorted(members))), save(plane))
+    return Write(hard_state=HardState(term, None, index), snapshot=snapshot)

@@ -1,13 +1,15 @@
-"""The tables of the control plane, and the moves that many tasks make at once.
+"""The state of the control plane, and its most frequent updates.
 
-Law: a batch leaves the tables as its completions would one after the other, and its tasks are placed as if each
-had been looked for alone. Nearly all tasks of nearly all runs move only here, so these loops are flat: they keep
-what they use of a run in local names, and count at the end.
+Invariant: a bulk update leaves the tables exactly as the same updates would one at a time.
+
+Almost all tasks change state only here, so these loops are optimized: they bind a run's columns to local
+names, make few
+calls, and update the counts at the end.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from heapq import heappush
 from typing import Any, NamedTuple
@@ -18,7 +20,7 @@ from agentflow.core.control.batching import CALLS, note_costs
 from agentflow.core.control.commands import AttemptState, Completion, TaskOptions
 from agentflow.core.control.gate import Gate
 from agentflow.core.control.identity import ClusterIdentity
-from agentflow.core.control.placement import POOLED, Lane, ReadyQueue, Waiting, WorkerState
+from agentflow.core.control.placement import MAX_NESTING, POOLED, Lane, ReadyQueue, Waiting, WorkerState
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import note_end, note_value
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
@@ -31,15 +33,16 @@ PENDING, READY, RUNNING, COMPLETED = (
     int(StateCode.RUNNING),
     int(StateCode.COMPLETED),
 )
-"""As plain integers: they index the counts of every task that moves."""
+"""The state codes as plain integers, which index lists faster than enum members do."""
 
 DONE = AttemptState.COMPLETED
 
 
 class Live(msgspec.Struct, frozen=True, gc=False):
-    """An attempt under way.
+    """A running attempt.
 
-    `order` is the place in the queue that its task had. `batch` is the first attempt of its batch, or 0 if it runs alone.
+    `order` is the queue position that its task had. `batch` is the first attempt of its batch, or 0 if it
+    runs alone.
     """
 
     run: RunState
@@ -52,7 +55,7 @@ class Live(msgspec.Struct, frozen=True, gc=False):
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """An attempt that the plane has placed and that its worker must be told of."""
+    """An attempt that the plane has assigned and the leader must send to its worker."""
 
     worker: NodeId
     attempt: AttemptId
@@ -61,14 +64,14 @@ class Start(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stop(NamedTuple):
-    """An attempt that its worker need not go on with."""
+    """An attempt that its worker should abandon."""
 
     worker: NodeId
     attempt: AttemptId
 
 
 class Probe(msgspec.Struct):
-    """The task whose turn it is to show that workers do not die of it; `attempt` is -1 until it runs."""
+    """The suspect task that is being tested; see `poison`. `attempt` is -1 until it starts."""
 
     run: RunState
     task: int
@@ -76,27 +79,30 @@ class Probe(msgspec.Struct):
 
 
 class Tables:
-    """Runs, attempts, workers, and how tasks become ready, are placed and complete.
+    """The runs, attempts, workers, queue, keys and sessions of a control plane.
 
     Attributes
     ----------
     at : float
-        The time of the last command. It goes back only by a step, while no run is open.
+        The time of the last batch. It decreases only by a clock step, and only while no run is open.
     identity : ClusterIdentity or None
-        Which history this is; only masters that are processes give it one.
+        The identity of the history. Only masters that run as processes set it.
     steps : list
-        The steps that tasks in the queue or under way may have seen: the time before each, and its size.
+        The clock steps that may affect queued or running tasks, as (time before the step, size).
     runs, workers : dict
-        The tables, by id.
+        Runs and workers by id.
     live : dict
-        Attempts under way, by number.
-    ticks : dict
-        For each schedule, its latest times that were decided, each with the digest of its work.
-    takers : dict
-        Who takes values from a run, by its id.
+        Running attempts by number.
     directing : bool
-        Whether somebody acts on what the commands decide: true at the leader. It changes no decision, only
-        whether `starts`, `stops` and `changed` are collected for `take_effects`.
+        Whether `starts`, `stops` and `changed` are collected for `Plane.take_effects`.
+    ticks : dict
+        For each schedule, its most recently decided times, each with the digest of its work.
+    takers : dict
+        For each run, the other runs that use its values.
+    delayed, timeouts : list
+        Heaps of the tasks that are backing off and of the attempts' deadlines. Both may hold stale entries.
+    settled_sources : deque
+        Settled tasks whose outcomes have yet to be forwarded to other runs.
     """
 
     def __init__(self) -> None:
@@ -118,31 +124,27 @@ class Tables:
         self.run_of_key: dict[str, RunId] = {}
         self.ticks: dict[str, list[tuple[float, str]]] = {}
         self.takers: dict[RunId, dict[RunId, None]] = {}
-        self._runs_made = 0
-        self._attempts_made = 0
+        self.runs_made = 0
+        self.attempts_made = 0
         self.delayed: list[tuple[float, int, RunState, int]] = []
-        self._delays_made = 0
+        self.delays_made = 0
         self.timeouts: list[tuple[float, AttemptId]] = []
-        self._fed: deque[tuple[RunState, int]] = deque()
+        self.settled_sources: deque[tuple[RunState, int]] = deque()
         self.probe: Probe | None = None
 
     @property
     def made(self) -> tuple[int, int, int]:
-        """How many runs, attempts and back-offs were ever numbered."""
-        return self._runs_made, self._attempts_made, self._delays_made
+        """The counters that number runs, attempts and retry delays."""
+        return self.runs_made, self.attempts_made, self.delays_made
 
     @made.setter
     def made(self, counters: tuple[int, int, int]) -> None:
-        self._runs_made, self._attempts_made, self._delays_made = counters
-
-    @property
-    def footprint(self) -> tuple[int, ...]:
-        """Numbers that are others as soon as anything came of a run: what was made, and what has settled."""
-        return (*self.made, sum(len(run.changes) for run in self.runs.values()))
+        self.runs_made, self.attempts_made, self.delays_made = counters
 
     # --- one at a time ------------------------------------------------------------------------------------
 
-    def _ready(self, run: RunState, task: int) -> None:
+    def make_ready(self, run: RunState, task: int) -> None:
+        """Mark a task as READY and queue it."""
         counts = run.counts
         counts[run.state[task]] -= 1
         counts[READY] += 1
@@ -150,15 +152,16 @@ class Tables:
         run.ready_at[task] = self.at
         self.queue.enter(run, task, self.at)
 
-    def _postpone(self, run: RunState, task: int, delay: float) -> None:
-        """Bring a task back when so many seconds have passed."""
+    def postpone(self, run: RunState, task: int, delay: float) -> None:
+        """Mark a task as RETRYING until `delay` seconds have passed."""
         run.move(task, StateCode.RETRYING)
-        self._delays_made += 1
-        heappush(self.delayed, (self.at + delay, self._delays_made, run, task))
+        self.delays_made += 1
+        heappush(self.delayed, (self.at + delay, self.delays_made, run, task))
 
-    def _assign(self, waiting: Waiting, worker: WorkerState) -> None:
+    def assign(self, waiting: Waiting, worker: WorkerState) -> None:
+        """Start an attempt on a worker for a task that has left the queue."""
         run, task = waiting.run, waiting.task
-        attempt = self._attempts_made = self._attempts_made + 1
+        attempt = self.attempts_made = self.attempts_made + 1
         run.counts[READY] -= 1
         run.counts[RUNNING] += 1
         run.state[task] = RUNNING
@@ -177,8 +180,8 @@ class Tables:
 
     # --- many at once -------------------------------------------------------------------------------------
 
-    def _ready_all(self, run: RunState, tasks: Sequence[int]) -> None:
-        """Let tasks that wait for nothing more be served, in this order."""
+    def make_all_ready(self, run: RunState, tasks: Sequence[int]) -> None:
+        """Mark PENDING tasks as READY and queue them in the given order."""
         states, ready_at, at = run.state, run.ready_at, self.at
         for task in tasks:
             states[task] = READY
@@ -187,10 +190,13 @@ class Tables:
         run.counts[READY] += len(tasks)
         self.queue.enter_all(run, tasks, at)
 
-    def _complete_all(
+    def complete_all(
         self, run: RunState, worker: WorkerState, ends: Sequence[tuple[Live, Completion]]
     ) -> None:
-        """Settle tasks of one run that completed on one worker and were taken off it; see `is_plain`."""
+        """Complete tasks of one run whose attempts were already removed from their worker.
+
+        The run must be `is_plain`.
+        """
         at, worker_id = self.at, worker.id
         states, values, waiting, settled_at = run.state, run.value, run.waiting, run.settled_at
         offsets, targets, options, option_of = run.offsets, run.targets, run.options, run.option_of
@@ -206,7 +212,7 @@ class Tables:
             batched += 1
             asked = options[option_of[task]]
             if asked.resources or asked.locks:
-                self._give_back(asked, worker)
+                self.release_resources(asked, worker)
                 if self.gate.held_up:
                     self.gate.served(asked.locks)
             started, finished, size = completion.started, completion.finished, completion.bytes
@@ -243,7 +249,7 @@ class Tables:
         if batch:
             worker.leave_batch(batch, batched)
         if worker.takes_batches:
-            self._measure(run, ends)
+            self.record_costs(run, ends)
         if worker.ahead:
             worker.pace = pace_after(worker.pace, [each.finished - each.started for _, each in ends])
         if run.budget >= 0:
@@ -255,12 +261,12 @@ class Tables:
         if not run.left:
             run.finished_at = at
         if ready:
-            self._ready_all(run, ready)
+            self.make_all_ready(run, ready)
         if self.directing:
             self.changed[run.id] = run
 
-    def _measure(self, run: RunState, ends: Sequence[tuple[Live, Completion]]) -> None:
-        """Add completed attempts to the costs of their functions."""
+    def record_costs(self, run: RunState, ends: Sequence[tuple[Live, Completion]]) -> None:
+        """Add completed attempts to the cost estimates of their functions."""
         if run.kinds:
             ends = [each for each in ends if run.kind(each[0].task) in CALLS]
         by_function: dict[int, list[Completion]] = {}
@@ -272,16 +278,20 @@ class Tables:
         for function, completions in by_function.items():
             note_costs(run, function, completions)
 
-    def _assign_batch(self, first: Waiting, tasks: Sequence[int], lane: Lane, worker: WorkerState) -> None:
-        """Give one slot the tasks that `BatchPlan` chose; the first has left the lane, and none takes resources."""
+    def assign_batch(self, first: Waiting, tasks: Sequence[int], lane: Lane, worker: WorkerState) -> None:
+        """Assign the tasks that `BatchPlan` chose to one slot.
+
+        The first has left the lane, and none uses resources.
+        """
         run, queue, live, at = first.run, self.queue, self.live, self.at
         states, tries, running = run.state, run.tries, worker.running
-        batch = attempt = self._attempts_made + 1
+        batch = attempt = self.attempts_made + 1
         order, unblocked = first.order, 0
         for task in tasks:
             if states[task] == PENDING:
-                # It enters the queue and is served at once. Like any task it uses up the oldest place of its run, and
-                # leaves its own behind: otherwise a run of chains would go before other runs for longer.
+                # This task enters the queue and is served at once. Like any other task it takes its run's
+                # oldest position and leaves a new one at the back. Otherwise a run of chains would get more
+                # than its share.
                 unblocked += 1
                 run.ready_at[task] = at
                 order = queue.entered = queue.entered + 1
@@ -298,7 +308,7 @@ class Tables:
             live[attempt] = Live(run, task, number, worker, at, order, batch)
             attempt += 1
         count = len(tasks)
-        self._attempts_made += count
+        self.attempts_made += count
         worker.batches[batch] = count
         worker.queued += count - 1
         run.counts[PENDING] -= unblocked
@@ -308,14 +318,67 @@ class Tables:
         if self.directing:
             self.starts += [Start(worker.id, batch + i, run, task) for i, task in enumerate(tasks)]
 
-    def _give_back(self, asked: TaskOptions, worker: WorkerState) -> None:
-        """Let others have what an attempt occupied."""
+    def release_resources(self, asked: TaskOptions, worker: WorkerState) -> None:
+        """Release the resources and locks of an attempt."""
         for name, amount in asked.resources:
             worker.free[name] += amount
         if asked.locks:
             self.gate.leave(asked.locks)
 
+    # --- clock steps ----------------------------------------------------------------------------------------
+
+    def step_time(self, step: float) -> None:
+        """Move the plane's time by `step` seconds after a clock change.
+
+        No time has passed, so all deadlines and queue positions move too. Timestamps of past events do not.
+        """
+        self.steps = [*self.steps, (self.at, step)] if self.live or any(self.queue.depth) else []
+        self.at += step
+        # A sorted list is a valid heap. Sorting is needed because rounding can make two times equal, and then
+        # the remaining fields decide the order.
+        self.delayed = sorted((at + step, order, run, task) for at, order, run, task in self.delayed)
+        self.timeouts = sorted((at + step, attempt) for at, attempt in self.timeouts)
+        self.gate.move(step)
+        self.queue.move(step)
+
+    def entered_at(self, run: RunState, task: int) -> float:
+        """Return the time from which a task ages in the queue: when it became ready, plus all later clock steps."""
+        ready_at = at = run.ready_at[task]
+        for before, step in self.steps:
+            if ready_at <= before:
+                at += step
+        return at
+
+    # --- audit --------------------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert the invariants that hold between any two commands."""
+        for run in self.runs.values():
+            run.check_invariants()
+        for attempt, live in self.live.items():
+            assert attempt in live.worker.running, "a live attempt is on its worker"
+            assert live.run.state[live.task] == StateCode.RUNNING, "a live attempt's task is running"
+            assert self.workers[live.worker.id] is live.worker, "a live attempt's worker is registered"
+        running = sum(run.counts[StateCode.RUNNING] for run in self.runs.values())
+        assert running == len(self.live), "every running task has one live attempt"
+        for worker in self.workers.values():
+            assert worker.lent.keys() <= worker.running.keys(), "only what runs can wait"
+            most = (worker.slots + worker.ahead) * (1 + MAX_NESTING)
+            assert worker.active <= most, "a worker holds no more than it takes"
+            batches = Counter(batch for each in worker.running if (batch := self.live[each].batch))
+            assert batches == worker.batches, "the sizes of its batches are true"
+            assert worker.queued == batches.total() - len(batches), "a batch takes one slot"
+        wanted = [key for live in self.live.values() for key in live.run.option(live.task).locks]
+        assert sorted(wanted) == sorted(self.gate.wanted), "one attempt at most is under way for a lock"
+        self.queue.check_invariants()
+        queued = {(entry.run.id, entry.task) for entry, _, _ in self.queue.waiting()}
+        assert len(queued) == sum(self.queue.depth), "the depth of the queue is true"
+        for run in self.runs.values():
+            for task, state in enumerate(run.state):
+                if state == StateCode.READY:
+                    assert (run.id, task) in queued, "a ready task is in the queue"
+
 
 def is_plain(run: RunState) -> bool:
-    """Whether a task's completion concerns only those that wait for it, each counted as it was submitted."""
+    """Return whether a run can use `complete_all`: it has no trigger rules, added tasks or consumers in other runs."""
     return not (run.tallies or run.feeds or run.later) and len(run.offsets) > len(run.ids)

@@ -14,7 +14,7 @@ A client's command:
 5. `Client._resolve` answers the user. Without an answer the client asks again under the same number, which takes
    effect once; at the deadline `Client._give_up` raises `NoQuorum` (nothing happened) or `TimedOut` (it may have).
 
-Reading a key takes a shorter way, without a log entry: see `key_reads.py`. `compaction.py` says when the log is cut short.
+Reading a key takes a shorter way, without a log entry: see `KeyReads`. `compaction.py` says when the log is cut short.
 
 An order to a worker, and the way back:
 
@@ -22,7 +22,7 @@ An order to a worker, and the way back:
    of each slot, and each worker gets its share in one `Orders`.
 2. `Worker._obey` asks its host to run the attempts (`Execute`). Their ends come back as `Finished`.
 3. `Worker.ready` sends the completions of a turn as one `Report`, which the leader puts into the log.
-4. When that entry is applied, `Leadership.acknowledge` lets the worker forget the attempts, and `run_followers.py` sends
+4. When that entry is applied, `Leadership.acknowledge` lets the worker forget the attempts, and `RunFollowers` sends
    the clients that follow the run a `Progress`.
 
 What gets lost on the way is repaired by heartbeats. A `Pulse` lists what the worker has; `Leadership.listen` sends

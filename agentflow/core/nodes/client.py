@@ -8,13 +8,13 @@ may have.
 from __future__ import annotations
 
 import math
+from heapq import heappop, heappush
 from typing import Any
 
 import msgspec
 
 from agentflow import errors
-from agentflow.core.control.command_words import in_words, way_out
-from agentflow.core.control.commands import ClientCommand
+from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet, SubmitRun, in_words
 from agentflow.core.machine import (
     Answer,
     Effect,
@@ -27,7 +27,6 @@ from agentflow.core.machine import (
     Unreachable,
     Woken,
 )
-from agentflow.core.nodes.due_times import Due, DueTimes
 from agentflow.core.nodes.messages import (
     Ask,
     Asks,
@@ -66,6 +65,52 @@ class Watch(msgspec.Struct, frozen=True):
     run: RunId
     known: int
     have: int = 0
+
+
+class Due(msgspec.Struct):
+    """Something that is to be looked at again at `due`; `inf` once it is settled."""
+
+    due: float
+
+
+class DueTimes:
+    """The times of things, of which the earliest is known.
+
+    Examples
+    --------
+    >>> times, tea, cake = DueTimes(), Due(0.0), Due(0.0)
+    >>> times.set(tea, 3.0)
+    >>> times.set(cake, 5.0)
+    >>> times.first
+    3.0
+    >>> tea.due = math.inf
+    >>> times.first
+    5.0
+    """
+
+    __slots__ = ("_heap", "_marks")
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, Due]] = []
+        self._marks = 0
+
+    def set(self, thing: Due, due: float) -> None:
+        """Note when something is due, instead of when it was."""
+        thing.due = due
+        if due < math.inf:
+            self._marks += 1
+            heappush(self._heap, (due, self._marks, thing))
+
+    @property
+    def first(self) -> float:
+        """The earliest time; `inf` if nothing is due."""
+        heap = self._heap
+        while heap:
+            due, _, thing = heap[0]
+            if thing.due == due:
+                return due
+            heappop(heap)
+        return math.inf
 
 
 class _Pending(Due):
@@ -366,7 +411,7 @@ class Client:
         error: errors.AgentflowError
         if not pending.is_certain:
             error = errors.TimedOut(
-                f"{what}: no answer within {pending.timeout:g} s. {way_out(pending.command)}",
+                f"{what}: no answer within {pending.timeout:g} s. {_timeout_advice(pending.command)}",
             )
         else:
             error = errors.NoQuorum(
@@ -374,3 +419,14 @@ class Client:
                 "Restart masters or heal the network, then try again",
             )
         self._effects.append(Answer(pending.token, error))
+
+
+def _timeout_advice(command: ClientCommand) -> str:
+    """Say what a command without an answer may have done, and how a person finds out."""
+    if isinstance(command, KeyGet):
+        return "Reading changes nothing, so ask again"
+    if isinstance(command, KeySet | KeyCas):
+        return f"It may have taken effect; read {command.key!r} to find out"
+    if isinstance(command, SubmitRun):
+        return "It may have taken effect; submit again with the same idempotency_key to find out"
+    return "It may have taken effect; asking again does no harm"

@@ -15,14 +15,25 @@ import msgspec
 
 from agentflow.core.control.commands import Batch, ClientOp, Op, RegisterWorker, Report, Waits, WorkerLost
 from agentflow.core.control.identity import BeginEra, DiskSeen
+from agentflow.core.control.lending import lent_levels
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED
+from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Start
 from agentflow.core.machine import Effect, Note, Send
-from agentflow.core.nodes.messages import Enrol, Greet, Order, Orders, Pulse, Stranger
+from agentflow.core.nodes.messages import (
+    Enrol,
+    Follow,
+    Greet,
+    Order,
+    Orders,
+    Progress,
+    Pulse,
+    Stranger,
+    TaskFailure,
+)
 from agentflow.core.nodes.orders import orders_for
-from agentflow.core.nodes.run_followers import RunFollowers
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 
 QUEUE_SAMPLE_SECS = 0.02
@@ -185,7 +196,7 @@ class Leadership:
             return
         effects.append(Send(source, Orders(self.term, message.epoch)))
         self._reconcile(plane, message, source, now=now, sent_before=sent_before)
-        if (worker.lent or message.waits) and plane.lent_by(worker, message.waits) != worker.lent:
+        if (worker.lent or message.waits) and lent_levels(plane.tables, worker, message.waits) != worker.lent:
             waits = Waits(source, message.epoch, message.waits)
             if waits not in ops:
                 ops.append(waits)
@@ -242,14 +253,14 @@ class Leadership:
 
     def direct(self, plane: Plane, now: float, effects: list[Effect]) -> None:
         """Tell workers and followers what the newly applied entries decided."""
-        orders, stops = self._orders, self._stop
-        if plane.starts or plane.changed or (plane.runs and self._queue_seen_at < 0):
+        tables, orders, stops = plane.tables, self._orders, self._stop
+        if tables.starts or tables.changed or (tables.runs and self._queue_seen_at < 0):
             # A new leader begins with a sample: the last one of the old leader may be out of date.
             self.sample_due = self._queue_seen_at + QUEUE_SAMPLE_SECS
         if now >= self.sample_due:
             self.sample_due, self._queue_seen_at = math.inf, now
             effects.append(Note("queue", sample(plane)))
-        if not (plane.starts or plane.stops or plane.changed or orders or stops or self._acknowledge):
+        if not (tables.starts or tables.stops or tables.changed or orders or stops or self._acknowledge):
             return
         started, stopped, changed = plane.take_effects()
         if started:
@@ -284,3 +295,79 @@ def sample(plane: Plane) -> QueueSample:
     _, low, medium, high, urgent = plane.queue.depth
     oldest_at = None if math.isinf(oldest) else oldest
     return QueueSample(low, medium, high, urgent, oldest_at, plane.queue.entered)
+
+
+class RunFollowers:
+    """A leader's followers, by run."""
+
+    __slots__ = ("_of",)
+
+    def __init__(self) -> None:
+        self._of: dict[RunId, dict[NodeId, tuple[int, int]]] = {}
+
+    def follow(self, source: NodeId, run: RunState, asked: Follow, effects: list[Effect]) -> None:
+        """Tell a follower everything from where it stands, and go on telling."""
+        message = progress_from(run, asked.have, asked.known)
+        self._note(source, run, effects, message)
+
+    def join(self, source: NodeId, run: RunState, known: int, effects: list[Effect]) -> None:
+        """Tell a follower how a run goes on that it started; of a run that has just begun there is nothing yet."""
+        if run.changes or known < len(run.ids) or run.done:
+            self._note(source, run, effects, progress_from(run, 0, known))
+        else:
+            self._of.setdefault(run.id, {})[source] = (0, known)
+
+    def unfollow(self, source: NodeId, run: RunId) -> None:
+        """Stop telling a follower."""
+        self._of.get(run, {}).pop(source, None)
+
+    def tell(self, runs: Iterable[RunState], effects: list[Effect]) -> None:
+        """Tell the followers of these runs what is new."""
+        for run in runs:
+            followers = self._of.get(run.id)
+            if not followers:
+                continue
+            for source, (have, known) in list(followers.items()):
+                if have < len(run.changes) or known < len(run.ids) or run.done:
+                    self._note(source, run, effects, progress_from(run, have, known))
+
+    def _note(self, source: NodeId, run: RunState, effects: list[Effect], message: Progress) -> None:
+        effects.append(Send(source, message))
+        followers = self._of.setdefault(run.id, {})
+        if message.done:
+            followers.pop(source, None)
+            if not followers:
+                del self._of[run.id]
+        else:
+            followers[source] = (len(run.changes), len(run.ids))
+
+
+def progress_from(run: RunState, have: int, known: int) -> Progress:
+    """What changed from position `have` on, and which tasks were added from position `known` on."""
+    tasks = tuple(run.changes[have:])
+    return Progress(
+        run=run.id,
+        start=have,
+        tasks=tasks,
+        states=bytes(run.state[task] for task in tasks),
+        values=tuple(run.value[task] for task in tasks),
+        errors=failures_of(run, [task for task in tasks if task in run.errors]) if run.errors else {},
+        roots={task: run.root[task] for task in tasks if task in run.root} if run.root else {},
+        known=known,
+        added=tuple(run.ids[known:]),
+        done=run.done,
+        released=tuple(task for task in tasks if task in run.released) if run.released else (),
+    )
+
+
+def failures_of(run: RunState, tasks: Iterable[int]) -> dict[int, TaskFailure]:
+    """Say of each failed task which attempt it failed with, and where."""
+    wanted = dict.fromkeys(tasks)
+    found: dict[int, TaskFailure] = {}
+    # The rows of what failed just now are at the end.
+    for row in reversed(run.history):
+        if len(found) == len(wanted):
+            break
+        if row.task in wanted and row.task not in found:
+            found[row.task] = TaskFailure(row.attempt, row.worker, run.errors[row.task])
+    return {task: found.get(task) or TaskFailure(-1, "", run.errors[task]) for task in wanted}

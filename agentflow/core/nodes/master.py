@@ -39,7 +39,6 @@ from agentflow.core.machine import (
 )
 from agentflow.core.nodes.backlog import AT_ONCE, Backlog, batches_of
 from agentflow.core.nodes.compaction import COMPACT_AFTER, Compaction
-from agentflow.core.nodes.key_reads import KeyReads
 from agentflow.core.nodes.leadership import Departed, Leadership
 from agentflow.core.nodes.messages import (
     Ask,
@@ -55,7 +54,7 @@ from agentflow.core.nodes.messages import (
     bundled,
     sendable,
 )
-from agentflow.core.nodes.open_commands import OpenCommands
+from agentflow.core.nodes.pending_requests import KeyReads, OpenCommands
 from agentflow.core.nodes.plane_clock import PlaneClock, WallClock
 from agentflow.core.nodes.proposals import Proposals
 from agentflow.core.raft import (

@@ -185,7 +185,7 @@ def _occupied(
         place = f"; {tasks} served before it (place {ahead + 1} of {facts['queue']} in the queue)"
     with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
     probe = snapshot.plane.probe
-    reserved = None if probe is None else snapshot.plane.kept_for(probe)
+    reserved = None if probe is None else snapshot.plane.reserved_worker(probe)
     if probe is not None and with_slot == [reserved]:
         suspect = probe.run.ids[probe.task]
         return Finding(

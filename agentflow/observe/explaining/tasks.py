@@ -173,7 +173,7 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
     due = min(
-        (entry[0] for entry in snapshot.plane.delayed if entry[2] is run and entry[3] == task),
+        (entry[0] for entry in snapshot.plane.tables.delayed if entry[2] is run and entry[3] == task),
         default=snapshot.now,
     )
     last = last_attempt(run, task)
@@ -220,7 +220,7 @@ def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int)
             "which of them is the cause.",
             facts,
         )
-    kept = plane.kept_for(probe)
+    kept = plane.reserved_worker(probe)
     if kept is None:
         said = "no worker can take it now"
     else:

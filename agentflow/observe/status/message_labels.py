@@ -13,7 +13,7 @@ import msgspec
 
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.control import commands
-from agentflow.core.control.command_words import in_words
+from agentflow.core.control.commands import in_words
 from agentflow.core.nodes import messages as talk
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft

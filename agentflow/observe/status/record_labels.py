@@ -11,8 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.core.control.command_words import in_words
-from agentflow.core.control.commands import ClientCommand
+from agentflow.core.control.commands import ClientCommand, in_words
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record

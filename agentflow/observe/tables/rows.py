@@ -13,8 +13,15 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 from agentflow.core.agents.audit import AuditRow, AuditTrail
 from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, AgentMessage, MessageType
-from agentflow.core.control.command_words import in_words
-from agentflow.core.control.commands import AttemptState, ClientOp, RegisterWorker, Report, WorkerLost, decode
+from agentflow.core.control.commands import (
+    AttemptState,
+    ClientOp,
+    RegisterWorker,
+    Report,
+    WorkerLost,
+    decode,
+    in_words,
+)
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 
 from agentflow.core.control.commands import Batch, ClientOp, KeySet, encode
 from agentflow.core.control.identity import DiskMark, DiskSeen, draw_era
-from agentflow.core.control.incarnations import new_incarnation, replayed
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.snapshot import load, save
+from agentflow.core.control.snapshot import load, new_incarnation, replayed, save
 from agentflow.core.raft.messages import Entry, HardState, Stored
 from agentflow.storage import MemoryDisk
 
@@ -45,7 +44,7 @@ def test_a_new_history_counts_from_one_only_if_no_values_are_stored():
 
 def test_a_history_of_an_older_release_keeps_its_values_where_they_are():
     plane = Plane()
-    plane.made = (3, 7, 0)
+    plane.tables.made = (3, 7, 0)
     plane.apply(Batch(0.0, (era(),)))
     assert plane.identity.folder == ""
     assert plane.made[1] > 7
@@ -62,7 +61,7 @@ def test_attempt_numbers_do_not_repeat_whichever_copy_a_leader_starts_from(leade
         assert all(first + attempts <= low or high <= first for low, high in used)
         used.append((first, first + attempts))
         for done in (attempts // 2, attempts):
-            plane.made = (1, first + done, 0)
+            plane.tables.made = (1, first + done, 0)
             copies.append(save(plane))
 
 

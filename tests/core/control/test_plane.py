@@ -29,7 +29,8 @@ from agentflow.core.control.commands import (
     TaskOptions,
     WorkerLost,
 )
-from agentflow.core.control.plane import POISON_DEATHS, Plane
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.control.triggers import RULES, Decision, decide
@@ -66,7 +67,7 @@ def test_a_repeated_completion_changes_nothing(bench):
     bench.report(a)
     bench.report(a, Settlement.FAILED, error=BOOM)
     assert bench.state(run, "a") is StateCode.COMPLETED
-    assert bench.plane.refused_completions == 2
+    assert bench.plane.tables.refused_completions == 2
     assert len(bench.plane.runs[run].history) == 1
 
 
@@ -108,7 +109,7 @@ def test_only_the_worker_that_has_an_attempt_reports_it_and_only_in_this_life(be
     forged = Report(worker, epoch, (Completion(start.attempt, Settlement.COMPLETED, 0.0, 0.0),))
     bench.apply(forged)
     assert bench.state(run, "a") is StateCode.RUNNING
-    assert bench.plane.refused_completions == 1
+    assert bench.plane.tables.refused_completions == 1
     bench.report(start)
     assert bench.state(run, "a") is StateCode.COMPLETED
 
@@ -145,7 +146,7 @@ def test_who_runs_beside_a_poison_task_each_time_is_not_blamed(bench, place):
         for start in starts if bench.state(run, "poison") is not StateCode.RUNNING else ():
             if start.attempt in plane.live:
                 bench.report(start)
-        if plane.delayed:
+        if plane.tables.delayed:
             bench.apply(at=plane.deadline)
     tables = plane.runs[run]
     assert tables.done
@@ -219,7 +220,7 @@ def test_jitter_shortens_a_delay_by_no_more_than_its_share(bench):
     bench.submit({f"t{i}": [] for i in range(50)}, {f"t{i}": options for i in range(50)})
     for start in bench.take():
         bench.report(start, Settlement.FAILED, error=BOOM)
-    due = sorted(entry[0] for entry in bench.plane.delayed)
+    due = sorted(entry[0] for entry in bench.plane.tables.delayed)
     assert all(5.0 <= at <= 10.0 for at in due)
     assert len(set(due)) > 40
 

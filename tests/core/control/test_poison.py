@@ -79,7 +79,7 @@ def test_the_worker_with_the_least_to_finish_is_kept_for_it(bench):
     bench.apply(WorkerLost("worker-1", 2))
     bench.submit({"e": []})
     assert running(bench) == {"worker-2": ["a", "d"], "worker-3": ["b"]}, "worker-3 takes nothing new"
-    assert bench.plane.kept_for(bench.plane.probe).id == "worker-3"
+    assert bench.plane.reserved_worker(bench.plane.probe).id == "worker-3"
     bench.report(next(start for start in bench.placed if start.run.ids[start.task] == "b"))
     assert running(bench) == {"worker-2": ["a", "d"], "worker-3": ["suspect"]}
     bench.report(bench.placed[-1])
@@ -122,7 +122,7 @@ def test_a_suspect_that_nobody_can_take_keeps_nobody_from_work(bench):
     bench.apply(WorkerLost("worker-1", 2))
     bench.apply(RegisterWorker("worker-3", 1, group="right"))
     bench.submit({"other": []})
-    assert bench.plane.kept_for(bench.plane.probe) is None
+    assert bench.plane.reserved_worker(bench.plane.probe) is None
     assert running(bench) == {"worker-3": ["other"]}
     bench.apply(RegisterWorker("worker-4", 1, group="left"))
     assert running(bench) == {"worker-3": ["other"], "worker-4": ["suspect"]}

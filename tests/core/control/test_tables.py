@@ -18,6 +18,14 @@ from agentflow.core.control.commands import (
 )
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import save
+from agentflow.core.control.tables import Tables
+from agentflow.core.control.task_life import finish_attempt
+
+
+class OneByOneTables(Tables):
+    def make_all_ready(self, run, tasks):
+        for task in tasks:
+            self.make_ready(run, task)
 
 
 class OneByOne(Plane):
@@ -28,13 +36,9 @@ class OneByOne(Plane):
         for completion in report.completions:
             live = self.live.get(completion.attempt)
             if live is None or live.worker is not worker:
-                self.refused_completions += 1
+                self.tables.refused_completions += 1
             else:
-                self._finish(completion)
-
-    def _ready_all(self, run, tasks):
-        for task in tasks:
-            self._ready(run, task)
+                finish_attempt(self.tables, completion)
 
     def _place_alike(self, demand, workers):
         heap = [(each.load, len(each.running), each.id, each) for each in workers if each.meets(demand)]
@@ -43,7 +47,7 @@ class OneByOne(Plane):
             waiting, _, lane = best
             worker = heapq.heappop(heap)[3]
             self.queue.serve(waiting, lane)
-            self._assign(waiting, worker)
+            self.tables.assign(waiting, worker)
             if len(worker.running) < worker.limit:
                 heapq.heappush(heap, (worker.load, len(worker.running), worker.id, worker))
 
@@ -91,7 +95,7 @@ def completion_of(draw, attempt):
 @given(st.data())
 @settings(max_examples=150)
 def test_a_batch_leaves_the_plane_as_one_completion_after_the_other_would(data):
-    draw, planes, at = data.draw, (Plane(), OneByOne()), 0.0
+    draw, planes, at = data.draw, (Plane(), OneByOne(OneByOneTables())), 0.0
     ops = [
         RegisterWorker(
             f"w{i}", 1, slots=draw(st.integers(1, 3)), cpu_cores=2.0, ahead=draw(st.sampled_from([0, 4]))

@@ -5,8 +5,8 @@ import pytest
 from agentflow.core.control.commands import KeyGet, KeySet
 from agentflow.core.control.plane import Plane
 from agentflow.core.machine import Received, Send
-from agentflow.core.nodes.key_reads import KeyReads
 from agentflow.core.nodes.messages import Ask, Follow, Redirect, Tell
+from agentflow.core.nodes.pending_requests import KeyReads
 from agentflow.core.raft import ReadState
 from agentflow.core.raft.messages import Message, RaftMessageType
 

@@ -199,7 +199,7 @@ def test_a_waiting_task_does_not_age_by_a_step(is_put_back):
     home.pass_time(1.0)
     new_leader(home, HOURS)
     urgent = home.submit(priority=4)
-    assert load(save(home.leader.plane)).steps == home.leader.plane.steps
+    assert load(save(home.leader.plane)).tables.steps == home.leader.plane.tables.steps
     home.report(Settlement.RETURNED if is_put_back else Settlement.COMPLETED)
     assert (home.run(urgent).state[0], home.run(low).state[0]) == (StateCode.RUNNING, StateCode.READY)
 
