@@ -66,6 +66,16 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.core.agents.pending": "agentflow.core.agents.pending_requests",
     "agentflow.core.agents.replies": "agentflow.core.agents.error_replies",
     "agentflow.core.agents.requests": "agentflow.core.agents.handle_messages",
+    "agentflow.core.scheduling.clock": "agentflow._util.clock",
+    "agentflow.core.scheduling.failed_tasks": "agentflow.core.scheduling.queue",
+    "agentflow.core.scheduling.ordering": "agentflow.core.scheduling.handles",
+    "agentflow.core.scheduling.queue_lanes": "agentflow.core.scheduling.queue",
+    "agentflow.core.scheduling.registered_worker": "agentflow.core.scheduling.registry",
+    "agentflow.core.scheduling.setting_types": "agentflow.core.scheduling.tasks",
+    "agentflow.core.scheduling.states": "agentflow.core.scheduling.graph_states",
+    "agentflow.core.scheduling.workflow_base": {
+        "WorkflowBase": "agentflow.core.scheduling.workflow.Workflow"
+    },
     "agentflow.durations": "agentflow._util.durations",
     "agentflow.executors.streams": "agentflow.executors.captured_output",
     "agentflow.forks": "agentflow._util.forks",

@@ -10,25 +10,21 @@ import asyncio
 import functools
 import math
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from agentflow._util.clock import Clock
 from agentflow._util.forks import free_in_children
 from agentflow._util.numeric import seconds
-from agentflow.core.scheduling import clock as clocks
-from agentflow.core.scheduling.clock import Clock
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig, TimedOut
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-clocks.install(time.monotonic, time.sleep)
 
 
 def locked(method: Callable[Concatenate[TaskQueue, P], R]) -> Callable[Concatenate[PriorityTaskQueue, P], R]:

@@ -24,7 +24,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Workflow
-from agentflow.execution.stored_flow import outline
+from agentflow.core.scheduling.workflow import outline
 from agentflow.ids import AttemptId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.objects.sizes import size_bytes

@@ -21,7 +21,6 @@ from agentflow.core.control.commands import Completion, ErrorReport, Settlement,
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
-from agentflow.core.scheduling.clock import sleeper
 from agentflow.core.scheduling.map_items import is_stored, items_of
 from agentflow.errors import (
     AgentflowError,
@@ -203,7 +202,7 @@ class CallRunner:
             return None
         call = self.table(order).calls[order.call]
         assert call is not None, "a call of the user's"
-        if call.fn is not time.sleep and call.fn is not sleeper():
+        if call.fn is not time.sleep:
             return None
         try:
             _, args, kwargs = self._resolve(order, self.table(order), lends=False)

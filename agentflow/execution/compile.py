@@ -20,6 +20,7 @@ from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.task_options import ids_of, name_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
+from agentflow.core.scheduling.workflow import waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.arguments import keep_again, keep_calls
 from agentflow.execution.caller_settings import CallerSettings
@@ -323,7 +324,7 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
 def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
     """Yield the pairs of a map that expands later and a map over it whose items need only their own item of the first."""
     for task, source in flow.expansions.items():
-        if isinstance(source, MapHandle) and task not in flow._barriers:
+        if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
             call = flow.calls[task]
             is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
             if not is_taken_whole and flow.tasks[task].when == _PLAIN.when:

@@ -7,20 +7,18 @@ code, which `reuse=` compares.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
-from agentflow.core.scheduling.argument_search import ArgumentSearch
-from agentflow.core.scheduling.handles import STANDING, RunOutput
-from agentflow.core.scheduling.task_options import Tasks
+from agentflow.core.scheduling.handles import RunOutput
+from agentflow.core.scheduling.workflow import outline
 from agentflow.execution.columns import Columns
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.executors.pickling import dumps, unpack
 from agentflow.ids import TaskId
 
-__all__ = ["outline", "pack_flow", "unpack_flow"]
+__all__ = ["pack_flow", "unpack_flow"]
 
 
 def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
@@ -62,21 +60,3 @@ def unpack_flow(
     calls = {task: call_of(task) for task in flow.tasks if task not in flow.sources}
     flow.calls = {task: owned(call) for task, call in calls.items() if call is not None}
     return flow, marks
-
-
-def outline(flow: Workflow) -> Workflow:
-    """Give a workflow's tasks, dependencies and settings without its functions and arguments."""
-    made, search = Workflow.__new__(Workflow), ArgumentSearch(STANDING)
-    made.__dict__ = dict(vars(flow), calls={}, _functions={}, _search=search)
-    made.tasks = Tasks(made._nodes, search, made._draw_anew)
-
-    def own(handle: Any) -> Any:
-        if isinstance(handle, MapHandle):
-            source = handle.source
-            items = () if source is not None else [TaskHandle(made, each.id) for each in handle]
-            return MapHandle(made, handle.id, items, None if source is None else own(source))
-        return TaskHandle(made, handle.id)
-
-    made.maps = {task: own(handle) for task, handle in flow.maps.items()}
-    made.expansions = {task: own(handle) for task, handle in flow.expansions.items()}
-    return made

@@ -35,12 +35,11 @@ Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registr
 
 from agentflow.core.scheduling.critical_path import CriticalPath
 from agentflow.core.scheduling.graph import TaskDependencyGraph
+from agentflow.core.scheduling.graph_states import Progress
 from agentflow.core.scheduling.handles import Call, MapHandle, TaskHandle, substitute
-from agentflow.core.scheduling.queue import PriorityTaskQueue, TaskQueue
-from agentflow.core.scheduling.queue_lanes import priority_score
+from agentflow.core.scheduling.queue import PriorityTaskQueue, TaskQueue, priority_score
 from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, QueueStats
 from agentflow.core.scheduling.registry import WorkerRegistry
-from agentflow.core.scheduling.states import Progress
 from agentflow.core.scheduling.tasks import (
     Backoff,
     TaskNode,

@@ -12,16 +12,23 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any
 
+from agentflow._util.clock import Clock, default
 from agentflow.core.scheduling import critical_path
 from agentflow.core.scheduling.adjacency import Links
 from agentflow.core.scheduling.check_graph import check_circles, link
-from agentflow.core.scheduling.clock import Clock, default
 from agentflow.core.scheduling.critical_path import CriticalPath
-from agentflow.core.scheduling.graph_states import GraphStates
-from agentflow.core.scheduling.states import ALLOWED, CODE, ENDS, PENDING, RUNNING, STATES, Progress
+from agentflow.core.scheduling.graph_states import (
+    ALLOWED,
+    CODE,
+    ENDS,
+    PENDING,
+    RUNNING,
+    STATES,
+    GraphStates,
+    Progress,
+)
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, TaskNode, TaskState, TriggerRule
-from agentflow.core.scheduling.workflow import Workflow
-from agentflow.core.scheduling.workflow_base import TaskSpecs
+from agentflow.core.scheduling.workflow import TaskSpecs, Workflow
 from agentflow.errors import DuplicateTask, InvalidConfig, InvalidTransition, MissingDependency, NoSuchTask
 from agentflow.ids import TaskId
 

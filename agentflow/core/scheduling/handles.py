@@ -9,9 +9,9 @@ from __future__ import annotations
 import inspect
 import itertools
 import operator
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, overload
+from typing import Any, Final, Protocol, TypeAlias, TypeVar, overload
 
 import msgspec
 
@@ -26,13 +26,100 @@ from agentflow.core.scheduling.argument_search import (
 )
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.names_elsewhere import OF_HANDLE
-from agentflow.core.scheduling.ordering import Ordered
+from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig
 from agentflow.ids import RunId, TaskId
 
-if TYPE_CHECKING:
-    from agentflow.core.scheduling.tasks import TaskNode
-    from agentflow.core.scheduling.workflow import Workflow
+T = TypeVar("T")
+
+
+class WorkflowLike(Protocol):
+    """The part of `Workflow` that handles and file formats use. `Workflow` imports them, so they cannot import it."""
+
+    name: str
+    calls: dict[TaskId, Call]
+    expansions: dict[TaskId, Handle]
+    maps: dict[TaskId, MapHandle]
+    sources: dict[TaskId, RunOutput]
+
+    @property
+    def tasks(self) -> Mapping[TaskId, TaskNode]:
+        """The tasks by id."""
+
+    def add(self, fn: Callable[..., Any], /, *args: Any, id: TaskId | None = None) -> TaskHandle:  # noqa: A002
+        """Add a function call as a task."""
+
+    def add_task(self, task: TaskNode) -> TaskHandle:
+        """Add a task that has no function."""
+
+    def use(self, handle: MapHandle) -> MapHandle:
+        """Record that a task depends on a whole map."""
+
+    def is_used(self, handle: MapHandle) -> bool:
+        """Return whether a task depends on a whole map."""
+
+    def validate(self) -> None:
+        """Check for missing dependencies and cycles."""
+
+    def __contains__(self, task: object) -> bool: ...
+
+
+W = TypeVar("W", bound=WorkflowLike)
+
+
+class Ordered:
+    """What can be put into an order with `>>`: the handles of tasks and maps, and lists of them.
+
+    Examples
+    --------
+    >>> from agentflow.core.scheduling import Workflow
+    >>> flow = Workflow("nightly")
+    >>> load, check, report = (flow.add(print, id=each) for each in ("load", "check", "report"))
+    >>> _ = load >> [check, report]
+    >>> check.node.dependencies, report.node.dependencies
+    (('load',), ('load',))
+    """
+
+    __slots__ = ()
+
+    flow: WorkflowLike
+
+    @property
+    def _order_ids(self) -> tuple[TaskId, ...]:
+        """The tasks that it stands for."""
+        raise NotImplementedError
+
+    def __rshift__(self, later: T) -> T:
+        """Let one or several tasks run after this one; return them."""
+        _put_in_order([self], later if isinstance(later, list | tuple) else [later])
+        return later
+
+    def __rrshift__(self, earlier: Any) -> Any:
+        """Let this one run after several tasks; return it."""
+        if not isinstance(earlier, list | tuple):
+            return NotImplemented
+        _put_in_order(earlier, [self])
+        return self
+
+
+def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
+    """Let all of the one wait for all of the other."""
+    first, then = list(earlier), list(later)
+    for each in (several := (*first, *then)):
+        if not isinstance(each, Ordered):
+            raise InvalidConfig(
+                f">> takes tasks of a workflow and lists of them, not {brief(each)}", field="after"
+            )
+        if each.flow is not several[0].flow:
+            raise InvalidConfig(
+                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for one of its own",
+                field="after",
+            )
+    before = [task for each in first for task in each._order_ids]
+    for each in then:
+        for task in each._order_ids:
+            node = each.flow.tasks[task]
+            node.dependencies = tuple(dict.fromkeys((*node.dependencies, *before)))
 
 
 class TaskHandle(Ordered, Advising):
@@ -56,7 +143,7 @@ class TaskHandle(Ordered, Advising):
 
     _other_names = OF_HANDLE
 
-    def __init__(self, flow: Workflow, task: TaskId) -> None:
+    def __init__(self, flow: WorkflowLike, task: TaskId) -> None:
         self.flow = flow
         self.id = task
 
@@ -130,7 +217,7 @@ class MapHandle(Ordered, Advising):
     _other_names = OF_HANDLE
 
     def __init__(
-        self, flow: Workflow, task: TaskId, items: Sequence[TaskHandle], source: Handle | None = None
+        self, flow: WorkflowLike, task: TaskId, items: Sequence[TaskHandle], source: Handle | None = None
     ) -> None:
         self.flow = flow
         self.id = task

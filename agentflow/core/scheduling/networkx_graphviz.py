@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from agentflow.core.scheduling.graph import TaskDependencyGraph
-from agentflow.core.scheduling.read_tasks import nodes_of
+from agentflow.core.scheduling.check_graph import link
+from agentflow.core.scheduling.critical_path import critical_path
+from agentflow.core.scheduling.handles import WorkflowLike
 from agentflow.core.scheduling.tasks import TaskNode, TaskPriority
-from agentflow.core.scheduling.workflow import Workflow
 
 if TYPE_CHECKING:
     import graphviz
@@ -22,29 +22,12 @@ if TYPE_CHECKING:
 _FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name not in ("id", "dependencies"))
 
 
-def from_networkx(graph: nx.DiGraph[Any], name: str | None = None) -> Workflow:
-    """Make a workflow of a networkx graph; see `Workflow.from_networkx`.
-
-    Examples
-    --------
-    >>> import networkx as nx
-    >>> graph = nx.DiGraph([("a", "b")])
-    >>> graph.nodes["a"].update(priority="high", owner="ann")
-    >>> flow = from_networkx(graph)
-    >>> flow.tasks["a"].priority.name, flow.tasks["a"].metadata, flow.tasks["b"].dependencies
-    ('HIGH', {'owner': 'ann'}, ('a',))
-    """
-    nodes = nodes_of(graph)
-    flow = Workflow(name or str(graph.name or "workflow"), tasks=nodes)
-    flow.validate()
-    return flow
-
-
-def to_networkx(flow: Workflow) -> nx.DiGraph[str]:
+def to_networkx(flow: WorkflowLike) -> nx.DiGraph[str]:
     """Return the graph for networkx, with every setting as a node attribute, but without functions.
 
     Examples
     --------
+    >>> from agentflow import Workflow
     >>> graph = to_networkx(Workflow("ab", tasks=["a", ("b", ["a"])]))
     >>> list(graph.edges), graph.nodes["a"]["estimated_duration_secs"]
     ([('a', 'b')], 1.0)
@@ -60,11 +43,12 @@ def to_networkx(flow: Workflow) -> nx.DiGraph[str]:
     return graph
 
 
-def to_graphviz(flow: Workflow) -> graphviz.Digraph:
+def to_graphviz(flow: WorkflowLike) -> graphviz.Digraph:
     """Return the graph for Graphviz, the critical path in bold, priorities other than MEDIUM by name.
 
     Examples
     --------
+    >>> from agentflow import Workflow
     >>> print(to_graphviz(Workflow("ab", tasks=["a", ("b", ["a"])])).source)
     digraph ab {
         graph [rankdir=LR]
@@ -76,12 +60,14 @@ def to_graphviz(flow: Workflow) -> graphviz.Digraph:
     """
     import graphviz
 
-    graph = TaskDependencyGraph.from_workflow(flow)
-    path = graph.get_critical_path()
+    flow.validate()
+    ids, nodes = list(flow.tasks), list(flow.tasks.values())
+    links = link(ids, [node.dependencies for node in nodes])
+    path = critical_path(links, ids, [node.estimated_duration_secs for node in nodes]).tasks
     chain = set(path)
     steps = set(pairwise(path))
     # Numbered, because a colon in a node's name would be read as a port.
-    number = {task: f"n{at}" for at, task in enumerate(flow)}
+    number = {task: f"n{at}" for at, task in enumerate(ids)}
     drawing = graphviz.Digraph(
         _as_label([flow.name]),
         graph_attr={"rankdir": "LR"},

@@ -15,15 +15,19 @@ A cluster serves its tasks in the same order from a queue of its own: `core.cont
 
 from __future__ import annotations
 
+import math
+import zlib
+from collections import deque
+from collections.abc import Iterator
 from heapq import heappop, heappush, heapreplace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+import msgspec
+
+from agentflow._util.clock import Clock, default
 from agentflow._util.numeric import whole
 from agentflow._util.views import Viewable
-from agentflow.core.policy import AGEING_PER_SECOND
-from agentflow.core.scheduling.clock import Clock, default
-from agentflow.core.scheduling.failed_tasks import FailedTasks
-from agentflow.core.scheduling.queue_lanes import QueueEntry, QueueLane, priority_score
+from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, Meter, QueueStats
 from agentflow.core.scheduling.tasks import PriorityLike, TaskNode, TaskPriority, TaskState
 from agentflow.errors import DuplicateTask, InvalidConfig, NoSuchTask, QueueFull
@@ -454,3 +458,193 @@ class TaskQueue(Viewable):
 
 PriorityTaskQueue = TaskQueue
 """The same class, under the name that it had here in release 0.4."""
+
+
+def priority_score(priority: TaskPriority, waited_secs: float, retry_count: int) -> int:
+    """The score people see.
+
+    Examples
+    --------
+    >>> priority_score(TaskPriority.LOW, 75.9, 0), priority_score(TaskPriority.URGENT, 0.0, 1)
+    (1000, 950)
+    """
+    return entry_score(priority, retry_count) + AGEING_PER_SECOND * math.floor(waited_secs)
+
+
+class QueueEntry(msgspec.Struct, gc=False):
+    """A task in the queue, or the empty place of one that has left.
+
+    `place` numbers the places ever taken, so that no two entries compare as equal.
+    """
+
+    at: float
+    order: int
+    place: int
+    task: TaskNode | None
+    priority: TaskPriority
+    retries: int
+    group: str
+
+
+Moved: TypeAlias = tuple[float, int, int, QueueEntry]
+
+
+class QueueLane:
+    """Tasks of one priority and number of retries, by when they entered.
+
+    Those that entered in order stand in a deque; those that came from another lane, or with a clock that
+    went back, in a heap beside it.
+
+    Attributes
+    ----------
+    first : QueueEntry or None
+        The one that is served next.
+    """
+
+    __slots__ = ("_empty", "_moved", "_row", "first", "handicap")
+
+    def __init__(self, priority: TaskPriority, retries: int) -> None:
+        self.handicap = float(entry_score(priority, retries))
+        self.first: QueueEntry | None = None
+        self._row: deque[QueueEntry] = deque()
+        self._moved: list[Moved] = []
+        self._empty = 0
+
+    def put(self, entry: QueueEntry) -> bool:
+        """Add an entry; return whether it is served next."""
+        row, first = self._row, self.first
+        if not row or (entry.at >= row[-1].at and entry.order > row[-1].order):
+            row.append(entry)
+        else:
+            heappush(self._moved, (entry.at, entry.order, entry.place, entry))
+        if first is None or (entry.at, entry.order) < (first.at, first.order):
+            self.first = entry
+            return True
+        return False
+
+    def take(self) -> QueueEntry | None:
+        """Take the first entry out; return the next one."""
+        row = self._row
+        if row and row[0] is self.first:
+            row.popleft()
+        else:
+            heappop(self._moved)
+        if row and not self._moved and row[0].task is not None:
+            self.first = row[0]
+        else:
+            self.first = self._find()
+        return self.first
+
+    def vacate(self, entry: QueueEntry) -> None:
+        """Empty the place of a task that has left; empty places are removed once they are most of the lane."""
+        entry.task = None
+        self._empty += 1
+        if self._empty > 64 and 2 * self._empty > len(self._row) + len(self._moved):
+            self._row = deque(each for each in self._row if each.task is not None)
+            self._moved = sorted(item for item in self._moved if item[3].task is not None)
+            self._empty = 0
+        if self.first is entry:
+            self.first = self._find()
+
+    def _find(self) -> QueueEntry | None:
+        """The first entry that still waits; empty places are dropped on the way."""
+        row, moved = self._row, self._moved
+        while row and row[0].task is None:
+            row.popleft()
+            self._empty -= 1
+        while moved and moved[0][3].task is None:
+            heappop(moved)
+            self._empty -= 1
+        if not moved:
+            return row[0] if row else None
+        early = moved[0][3]
+        return early if not row or (early.at, early.order) < (row[0].at, row[0].order) else row[0]
+
+    def __iter__(self) -> Iterator[QueueEntry]:
+        for entry in self._row:
+            if entry.task is not None:
+                yield entry
+        for item in self._moved:
+            if item[3].task is not None:
+                yield item[3]
+
+    def __len__(self) -> int:
+        return len(self._row) + len(self._moved)
+
+
+class FailedTasks:
+    """What a queue remembers of failed attempts.
+
+    Attributes
+    ----------
+    delayed : dict
+        Id to the instant at which a task is due, and the task.
+    dead : dict
+        Id to `DeadLetter`, the first to die first.
+    """
+
+    __slots__ = ("_due", "_failures", "_order", "_rng", "dead", "delayed")
+
+    def __init__(self, rng: Random | None) -> None:
+        self.delayed: dict[TaskId, tuple[float, TaskNode]] = {}
+        self.dead: dict[TaskId, DeadLetter] = {}
+        self._failures: dict[TaskId, list[Failure]] = {}
+        # Stale entries, of tasks that were removed, are dropped when they come up.
+        self._due: list[tuple[float, int, TaskId]] = []
+        self._order = 0
+        self._rng = rng
+
+    def add(self, task: TaskNode, error: Any, at: float) -> float | None:
+        """Note a failed attempt; return when the next one is due, or None if the task has no retries left."""
+        failures = self._failures.setdefault(task.id, [])
+        failures.append(Failure(len(failures) + 1, error, at))
+        if task.retry_count >= task.retries:
+            task.state = TaskState.FAILED
+            self.dead[task.id] = DeadLetter(task, tuple(self._failures.pop(task.id)), at)
+            return None
+        task.retry_count += 1
+        return at + self._pause(task)
+
+    def delay(self, task: TaskNode, due: float) -> None:
+        """Keep a task until it is due."""
+        task.state = TaskState.RETRYING
+        self._order += 1
+        self.delayed[task.id] = (due, task)
+        heappush(self._due, (due, self._order, task.id))
+
+    def due(self) -> float:
+        """When the next delayed task is due; `inf` if none is delayed."""
+        due = self._due
+        while due:
+            at, _, name = due[0]
+            if self.delayed.get(name, (None,))[0] == at:
+                return at
+            heappop(due)
+        return math.inf
+
+    def take_due(self, now: float) -> Iterator[tuple[float, TaskNode]]:
+        """Let go of the tasks whose back-off is over, each with the instant at which it was due."""
+        while self.due() <= now:
+            yield self.delayed.pop(heappop(self._due)[2])
+
+    def failures(self, task_id: TaskId) -> tuple[Failure, ...]:
+        """Every failed attempt at a task so far."""
+        if (letter := self.dead.get(task_id)) is not None:
+            return letter.failures
+        return tuple(self._failures.get(task_id, ()))
+
+    def forget(self, task_id: TaskId) -> None:
+        """Forget the failures of a task that is not dead."""
+        self._failures.pop(task_id, None)
+
+    def _pause(self, task: TaskNode) -> float:
+        if task.backoff is None:
+            return 0.0
+        if self._rng is not None:
+            return task.backoff.delay(task.retry_count, self._rng)
+        drawn = zlib.crc32(f"{task.id}\0{task.retry_count}".encode()) / 2**32
+        return task.backoff.delay(task.retry_count) * (1.0 - task.backoff.jitter * drawn)
+
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two operations."""
+        assert not self.dead.keys() & self._failures.keys(), "a dead task's errors are in its letter"

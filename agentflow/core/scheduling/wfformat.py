@@ -15,17 +15,17 @@ from __future__ import annotations
 import math
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from difflib import SequenceMatcher
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias
 
+from agentflow._util import clock
+from agentflow._util.clock import Sleep
 from agentflow._util.numeric import number
-from agentflow.core.scheduling.clock import Sleep, sleeper
-from agentflow.core.scheduling.handles import Call
+from agentflow.core.scheduling.handles import Call, W
 from agentflow.core.scheduling.jsonfile import read_json
 from agentflow.core.scheduling.tasks import TaskNode
-from agentflow.core.scheduling.workflow import Workflow
 from agentflow.errors import InvalidConfig
 
 RECORDED: Final[tuple[str, ...]] = ("coreCount", "avgCPU", "memoryInBytes", "priority", "machines", "command")
@@ -37,16 +37,19 @@ Source: TypeAlias = str | Path | IO[Any] | bytes | Mapping[str, Any]
 
 
 def read_trace(
+    new_flow: Callable[[str], W],
     source: Source,
     *,
     scale: float = 0.001,
     name: str | None = None,
     sleep: Sleep | None = None,
-) -> Workflow:
+) -> W:
     """Read a trace; see `Workflow.from_wfformat`.
 
     Parameters
     ----------
+    new_flow : callable
+        Creates an empty workflow with a given name.
     source : path, open file, bytes or dict
         The JSON file, packed or not, or what is in it.
     scale : float
@@ -66,17 +69,17 @@ def read_trace(
     factor = number(scale)
     if factor is None or not 0 <= factor < math.inf:
         raise InvalidConfig(f"scale must be a finite number ≥ 0, not {scale!r}", field="scale")
-    wait = sleep if sleep is not None or not factor else sleeper()
+    wait = clock.sleep if sleep is None else sleep
     trace, label = read_json(source)
     if not isinstance(trace, Mapping):
         raise InvalidConfig(f"{label} is not a WfFormat file: it must hold a JSON object", field="path")
     tasks, execution = _parts(trace, label)
-    flow = Workflow(name or str(trace.get("name") or label))
+    flow = new_flow(name or str(trace.get("name") or label))
     after = _parents(tasks, label)
     for task in tasks:
         node = _node(task, after[task["id"]], execution.get(task["id"]) or {}, label)
         flow.add_task(node)
-        if wait is not None and node.estimated_duration_secs * factor > 0:
+        if node.estimated_duration_secs * factor > 0:
             flow.calls[node.id] = Call(wait, (node.estimated_duration_secs * factor,))
     flow.validate()
     return flow

@@ -15,7 +15,8 @@ import msgspec
 
 from agentflow._util.numeric import number, seconds, whole
 from agentflow.core.policy import MEMORY_WEIGHT, TASKS_WEIGHT
-from agentflow.core.scheduling.tasks import Attribute, check_name
+from agentflow.core.scheduling.check_settings import check_name
+from agentflow.core.scheduling.tasks import Attribute
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 

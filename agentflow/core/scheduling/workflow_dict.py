@@ -16,11 +16,19 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.core.scheduling.check_settings import brief, check_fields, hint, nearest, refuse
-from agentflow.core.scheduling.handles import Call, Handle, MapHandle, TaskHandle, call_of, find_handles
+from agentflow.core.scheduling.handles import (
+    Call,
+    Handle,
+    MapHandle,
+    TaskHandle,
+    W,
+    WorkflowLike,
+    call_of,
+    find_handles,
+)
 from agentflow.core.scheduling.read_tasks import CALL, entries_of, field_of
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
-from agentflow.core.scheduling.workflow import Workflow
 from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
 
 Functions = Mapping[str, Callable[..., Any]]
@@ -34,7 +42,7 @@ _SEQUENCES: Final[dict[str, type]] = {"$tuple": tuple, "$set": set, "$frozenset"
 _NAMES: Final = {kind: name for name, kind in _SEQUENCES.items()}
 
 
-def to_dict(flow: Workflow) -> dict[str, Any]:
+def to_dict(flow: WorkflowLike) -> dict[str, Any]:
     """Return a workflow as plain data; see `Workflow.to_dict`."""
     for task, output in flow.sources.items():
         raise InvalidConfig(
@@ -59,7 +67,7 @@ def to_dict(flow: Workflow) -> dict[str, Any]:
     return found
 
 
-def _map_told(handle: MapHandle, flow: Workflow) -> dict[str, Any]:
+def _map_told(handle: MapHandle, flow: WorkflowLike) -> dict[str, Any]:
     if not handle.static:
         return {"id": handle.id, "over": pack(handle.source)}
     told: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle]}
@@ -91,7 +99,9 @@ def _fields_of(node: TaskNode) -> dict[str, Any]:
     return entry
 
 
-def from_dict(data: Mapping[str, Any], *, functions: Functions | None = None) -> Workflow:
+def from_dict(
+    new_flow: Callable[[str], W], data: Mapping[str, Any], *, functions: Functions | None = None
+) -> W:
     """Make a workflow of plain data; see `Workflow.from_dict`."""
     if not isinstance(data, Mapping):
         file = "; read the file first, as by json.load" if isinstance(data, str | bytes | PurePath) else ""
@@ -108,7 +118,7 @@ def from_dict(data: Mapping[str, Any], *, functions: Functions | None = None) ->
         )
     _check_fields(data)
     name: Any = data.get("name")
-    flow = Workflow("workflow" if name is None else name)
+    flow = new_flow("workflow" if name is None else name)
     known = functions or {}
     calls: list[tuple[str, Any]] = []
     for entry in entries_of(data["tasks"], lambda value: unpack(value, flow, known)):
@@ -152,7 +162,7 @@ def _wait_for_arguments(node: TaskNode, call: Call) -> None:
     node.dependencies = tuple(dict.fromkeys((*node.dependencies, *taken)))
 
 
-def _call(told: Any, flow: Workflow, functions: Functions) -> Call:
+def _call(told: Any, flow: WorkflowLike, functions: Functions) -> Call:
     """Read what a task calls: a dict with 'fn', 'args' and 'kwargs', or the name of one of the functions."""
     if isinstance(told, str) and told in functions:
         told = {"fn": told}
@@ -191,7 +201,7 @@ def _function(name: str, functions: Functions) -> Any:
     )
 
 
-def _restore_map(flow: Workflow, entry: Mapping[str, Any], functions: Functions) -> None:
+def _restore_map(flow: WorkflowLike, entry: Mapping[str, Any], functions: Functions) -> None:
     if not isinstance(entry, Mapping) or "id" not in entry or not ("over" in entry or "items" in entry):
         raise InvalidConfig(
             f"a map must be a dict with an 'id', and 'items' or 'over', not {brief(entry)}", field="maps"
@@ -246,7 +256,7 @@ def pack(value: Any) -> Any:
     return value
 
 
-def unpack(value: Any, flow: Workflow, functions: Functions) -> Any:
+def unpack(value: Any, flow: WorkflowLike, functions: Functions) -> Any:
     """Read what `pack` wrote."""
     if isinstance(value, list):
         return [unpack(part, flow, functions) for part in value]
@@ -281,7 +291,7 @@ def _told(name: str, value: dict[str, Any]) -> Any:
     return value[name]
 
 
-def _handle(flow: Workflow, task: str, kind: type[Handle]) -> Handle:
+def _handle(flow: WorkflowLike, task: str, kind: type[Handle]) -> Handle:
     if task in flow.maps and kind is MapHandle:
         return flow.use(flow.maps[task])
     if task not in flow or kind is MapHandle:

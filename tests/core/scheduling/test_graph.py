@@ -15,7 +15,7 @@ from agentflow.core.scheduling import (
     TriggerRule,
     Workflow,
 )
-from agentflow.core.scheduling.states import NEXT_STATES
+from agentflow.core.scheduling.graph_states import NEXT_STATES
 from agentflow.errors import (
     CycleInWorkflow,
     DuplicateTask,

@@ -7,7 +7,6 @@ import time
 import pytest
 
 from agentflow.core.scheduling import TaskDependencyGraph, Workflow
-from agentflow.core.scheduling.wfformat import read_trace
 from agentflow.errors import CycleInWorkflow, DuplicateTask, InvalidConfig, MissingDependency
 
 TRACE = {
@@ -65,7 +64,7 @@ def test_what_was_recorded_of_another_machine_is_no_demand():
 
 def test_a_task_sleeps_its_seconds_times_the_scale():
     slept = []
-    flow = read_trace(TRACE, scale=0.5, sleep=slept.append)
+    flow = Workflow.from_wfformat(TRACE, scale=0.5, sleep=slept.append)
     for call in flow.calls.values():
         call.fn(*call.args)
     assert slept == [0.5, 1.0, 0.25]
@@ -76,19 +75,21 @@ def test_a_task_sleeps_its_seconds_times_the_scale():
 
 def test_a_task_that_took_no_time_does_nothing():
     made = trace(lambda t: t["workflow"]["execution"]["tasks"][0].update(runtimeInSeconds=0))
-    assert list(read_trace(made, scale=1, sleep=print).calls) == ["c", "b"]
+    assert list(Workflow.from_wfformat(made, scale=1, sleep=print).calls) == ["c", "b"]
 
 
 def test_a_trace_without_an_execution_has_no_durations():
     made = trace(lambda t: t["workflow"].pop("execution"))
-    assert {n.estimated_duration_secs for n in read_trace(made, scale=1, sleep=print).tasks.values()} == {0.0}
+    assert {
+        n.estimated_duration_secs for n in Workflow.from_wfformat(made, scale=1, sleep=print).tasks.values()
+    } == {0.0}
 
 
 @pytest.mark.parametrize("keep", ["parents", "children"])
 def test_either_direction_of_the_edges_is_enough(keep):
     drop = {"parents": "children", "children": "parents"}[keep]
     made = trace(lambda t: [task.pop(drop) for task in specified(t)])
-    assert read_trace(made, scale=0).tasks["c"].dependencies == ("a", "b")
+    assert Workflow.from_wfformat(made, scale=0).tasks["c"].dependencies == ("a", "b")
 
 
 @pytest.mark.parametrize(
@@ -102,7 +103,7 @@ def test_parents_and_children_that_disagree_are_refused_with_the_edge(change, sa
     with pytest.raises(
         InvalidConfig, match=rf"small: '{says}' lists an edge from 'a' to 'c', and '{silent}'"
     ):
-        read_trace(trace(change), scale=0)
+        Workflow.from_wfformat(trace(change), scale=0)
 
 
 def test_what_may_be_missing_may_be_missing():
@@ -111,21 +112,21 @@ def test_what_may_be_missing_may_be_missing():
             "specification": {"tasks": [{"id": "a"}, {"id": "b", "parents": ["a"], "children": None}]}
         }
     }
-    flow = read_trace(bare, scale=1)
+    flow = Workflow.from_wfformat(bare, scale=1)
     assert {task: node.dependencies for task, node in flow.tasks.items()} == {"a": (), "b": ("a",)}
     assert flow.calls == {}
     made = trace(lambda t: t["workflow"]["execution"]["tasks"][0].update(runtimeInSeconds=None))
     made["workflow"]["execution"]["tasks"].append({"id": "of no task", "runtimeInSeconds": 3})
     made["workflow"]["execution"]["machines"] = [{"nodeName": "host"}]
-    assert read_trace(made, scale=0).tasks["a"].estimated_duration_secs == 0.0
+    assert Workflow.from_wfformat(made, scale=0).tasks["a"].estimated_duration_secs == 0.0
 
 
 def test_names_may_repeat_and_ids_may_hold_anything():
     made = trace(lambda t: [task.update(name="same") for task in specified(t)])
-    assert list(read_trace(made, scale=0).tasks) == ["c", "a", "b"]
+    assert list(Workflow.from_wfformat(made, scale=0).tasks) == ["c", "a", "b"]
     odd = "NFCORE:ALIGN/step (1)#2"
     bare = {"workflow": {"specification": {"tasks": [{"id": odd, "name": "x"}]}}}
-    assert list(read_trace(bare, scale=0).tasks) == [odd]
+    assert list(Workflow.from_wfformat(bare, scale=0).tasks) == [odd]
 
 
 def with_files(t):
@@ -138,14 +139,14 @@ def test_where_nothing_is_said_of_edges_the_files_say_who_waits_for_whom():
     made = trace(with_files)
     for task in specified(made):
         del task["parents"], task["children"]
-    assert read_trace(made, scale=0).tasks["c"].dependencies == ("a", "b")
+    assert Workflow.from_wfformat(made, scale=0).tasks["c"].dependencies == ("a", "b")
 
 
 def test_empty_lists_of_edges_say_that_there_are_none():
     made = trace(with_files)
     for task in specified(made):
         task.update(parents=[], children=[])
-    assert {node.dependencies for node in read_trace(made, scale=0).tasks.values()} == {()}
+    assert {node.dependencies for node in Workflow.from_wfformat(made, scale=0).tasks.values()} == {()}
 
 
 OLDER = {
@@ -180,7 +181,7 @@ OLDER = {
 
 
 def test_a_trace_of_schema_1_4_is_read_too():
-    flow = read_trace(OLDER, scale=0)
+    flow = Workflow.from_wfformat(OLDER, scale=0)
     assert {task: node.dependencies for task, node in flow.tasks.items()} == {
         "one_ID01": (),
         "two_ID02": ("one_ID01",),
@@ -199,7 +200,7 @@ def test_an_older_trace_without_edges_has_those_of_its_files():
         {"name": "one", "runtimeInSeconds": 1, "parents": [], "files": [file("output", "f")]},
         {"name": "two", "runtimeInSeconds": 1, "parents": [], "files": [file("input", "f")]},
     ]
-    flow = read_trace({"schemaVersion": "1.4", "workflow": {"tasks": tasks}}, scale=0)
+    flow = Workflow.from_wfformat({"schemaVersion": "1.4", "workflow": {"tasks": tasks}}, scale=0)
     assert flow.tasks["two"].dependencies == ("one",)
 
 
@@ -209,7 +210,7 @@ def test_older_ones_call_tasks_jobs_and_names_may_repeat_there_too():
         {"name": "step", "id": "ID2", "runtime": 1, "parents": ["ID1"]},
         {"name": "end", "runtime": 1, "parents": ["ID2"]},
     ]
-    flow = read_trace({"schemaVersion": "1.2", "workflow": {"jobs": jobs}}, scale=0)
+    flow = Workflow.from_wfformat({"schemaVersion": "1.2", "workflow": {"jobs": jobs}}, scale=0)
     assert {task: node.dependencies for task, node in flow.tasks.items()} == {
         "ID1": (),
         "ID2": ("ID1",),
@@ -262,7 +263,7 @@ def test_a_file_is_read_and_named(tmp_path):
 )
 def test_a_trace_that_cannot_be_is_refused(change, error):
     with pytest.raises(error):
-        read_trace(trace(change), scale=0)
+        Workflow.from_wfformat(trace(change), scale=0)
 
 
 @pytest.mark.parametrize(
@@ -296,13 +297,13 @@ def test_a_trace_that_cannot_be_is_refused(change, error):
 )
 def test_what_is_refused_is_named_with_its_place_and_what_to_do(change, message):
     with pytest.raises(InvalidConfig, match=message):
-        read_trace(trace(change), scale=0)
+        Workflow.from_wfformat(trace(change), scale=0)
 
 
 @pytest.mark.parametrize("wrong", [{"parents": 3}, {"parents": [{"id": "a"}]}, {"files": 3}, {"files": [3]}])
 def test_an_older_trace_that_cannot_be_is_refused_too(wrong):
     with pytest.raises(InvalidConfig, match="of 'one'"):
-        read_trace({"workflow": {"tasks": [{"name": "one", **wrong}]}}, scale=0)
+        Workflow.from_wfformat({"workflow": {"tasks": [{"name": "one", **wrong}]}}, scale=0)
 
 
 def test_a_file_that_is_no_trace_is_refused_by_name(tmp_path):
@@ -335,7 +336,7 @@ def test_runtimes_under_ids_that_no_task_has_are_refused_with_both_lists():
     with pytest.raises(
         InvalidConfig, match="'A', 'B', 'C', which are not among the tasks, and not 'c', 'a', 'b'"
     ) as refused:
-        read_trace(made, scale=0)
+        Workflow.from_wfformat(made, scale=0)
     assert refused.value.unrecorded == ("c", "a", "b")
 
 
