@@ -1,8 +1,7 @@
-"""The nodes of a cluster on several machines, as a client knows them.
+"""The nodes of a cluster on several machines, as seen by a client.
 
-It finds the masters by their addresses, and the workers by what they registered with.
-
-Law: what only the machine of a node can do to it is refused, with what to do there.
+The client finds the masters by their addresses, and the workers through their registrations. Operations that need
+access to a node's machine, such as killing it, are refused with instructions for doing them there.
 """
 
 from __future__ import annotations
@@ -32,10 +31,10 @@ from agentflow.transport.tcp.addresses import read_address
 __all__ = ["ConnectedDeployment", "ConnectedNodes", "until"]
 
 REACH_SECS: Final = 2.0
-"""How long a node that was heard of just now may take to be connected."""
+"""How long to wait for the connection to a newly discovered node."""
 
 END_SECS: Final = 5.0
-"""How long nodes that were told to end are waited for."""
+"""How long to wait for nodes to exit."""
 
 
 class ConnectedNodes(RemoteNodes):
@@ -44,13 +43,11 @@ class ConnectedNodes(RemoteNodes):
     Parameters
     ----------
     masters : dict
-        Where the masters listen.
+        The addresses at which this client reaches the masters.
     among_nodes : dict
-        Where nodes find them: they cannot use the ports that are forwarded to this machine.
-    links : Links
-        The connections to the nodes.
-    mirrors : Mirrors
-        What the nodes told.
+        The addresses at which other nodes reach the masters. They differ if the client uses forwarded ports.
+    links, mirrors
+        See `RemoteNodes`.
     """
 
     def __init__(
@@ -69,90 +66,90 @@ class ConnectedNodes(RemoteNodes):
 
     @property
     def ids(self) -> tuple[NodeId, ...]:
-        """Their ids, the masters first."""
+        """The ids of all nodes, masters first."""
         return (*self.masters, *self.workers)
 
     def address_of(self, node_id: NodeId) -> Address | None:
-        """Return where a node listens; None if that is not known."""
+        """Return a node's address, if known."""
         return self.masters.get(node_id) or self._addresses.get(node_id)
 
     def follow(self, workers: dict[NodeId, WorkerState]) -> None:
-        """Know the workers that are registered, and stay connected with those that say where they listen."""
+        """Update the set of workers, and connect to those that have registered an address."""
         for gone in self.workers.keys() - workers.keys():
             self._forget(gone)
         for worker in workers.values():
-            told = worker.attributes.get(ADDRESS)
+            text = worker.attributes.get(ADDRESS)
             if (
-                isinstance(told, str)
-                and (place := _readable(told)) != self._addresses.get(worker.id)
-                and place
+                isinstance(text, str)
+                and (address := _parse_address(text)) != self._addresses.get(worker.id)
+                and address
             ):
-                self._addresses[worker.id] = place
-                self._links.keep(worker.id)
+                self._addresses[worker.id] = address
+                self.links.keep(worker.id)
         self.workers = dict(workers)
 
     def follow_masters(self, roster: Roster, leaving: Collection[NodeId]) -> None:
-        """Know the masters that others added, and not those that others removed; `leaving` are still to be ended from here."""
+        """Update the set of masters from a roster. Those in `leaving` are kept, so that this client can stop them."""
         for gone in self._members.hear(roster).difference(leaving):
             self.masters.pop(gone, None)
             self._forget(gone)
         for name in self._members.names:
-            if place := roster.members.get(name):
-                self.among_nodes[name] = place
-            self.masters[name] = self.masters.get(name) or place
-            self._links.keep(name)
+            if address := roster.members.get(name):
+                self.among_nodes[name] = address
+            self.masters[name] = self.masters.get(name) or address
+            self.links.keep(name)
 
     def _forget(self, node_id: NodeId) -> None:
         self._addresses.pop(node_id, None)
         self.among_nodes.pop(node_id, None)
-        self._links.leave(node_id)
-        self._mirrors.forget(node_id)
+        self.links.leave(node_id)
+        self.mirrors.forget(node_id)
 
     def is_connected(self, node_id: NodeId) -> bool:
-        """Whether the node answers here."""
-        return any(peer.id == node_id for peer in self._links.peers())
+        """Return whether this client has a connection to the node."""
+        return any(peer.id == node_id for peer in self.links.peers())
 
-    # --- what they are --------------------------------------------------------------------------------------
+    # --- state ----------------------------------------------------------------------------------------------
 
     def state(self, node_id: NodeId) -> str:
-        """Return `up`, `starting` or `down`: of a master by its connection, of a worker by what the masters say."""
+        """Return `up`, `starting` or `down`: from the connection for a master, from the control plane for a worker."""
         if node_id in self.workers:
             return "up" if self.workers[node_id].alive else "down"
         if not self.is_connected(node_id):
             return "down"
-        return "up" if self._mirrors.report(node_id) is not None else "starting"
+        return "up" if self.mirrors.report(node_id) is not None else "starting"
 
     def machine(self, node_id: NodeId) -> Machine | None:
-        """Return the mirror of a master that answers; workers have none."""
-        return self._mirrors.master(node_id) if self.is_connected(node_id) else None
+        """Return the mirror of a connected master. Workers have none."""
+        return self.mirrors.master(node_id) if self.is_connected(node_id) else None
 
     def life(self, node_id: NodeId) -> int:
-        """Return 1: how often it was started, its own machine knows."""
+        """Return 1, because restarts on another machine are not counted."""
         return 1
 
     def disk(self, node_id: NodeId) -> Disk | None:
-        """Return None: a disk can be read on its machine."""
+        """Return None, because the disk is on another machine."""
         return None
 
-    # --- what is done to them -------------------------------------------------------------------------------
+    # --- control --------------------------------------------------------------------------------------------
 
     def start(self, node_id: NodeId) -> NoReturn:
-        """Refuse: no process can be started on another machine."""
+        """Raise `Refused`: the client cannot start a process on another machine."""
         self._refuse(
             node_id, "started", f"start it there with `agentflow {self._kind(node_id)} {node_id} ...`"
         )
 
     def kill(self, node_id: NodeId) -> NoReturn:
-        """Refuse: no process of another machine gets signals."""
+        """Raise `Refused`: the client cannot signal a process on another machine."""
         self._refuse(node_id, "killed", "end its process there")
 
     def pause(self, node_id: NodeId) -> NoReturn:
-        """Refuse, as `kill` does."""
+        """Raise `Refused`, as `kill` does."""
         self._refuse(node_id, "paused", "stop its process there with `kill -STOP`")
 
     def resume(self, node_id: NodeId) -> NoReturn:
-        """Refuse, as `kill` does."""
-        self._refuse(node_id, "resumed", "let its process go on there with `kill -CONT`")
+        """Raise `Refused`, as `kill` does."""
+        self._refuse(node_id, "resumed", "resume its process there with `kill -CONT`")
 
     def _refuse(self, node_id: NodeId, what: str, instead: str) -> NoReturn:
         raise Refused(f"{node_id} is a process on another machine and cannot be {what} from here; {instead}")
@@ -161,50 +158,50 @@ class ConnectedNodes(RemoteNodes):
         return "master" if node_id in self.masters else "worker"
 
     def remove(self, node_id: NodeId) -> None:
-        """Know a node no more, and have its process end."""
+        """Forget a node, and ask its process to exit."""
         if node_id in self.masters:
             self._addresses[node_id] = self.masters.pop(node_id)
-        self.soon(self._see_off(node_id))
+        self.spawn(self._shut_down_and_forget(node_id))
 
-    async def _see_off(self, node_id: NodeId) -> None:
+    async def _shut_down_and_forget(self, node_id: NodeId) -> None:
         await self.end(node_id)
         self._forget(node_id)
 
     async def end(self, *nodes: NodeId) -> list[NodeId]:
-        """Tell processes to end, and wait for it; name those that did not, or could not be told."""
+        """Ask processes to exit and wait for them; return those that were unreachable or are still running."""
         called = [each for each in nodes if self.address_of(each)]
         await until(lambda: all(map(self.is_connected, called)), REACH_SECS)
         unreached = [each for each in nodes if not self.is_connected(each)]
-        # Also a master that was connected just now, and is not "up" because it has not reported its state yet.
-        await self._tell_each(Shutdown(), [each for each in nodes if each not in unreached])
+        # Not `send_and_wait`: a master that has just connected is not "up" until its first report.
+        await self.send_to(Shutdown(), [each for each in nodes if each not in unreached])
         await until(lambda: not any(map(self.is_connected, nodes)), END_SECS)
         return [each for each in nodes if each in unreached or self.is_connected(each)]
 
 
 async def until(done: Callable[[], bool], limit_s: float) -> None:
-    """Wait until something is so, or for so many seconds."""
+    """Poll until `done()` is true, for at most `limit_s` seconds."""
     for _ in range(int(limit_s / 0.01)):
         if done():
             return
         await asyncio.sleep(0.01)
 
 
-def _readable(told: str) -> Address | None:
+def _parse_address(text: str) -> Address | None:
     try:
-        return read_address(told)
+        return read_address(text)
     except AgentflowError:
         return None
 
 
 class ConnectedDeployment(ProcessDeployment):
-    """Masters and workers that were started on their machines, and register themselves.
+    """A deployment whose nodes are started on their own machines and register themselves.
 
     Parameters
     ----------
     host, merged, raft, health
-        As of `ProcessDeployment`.
+        See `ProcessDeployment`.
     nodes : ConnectedNodes
-        The nodes.
+        The masters and workers.
     """
 
     starts_nodes = False
@@ -223,7 +220,7 @@ class ConnectedDeployment(ProcessDeployment):
         self.master_ids = tuple(nodes.masters)
 
     def follow(self) -> None:
-        """Know the workers that the masters know."""
+        """Update the set of workers from the control plane."""
         known = self.plane().workers.values()
         workers = {each.id: each for each in known if each.alive or each.reason != "removed"}
         before = self._nodes.workers
@@ -234,37 +231,37 @@ class ConnectedDeployment(ProcessDeployment):
     # --- masters --------------------------------------------------------------------------------------------
 
     def follow_masters(self, roster: Roster) -> None:
-        """Know the masters that a master names."""
+        """Update the set of masters from a roster."""
         self._nodes.follow_masters(roster, self.changes.leaving)
-        self._know_here(tuple(self._nodes.masters))
+        self.set_local_masters(tuple(self._nodes.masters))
 
     def start_master(self) -> NodeId:
-        """Name a master that waits to be admitted: it was started on its machine."""
+        """Return a master that was started on its machine and is waiting to be admitted."""
         waiting = self.outsiders()
         if not waiting:
             raise Refused(
                 "no master waits to be admitted; start one on its machine with `agentflow master NAME --join ...`, and name "
                 "its address too in af.connect"
             )
-        self._nodes.tell_all(SetMasters(self.master_ids, self._nodes.among_nodes))
+        self._nodes.broadcast(SetMasters(self.master_ids, self._nodes.among_nodes))
         return waiting[0]
 
     def stop_master(self, node_id: NodeId) -> None:
-        """End the process of a master that has left the members."""
+        """Stop the process of a master that has left the cluster."""
         self._know(tuple(each for each in self.master_ids if each != node_id))
         self.host.remove(node_id)
 
     # --- workers --------------------------------------------------------------------------------------------
 
     def add_worker(self, spec: WorkerSpec) -> NodeId:
-        """Refuse: workers are started on their machines."""
+        """Raise `Refused`: workers are started on their own machines."""
         raise Refused(
             "workers of this cluster are started on their machines and register themselves: "
             "`agentflow worker NAME --masters ...`"
         )
 
     def remove_worker(self, worker_id: NodeId) -> None:
-        """Know a worker no more that the masters have struck off."""
+        """Forget a worker that the masters have removed."""
         self.worker_specs.pop(worker_id, None)
 
 

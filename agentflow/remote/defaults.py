@@ -1,4 +1,4 @@
-"""The pace of nodes that are processes, unless something else is asked for."""
+"""The default timeouts of masters and workers that run as processes."""
 
 from __future__ import annotations
 
@@ -12,17 +12,21 @@ __all__ = ["HEALTH", "raft_config"]
 HEALTH: Final = HealthCheckConfig(
     heartbeat_interval_secs=0.5, suspect_after_secs=1.5, offline_after_secs=10.0
 )
-"""How often workers beat, and when silence means death. One whose connection has ended is dead when it would be suspected."""
+"""The workers' heartbeat settings. A worker whose connection has closed is declared dead once it is suspected."""
 
 
 def raft_config(election_timeout_ms: float = 1000, **settings: Any) -> RaftConfig:
-    """Give the settings of masters.
+    """Return the Raft settings for masters that run as processes.
 
-    Two elections take less than two time-outs, though the first one fails: messages and the disks need some time too.
+    Election timeouts are spread so that two elections, including the time for messages and disk writes,
+    fit into twice
+    `election_timeout_ms` even if the first one fails.
 
-    The next append tells the commit index if it leaves soon enough. To a client that waits for each write, an answer takes
-    some milliseconds; a notice of its own would cost two more messages a member for each of them. Masters that share a
-    machine are `thrifty` besides.
+    The commit index is sent with the next append if one follows soon. A client that waits for each write
+    sends the next
+    within milliseconds, and a separate notice would cost two more messages per member and write. Masters
+    on one machine
+    also use `thrifty`.
     """
     return RaftConfig.fast(
         election_timeout_ms=election_timeout_ms,

@@ -1,6 +1,8 @@
-"""The history that a client follows, and the masters that it therefore does not hear.
+"""Binds a client to one history of the cluster, and ignores masters that belong to another.
 
-Law: a client belongs to one history. When the masters go on with another, its run ids mean other runs, so it is closed.
+A history begins when a cluster is created, wiped or restored. Run ids are unique only within a history,
+so a client is
+closed when the masters switch to another one.
 """
 
 from __future__ import annotations
@@ -16,18 +18,18 @@ from agentflow.transport.tcp import Peer, Reason, Role, Tally
 __all__ = ["FollowedHistory"]
 
 RECENT_SECS: Final = 600.0
-"""How long a worker that was refused, and has not come back, is reported."""
+"""How long a refused worker that has not reconnected stays in the diagnosis."""
 
 
 class FollowedHistory:
-    """A client's side of `Standings`.
+    """The client's view of the masters' `Standings`.
 
     Parameters
     ----------
     forget : callable
-        Drops what was read from a master.
+        Discards the mirror of one master.
     forget_all : callable
-        Drops what was read from all masters. It is called if those had no leader, and another history has one.
+        Discards all mirrors. Called if the masters seen so far had no leader, and another history has one.
     """
 
     def __init__(self, forget: Callable[[NodeId], None], forget_all: Callable[[], None]) -> None:
@@ -36,7 +38,7 @@ class FollowedHistory:
         self._superseded = ""
 
     def hear(self, peer: Peer, standing: Standing) -> None:
-        """Take a master's standing."""
+        """Record a master's standing."""
         if peer.role is Role.MASTER:
             before = self.standings.newest
             self.standings.hear(peer.id, standing, is_master=True)
@@ -47,23 +49,23 @@ class FollowedHistory:
             self.review()
 
     def review(self) -> None:
-        """Find out whether the masters have gone on with another history."""
+        """Check whether the masters have switched to another history."""
         self._superseded = self._superseded or self.standings.superseded(time.monotonic())
 
     @property
     def superseded(self) -> str:
-        """How the masters' history differs from the client's; empty while it is the same. Once set, it stays."""
+        """How the masters' history differs from the client's, or "" if it does not. Never reset."""
         return self._superseded
 
     def refuses(self, node: NodeId) -> bool:
-        """Whether a node is a master of another history."""
+        """Return whether a node is a master of another history."""
         objection = self.standings.refused.get(node)
         return objection is not None and objection.cause == "other_history"
 
     def objections(
         self, refusals: Iterable[Tally], absent: Callable[[NodeId], bool]
     ) -> dict[NodeId, Objection]:
-        """Return why nodes take no part: masters by their standings, and `absent` workers by the masters' refusals."""
+        """Return why nodes are excluded: masters by their standings, `absent` workers by the masters' refusals."""
         found = {
             each.peers[0]: Objection("other_objects", each.detail)
             for each in refusals

@@ -1,6 +1,8 @@
-"""The folder of a cluster whose nodes are processes: what it is, who its nodes are, and which of them live.
+"""The folder of a cluster whose nodes are local processes: its settings, its nodes and their files.
 
-Law: whether a node lives is told by its lock file alone; see `node_lock`. Files are replaced whole, and only their owner can read them.
+Only a node's lock file determines whether it is alive; see `node_lock`. Files are replaced atomically and
+are readable
+by their owner only.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ FORMAT: Final = 3
 
 SETTINGS: Final = "cluster.json"
 SETTINGS_COPY: Final = "cluster.copy.json"
-"""Is read when `cluster.json` is damaged. A home without it gets one when it is opened."""
+"""Read if `cluster.json` is damaged. It is created when a home without one is opened."""
 
 
 _ADVICE: Final[dict[int | None, str]] = {
@@ -46,7 +48,7 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 class WorkerSettings(msgspec.Struct, frozen=True):
-    """What a worker offers, and what runs its tasks; see `WorkerSpec`."""
+    """A worker's resources and executor, as stored in `cluster.json`. See `WorkerSpec`."""
 
     group: str = "default"
     max_tasks: int = 4
@@ -58,24 +60,24 @@ class WorkerSettings(msgspec.Struct, frozen=True):
 
 
 class HomeSettings(msgspec.Struct, frozen=True):
-    """What `cluster.json` holds.
+    """The contents of `cluster.json`.
 
     Parameters
     ----------
     format : int
-        Of this file and the folder.
+        The format of this file and of the folder.
     cluster : str
-        The cluster's own id, which its certificates name.
+        The cluster's id, which also appears in its certificates.
     began : float
-        Unix time of its beginning, from which all its processes count.
+        The Unix time at which the cluster was created. All its processes measure time from it.
     asked : dict
-        The numbers of masters and workers that it was made with.
+        The arguments `masters`, `workers`, `executor` and `max_tasks` that it was created with.
     raft, health : dict
-        Settings of `RaftConfig` and `HealthCheckConfig`; `peers` of the first are the founding members.
+        The fields of `RaftConfig` and `HealthCheckConfig`. `raft["peers"]` lists the initial members.
     masters, workers : tuple, dict
-        The nodes there are.
+        The current nodes.
     made : tuple of int
-        How many masters and workers there ever were: names are not used again.
+        How many masters and workers have ever been created, so that names are not reused.
     """
 
     format: int
@@ -96,7 +98,7 @@ class HomeSettings(msgspec.Struct, frozen=True):
 
 
 class NodeFile(msgspec.Struct, frozen=True):
-    """What a node tells of its process: where it listens (port 0: not yet), how often it was started, and its home."""
+    """What a node publishes about its process: its address (port 0 until it listens), start count and home."""
 
     host: str
     port: int
@@ -105,12 +107,18 @@ class NodeFile(msgspec.Struct, frozen=True):
 
 
 class Home:
-    """The folder of a cluster of processes.
+    """The folder of a cluster whose nodes are local processes.
 
     Parameters
     ----------
     folder : path
-        Where it is; made if there is none.
+        The folder's path. It need not exist yet.
+
+    Examples
+    --------
+    >>> home = Home("/nowhere/etl")
+    >>> home.exists, home.log_of("master-1").name
+    (False, 'master-1.log')
     """
 
     def __init__(self, folder: str | os.PathLike[str]) -> None:
@@ -134,11 +142,11 @@ class Home:
 
     @property
     def exists(self) -> bool:
-        """Whether a cluster was made here."""
+        """Whether a cluster has been created here."""
         return (self.folder / SETTINGS).is_file()
 
     def settings(self) -> HomeSettings:
-        """Read what the cluster is; from the copy, if `cluster.json` is damaged."""
+        """Read the cluster's settings from `cluster.json`, or from its copy if it is damaged."""
         path = self.folder / SETTINGS
         try:
             return self.settings_in(path)
@@ -169,7 +177,7 @@ class Home:
             raise msgspec.DecodeError(str(error)) from None
 
     def damaged(self, error: Exception) -> InvalidConfig:
-        """Make the error for a `cluster.json` that is damaged and has no usable copy."""
+        """Return the error for a `cluster.json` that is damaged and has no usable copy."""
         return InvalidConfig(
             f"{self.folder / SETTINGS} is damaged ({error}) and has no usable copy. The runs are not in that file. "
             f"Restore it from a backup; or run `agentflow stop {shlex.quote(str(self.folder))}`, delete the file, and "
@@ -178,12 +186,12 @@ class Home:
         )
 
     def write_settings(self, settings: HomeSettings) -> None:
-        """Store the settings and their copy; the caller is `alone`."""
+        """Write the settings and their copy. The caller must hold the lock of `alone`."""
         for name in (SETTINGS_COPY, SETTINGS):
             _replace(self.folder / name, msgspec.json.encode(settings))
 
     def check_release(self) -> None:
-        """Refuse a home whose processes run a release that this one cannot talk to."""
+        """Raise `InvalidConfig` if the home's processes run an older, incompatible release."""
         settings = self.settings()
         if settings.format < FORMAT and any(map(self.is_alive, (*settings.masters, *settings.workers))):
             raise InvalidConfig(
@@ -193,24 +201,25 @@ class Home:
             )
 
     def upgrade(self) -> None:
-        """Give a home this format before this release starts a node there: older ones then refuse it."""
+        """Mark the home with the current format, so that older releases refuse it. Call it before starting a node."""
         if self.settings().format < FORMAT:
             self.check_release()
             self.change(lambda settings: msgspec.structs.replace(settings, format=FORMAT))
 
     def change(self, change: Callable[[HomeSettings], HomeSettings]) -> HomeSettings:
-        """Change the settings, one process at a time; return the new ones."""
+        """Apply a function to the settings under the home's lock, and return the new settings."""
         with self.alone():
             made = change(self.settings())
             self.write_settings(made)
             return made
 
     def found(self, make: Callable[[], HomeSettings]) -> tuple[HomeSettings, bool]:
-        """Give the settings, made now if there is no cluster yet; and whether they were."""
+        """Return the settings and whether they are new. If there is no cluster yet, create it with `make()`."""
         with self.writing():
             for name in ("nodes", "disks", "certs"):
                 make_folder(self.folder / name)
-            # Running nodes wait for values that are away; in an empty folder they would all count as lost.
+            # Running nodes wait for a missing folder of values to come back. If it were created empty, they
+            # would treat all values as lost.
             if not (self.exists and self.living()):
                 make_folder(self.folder / "values")
             self.folder.chmod(0o700)
@@ -223,7 +232,7 @@ class Home:
 
     @contextlib.contextmanager
     def writing(self) -> Iterator[None]:
-        """Say of a folder that cannot be written to what is wrong with it: it is full, or another user's."""
+        """Convert an `OSError` in the block into an `InvalidConfig` that says how to make the folder usable."""
         try:
             yield
         except OSError as error:
@@ -235,16 +244,16 @@ class Home:
 
     @contextlib.contextmanager
     def alone(self) -> Iterator[None]:
-        """Let no other process change the home meanwhile."""
+        """Hold the home's lock, which excludes changes by other processes."""
         with locked(self.folder / "cluster.lock"):
             yield
 
     def has_values(self) -> bool:
-        """Whether anything was ever stored in the folder of the values."""
+        """Return whether the folder of values contains anything."""
         return any((self.folder / "values").glob("*"))
 
     def module_folders(self) -> list[str]:
-        """Return the folders from which runs of earlier releases import modules; later runs name their own."""
+        """Return the import path for runs that earlier releases stored. Newer runs carry their own."""
         try:
             return msgspec.json.decode(_read(self.folder / "modules.json"), type=list[str])
         except (OSError, msgspec.MsgspecError):
@@ -253,85 +262,89 @@ class Home:
     # --- its nodes ----------------------------------------------------------------------------------------
 
     def disk_of(self, node_id: NodeId) -> Path:
-        """Name the file of a master's disk."""
+        """Return the path of a master's database."""
         return self.folder / "disks" / f"{node_id}.db"
 
     def certificate_of(self, name: str) -> Path:
-        """Name the folder of a node's certificate, or of a client's."""
+        """Return the folder with a node's or client's certificate."""
         return self.folder / "certs" / name
 
     def log_of(self, node_id: NodeId) -> Path:
-        """Name the file that a node's process writes its log to."""
+        """Return the path of a node's log."""
         return self.folder / "nodes" / f"{node_id}.log"
 
     def node_file(self, node_id: NodeId) -> Path:
-        """Name the file in which a node's process tells where it listens."""
+        """Return the path of the file in which a node publishes its address."""
         return self.folder / "nodes" / f"{node_id}.json"
 
     def node(self, node_id: NodeId) -> NodeFile | None:
-        """Read what a node told of its process last; None if it never ran."""
+        """Read a node's `NodeFile`; return None if it is missing or damaged."""
         try:
             return msgspec.json.decode(_read(self.node_file(node_id)), type=NodeFile)
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return None
 
     def address_of(self, node_id: NodeId) -> tuple[str, int] | None:
-        """Return where a node listens; None while it does not."""
-        told = self.node(node_id)
-        return (told.host, told.port) if told is not None and told.port and self.is_alive(node_id) else None
+        """Return a node's address, or None if it is not listening."""
+        node_file = self.node(node_id)
+        return (
+            (node_file.host, node_file.port)
+            if node_file is not None and node_file.port and self.is_alive(node_id)
+            else None
+        )
 
     def write_node(self, node_id: NodeId, told: NodeFile) -> None:
-        """Tell where a node is."""
-        told = msgspec.structs.replace(told, folder=str(self.folder))
-        _replace(self.node_file(node_id), msgspec.json.encode(told))
+        """Write a node's `NodeFile`."""
+        node_file = msgspec.structs.replace(told, folder=str(self.folder))
+        _replace(self.node_file(node_id), msgspec.json.encode(node_file))
 
     def check_unmoved(self, nodes: Iterable[NodeId]) -> None:
-        """Refuse a folder that was moved under processes that live: they look for values where it was.
+        """Check that the folder was not moved while its processes ran, since they keep using the old path.
 
         Raises
         ------
         InvalidConfig
-            If one of the nodes knows the home by a path that does not lead here.
+            If a running node knows the home by a path that no longer leads to this folder.
         """
         for node_id in nodes:
-            told = self.node(node_id)
-            if told is None or not told.folder or not self.is_alive(node_id):
+            node_file = self.node(node_id)
+            if node_file is None or not node_file.folder or not self.is_alive(node_id):
                 continue
-            if not os.path.isdir(told.folder) or not os.path.samefile(told.folder, self.folder):
+            if not os.path.isdir(node_file.folder) or not os.path.samefile(node_file.folder, self.folder):
                 raise InvalidConfig(
                     f"home={str(self.folder)!r} was moved while its cluster ran, whose processes look for it at "
-                    f"{told.folder}; end them with `agentflow stop {shlex.quote(str(self.folder))}`, then open it again",
+                    f"{node_file.folder}; end them with `agentflow stop {shlex.quote(str(self.folder))}`, then open it again",
                     field="home",
                 )
 
     def lock_node(self, node_id: NodeId) -> int:
-        """Take the lock that says that a node lives, for as long as this process does.
+        """Acquire a node's lock file until this process exits, and return the file descriptor.
 
         Raises
         ------
         Refused
-            If the node lives already.
+            If the node is already running.
         """
         descriptor = node_lock.take(self.lock_file(node_id))
         if descriptor is None:
-            raise Refused(f"{node_id} of {self.folder} runs already; one process is one node")
+            raise Refused(f"{node_id} of {self.folder} is already running")
         return descriptor
 
     def is_alive(self, node_id: NodeId) -> bool:
-        """Whether a node's process lives; one that is stopped does."""
+        """Return whether a node's process exists, even if it is paused."""
         return node_lock.holder(self.lock_file(node_id)) is not None
 
     def living(self) -> list[NodeId]:
-        """Name the nodes whose processes live, by their lock files alone: `cluster.json` may be damaged."""
+        """Return the nodes that are running. Only lock files are read, so it works if `cluster.json` is damaged."""
         nodes = sorted((path.stem for path in (self.folder / "nodes").glob("*.lock")), key=in_order)
         return [node for node in nodes if self.is_alive(node)]
 
     def signal(self, node_id: NodeId, number: int) -> bool:
-        """Send a `node_lock.Signal` to a node's process; False if it does not live."""
+        """Send a `node_lock.Signal` to a node's process; return False if it is not running."""
         return node_lock.send(self.lock_file(node_id), number)
 
     def await_end(self, node_id: NodeId, timeout_s: float) -> bool:
-        """Wait until a node's process has ended; False if it has not in time."""
+        """Wait until a node's process has exited; return False on timeout."""
         limit = time.monotonic() + timeout_s
         while self.is_alive(node_id):
             if time.monotonic() > limit:
@@ -340,7 +353,7 @@ class Home:
         return True
 
     def mark_stopped(self, node_id: NodeId, is_stopped: bool) -> None:
-        """Note whether somebody has stopped a node: its process stands still, or was killed."""
+        """Record whether a node was paused or killed on purpose, which prevents its automatic restart."""
         mark = self.folder / "nodes" / f"{node_id}.stopped"
         if is_stopped:
             mark.touch(mode=0o600)
@@ -348,16 +361,16 @@ class Home:
             mark.unlink(missing_ok=True)
 
     def is_stopped(self, node_id: NodeId) -> bool:
-        """Whether somebody has stopped a node, and nobody has let it go on or started it again."""
+        """Return whether a node was paused or killed on purpose, and has not been resumed or restarted."""
         return os.path.exists(f"{self.folder}/nodes/{node_id}.stopped")
 
     def lock_file(self, node_id: NodeId) -> str:
-        """Name the file by which a node's process is found."""
-        return f"{self.folder}/nodes/{node_id}.lock"  # joined so often that a `Path` would show
+        """Return the path of a node's lock file."""
+        return f"{self.folder}/nodes/{node_id}.lock"  # a hot path, where `Path` is too slow
 
 
 def new_cluster_id() -> str:
-    """Give a cluster a name of its own, which nobody can guess."""
+    """Return a random cluster id."""
     return secrets.token_hex(8)
 
 

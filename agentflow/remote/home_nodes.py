@@ -1,6 +1,6 @@
-"""The processes of a home: starting and ending them, and what each is at the moment.
+"""Starts, stops and inspects the processes of a home.
 
-Law: a process is `down` once nobody holds its lock, whoever ended it, and `up` once it has told what it is.
+A node is `down` when its lock file is not held, and `up` once its process has sent a report.
 """
 
 from __future__ import annotations
@@ -44,31 +44,29 @@ from agentflow.transport.tcp import Links
 
 __all__ = ["HomeDeployment", "HomeNodes"]
 
-BEGIN_SECS: Final = 1.0
-"""How long a process may take from its beginning to its lock."""
+LOCK_SECS: Final = 1.0
+"""How long a new process may take to acquire its lock file."""
 
 END_SECS: Final = 5.0
-"""How long a process may take to end before it is killed."""
+"""How long a process may take to exit before it is killed."""
 
 LOG_TAIL_BYTES: Final = 4096
 
 _ERROR: Final = re.compile(r"(?:^(?:\w+\.)*|has ended: \S+ failed: )([A-Z]\w+: .+)")
-"""The last line of a traceback, or the line with which a node reports that it failed."""
+"""Matches the last line of a traceback, or the line in which a node logs its failure."""
 
 
 class HomeNodes(RemoteNodes):
-    """The nodes of a home.
+    """The masters and workers of a home.
 
     Parameters
     ----------
     home : Home
-        The folder.
+        The home.
     settings : HomeSettings
-        What it says now.
-    links : Links
-        The connections to the nodes.
-    mirrors : Mirrors
-        What the nodes told.
+        Its current settings.
+    links, mirrors
+        See `RemoteNodes`.
     """
 
     def __init__(self, home: Home, settings: HomeSettings, links: Links, mirrors: Mirrors) -> None:
@@ -76,46 +74,46 @@ class HomeNodes(RemoteNodes):
         self.home = home
         self.settings = settings
         self._launchers: list[subprocess.Popen[bytes]] = []
-        self._begun: tuple[NodeId, ...] = ()
-        self._told_to_end: set[NodeId] = set()
-        self._logged: dict[NodeId, int] = {}
-        """The size of each node's log when it was last started from here."""
+        self._last_started: tuple[NodeId, ...] = ()
+        self._asked_to_stop: set[NodeId] = set()
+        self._log_sizes: dict[NodeId, int] = {}
+        """The size of each node's log when this client last started it."""
         self.is_gone = False
-        """Whether the folder was deleted or moved. What is at its place since is another cluster's, and is left alone."""
+        """Whether the folder was deleted or moved. A new cluster at the same path is never touched."""
 
     @property
     def ids(self) -> tuple[NodeId, ...]:
-        """Their ids, the masters first."""
+        """The ids of all nodes, masters first."""
         return (*self.settings.masters, *self.settings.workers)
 
     def change(self, change: Callable[[HomeSettings], HomeSettings]) -> None:
-        """Change what the home says, and connect to the nodes that are new."""
-        self._take(self.home.change(change))
+        """Change the home's settings, and connect to new nodes."""
+        self._apply_settings(self.home.change(change))
 
     def follow(self) -> None:
-        """Know the nodes that other clients added to the home, and not those that they removed."""
+        """Reload the settings, to see nodes that other clients have added or removed."""
         try:
             settings = self.home.settings() if self.home.exists and not self.is_gone else None
-        except InvalidConfig:  # it cannot be read at the moment; the nodes that are known can still be used
+        except InvalidConfig:  # temporarily unreadable; the known nodes remain usable
             return
         if settings is not None and settings.cluster == self.settings.cluster:
-            self._take(settings)
+            self._apply_settings(settings)
         else:
             self.is_gone = True
             for node_id in self.ids:
-                self._links.leave(node_id)
+                self.links.leave(node_id)
 
-    def _take(self, settings: HomeSettings) -> None:
+    def _apply_settings(self, settings: HomeSettings) -> None:
         before = set(self.ids)
         self.settings = settings
         for gone in before - set(self.ids):
-            self._links.leave(gone)
-            self._mirrors.forget(gone)
+            self.links.leave(gone)
+            self.mirrors.forget(gone)
         for new in self.ids:
             if new not in before:
-                self._links.keep(new)
+                self.links.keep(new)
 
-    # --- what they are --------------------------------------------------------------------------------------
+    # --- state ----------------------------------------------------------------------------------------------
 
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
@@ -123,28 +121,28 @@ class HomeNodes(RemoteNodes):
             return "down"
         if not self._is_alive(node_id):
             is_starting = any(each.poll() is None for each in self._launchers)
-            return "starting" if is_starting and self._mirrors.report(node_id) is None else "down"
+            return "starting" if is_starting and self.mirrors.report(node_id) is None else "down"
         if self.home.is_stopped(node_id):
             return "paused"
-        return "up" if self._mirrors.report(node_id) is not None else "starting"
+        return "up" if self.mirrors.report(node_id) is not None else "starting"
 
     def _is_alive(self, node_id: NodeId) -> bool:
-        """Ask the node's lock file; go by the connection while this process cannot open a file."""
+        """Check the node's lock file, or the connection if this process is out of file descriptors."""
         if self.home.is_alive(node_id):
             return True
-        return any(peer.id == node_id for peer in self._links.peers()) and is_out_of_files()
+        return any(peer.id == node_id for peer in self.links.peers()) and is_out_of_files()
 
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the mirror of a master that is not down; workers have none."""
-        return self._mirrors.master(node_id) if not self.is_gone and self._is_alive(node_id) else None
+        return self.mirrors.master(node_id) if not self.is_gone and self._is_alive(node_id) else None
 
     def life(self, node_id: NodeId) -> int:
-        """Return how often the node was started."""
-        told = self.home.node(node_id)
-        return 0 if told is None else told.life
+        """Return how many times the node has been started."""
+        node_file = self.home.node(node_id)
+        return 0 if node_file is None else node_file.life
 
     def last_error(self, node_id: NodeId) -> str:
-        """Return the error in the last line of a node's log; empty if that line has none."""
+        """Return the error in the last line of a node's log, or "" if there is none."""
         try:
             with self.home.log_of(node_id).open("rb") as log:
                 log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
@@ -155,13 +153,13 @@ class HomeNodes(RemoteNodes):
         return "" if found is None else found[1]
 
     def has_failed_to_start(self) -> bool:
-        """Whether so many masters that were started have ended with an error that the others cannot elect a leader."""
+        """Return whether so many masters have exited with an error that no leader can be elected."""
         masters = self.settings.masters
         failed = [
             each
             for each in masters
             if self.state(each) == "down"
-            and self._log_bytes(each) > self._logged.get(each, 0)
+            and self._log_bytes(each) > self._log_sizes.get(each, 0)
             and self.last_error(each)
         ]
         return len(masters) - len(failed) < majority(masters)
@@ -175,18 +173,18 @@ class HomeNodes(RemoteNodes):
         if self.is_gone or node_id not in self.settings.masters or self.home.is_alive(node_id):
             return None
         path = self.home.disk_of(node_id)
-        return RestingDisk(path, node_id) if path.exists() else None
+        return OfflineDisk(path, node_id) if path.exists() else None
 
-    # --- what is done to them -------------------------------------------------------------------------------
+    # --- control --------------------------------------------------------------------------------------------
 
     def start(self, *nodes: NodeId) -> None:
-        """Begin to start processes; those that live already stay."""
+        """Start the nodes' processes without waiting for them. Nodes that are running are not affected."""
         self.home.upgrade()
-        self._begun = nodes
+        self._last_started = nodes
         for node_id in nodes:
             self._certify(node_id)
-            self._logged[node_id] = self._log_bytes(node_id)
-            self._mirrors.forget(node_id)
+            self._log_sizes[node_id] = self._log_bytes(node_id)
+            self.mirrors.forget(node_id)
         command = [sys.executable, "-m", "agentflow.server", str(self.home.folder), *nodes]
         self._launchers = [each for each in self._launchers if each.poll() is None]
         self._launchers.append(start_detached(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL))
@@ -199,7 +197,7 @@ class HomeNodes(RemoteNodes):
         return len(up) >= majority(masters)
 
     def ensure_majority(self) -> bool:
-        """Start the cluster, or what it lacks if fewer masters are up than can elect a leader; return whether it did."""
+        """If no majority of masters is up, start or resume all nodes; return whether that was needed."""
         if self.has_majority:
             return False
         self.start(*(each for each in self.ids if not self.home.is_alive(each)))
@@ -213,64 +211,67 @@ class HomeNodes(RemoteNodes):
         certify(self.home, self.settings.cluster, node_id, role)
 
     def kill(self, node_id: NodeId) -> None:
-        """End a process at once; it stays down until somebody starts it again."""
+        """Kill a process. It is not restarted automatically."""
         self.home.mark_stopped(node_id, True)
         self.home.signal(node_id, Signal.KILL)
         self.home.await_end(node_id, END_SECS)
-        self._mirrors.forget(node_id)
+        self.mirrors.forget(node_id)
 
     def pause(self, node_id: NodeId) -> None:
-        """Have a process stand still."""
+        """Suspend a process."""
         self.home.mark_stopped(node_id, True)
         self.home.signal(node_id, Signal.PAUSE)
 
     def resume(self, node_id: NodeId) -> None:
-        """Let a process go on."""
+        """Resume a suspended process."""
         self.home.signal(node_id, Signal.RESUME)
         self.home.mark_stopped(node_id, False)
 
     def remove(self, node_id: NodeId) -> None:
-        """Strike a node off the home, then end its process: one that is still starting finds that it is not wanted."""
+        """Remove a node from the settings, then kill it.
 
-        def strike(settings: HomeSettings) -> HomeSettings:
+        In this order, a process that is still starting exits itself.
+        """
+
+        def without_node(settings: HomeSettings) -> HomeSettings:
             return msgspec.structs.replace(
                 settings,
                 masters=tuple(each for each in settings.masters if each != node_id),
                 workers={each: spec for each, spec in settings.workers.items() if each != node_id},
             )
 
-        self.change(strike)
+        self.change(without_node)
         self.kill(node_id)
 
-    # --- the end --------------------------------------------------------------------------------------------
+    # --- shutdown -------------------------------------------------------------------------------------------
 
     async def shut_down_all(self) -> None:
-        """Tell every process to end that can be told; `await_end` sees to those that are still starting."""
-        self._told_to_end = {each for each in self.ids if self._mirrors.report(each) is not None}
+        """Ask every connected process to exit. `await_end` handles those that are still starting."""
+        self._asked_to_stop = {each for each in self.ids if self.mirrors.report(each) is not None}
         await super().shut_down_all()
 
     def reap(self) -> None:
-        """Wait for the programs that started processes."""
+        """Wait for the launcher processes."""
         for each in self._launchers:
             each.wait()
 
-    def _await_begun(self) -> None:
-        """Wait until what was started just now can be ended: it lives from when it has its lock."""
+    def _wait_for_locks(self) -> None:
+        """Wait until the nodes that were just started hold their lock files, and can therefore be signalled."""
         self.reap()
-        limit = time.monotonic() + BEGIN_SECS
-        for node_id in self._begun:
-            while self._mirrors.report(node_id) is None and not self.home.is_alive(node_id):
+        limit = time.monotonic() + LOCK_SECS
+        for node_id in self._last_started:
+            while self.mirrors.report(node_id) is None and not self.home.is_alive(node_id):
                 if time.monotonic() > limit:
                     return
                 time.sleep(0.002)
 
     def await_end(self) -> list[NodeId]:
-        """Wait until every process has ended; kill and name those that do not in time."""
-        self._await_begun()
+        """Wait until every process has exited. Kill those that do not exit in time, and return their ids."""
+        self._wait_for_locks()
         limit, killed = time.monotonic() + END_SECS, []
         for node_id in self.ids:
-            if node_id not in self._told_to_end:
-                self.home.signal(node_id, Signal.END)  # it began just now, and has heard nothing yet
+            if node_id not in self._asked_to_stop:
+                self.home.signal(node_id, Signal.END)  # it has only just started, and got no request
         for node_id in self.ids:
             left = 0.0 if self.home.is_stopped(node_id) else max(0.0, limit - time.monotonic())
             if not self.home.await_end(node_id, left):
@@ -279,8 +280,8 @@ class HomeNodes(RemoteNodes):
         return killed
 
 
-class RestingDisk:
-    """The disk of a master that is down, opened only for a moment: the master may start again at any time."""
+class OfflineDisk:
+    """The disk of a master that is down. It is opened for each call, because the master may restart at any time."""
 
     blocking = True
 
@@ -288,7 +289,7 @@ class RestingDisk:
         self._open = partial(SqliteDisk, path, node_id)
 
     def load(self) -> Stored:
-        """Return everything stored."""
+        """Return the stored state."""
         with closing(self._open()) as disk:
             return disk.load()
 
@@ -299,14 +300,14 @@ class RestingDisk:
 
 
 class HomeDeployment(ProcessDeployment):
-    """Masters and workers that are processes of a home.
+    """A deployment that starts masters and workers at a home and records them in its settings.
 
     Parameters
     ----------
     host, merged
-        As of `ProcessDeployment`.
+        See `ProcessDeployment`.
     nodes : HomeNodes
-        The processes.
+        The home's processes.
     """
 
     _nodes: HomeNodes
@@ -324,7 +325,7 @@ class HomeDeployment(ProcessDeployment):
         self._adopt(settings)
 
     def follow(self) -> None:
-        """Know the nodes that the home names now: other clients add and remove some too."""
+        """Reload the list of nodes, which other clients may have changed."""
         self._nodes.follow()
         if self._nodes.settings != self._adopted:
             self._adopt(self._nodes.settings)
@@ -332,13 +333,13 @@ class HomeDeployment(ProcessDeployment):
     def _adopt(self, settings: HomeSettings) -> None:
         self._adopted = settings
         self.health = HealthCheckConfig(**settings.health)
-        self._know_here(settings.masters)
+        self.set_local_masters(settings.masters)
         self.worker_specs = {each: spec_of(worker) for each, worker in settings.workers.items()}
 
     # --- masters --------------------------------------------------------------------------------------------
 
     def start_master(self) -> NodeId:
-        """Start a master that is not a member yet, unless a client that has gone left one; give its id."""
+        """Start a master that is not a member yet and return its id. Reuse one left by an earlier client, if any."""
         if left := self.outsiders():
             return left[0]
         made: list[NodeId] = []
@@ -356,14 +357,14 @@ class HomeDeployment(ProcessDeployment):
         return made[0]
 
     def stop_master(self, node_id: NodeId) -> None:
-        """End the process of a master that has left the members."""
+        """Stop the process of a master that has left the cluster."""
         self.host.remove(node_id)
         self._know(self._nodes.settings.masters)
 
     # --- workers --------------------------------------------------------------------------------------------
 
     def add_worker(self, spec: WorkerSpec) -> NodeId:
-        """Start a worker; give its id."""
+        """Start a worker and return its id."""
         made: list[NodeId] = []
 
         def add(settings: HomeSettings) -> HomeSettings:

@@ -1,7 +1,7 @@
-"""Repairs the files of a home that hold no runs: its settings and its certificates.
+"""Repairs a home's settings and certificates.
 
-Law: the masters' disks and the values are never touched here, and settings are made up only when the user has deleted
-`cluster.json`.
+The masters' disks and the values are never modified. Settings are rebuilt from the arguments only if the user has
+deleted `cluster.json`.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ __all__ = ["certify", "repair_settings"]
 _log = logging.getLogger("agentflow")
 
 DAYS: Final = 3650.0
-"""How long the certificates of a home are valid: they never leave its folder."""
+"""The lifetime of a home's certificates. It is long because they never leave the folder."""
 
 
 def repair_settings(home: Home, wanted: HomeSettings) -> None:
-    """Restore `cluster.json` from its copy, or the copy from it. If both are gone, describe the disks that are there.
+    """Restore `cluster.json` from its copy or the reverse. If both are missing, rebuild them from the disks.
 
     Parameters
     ----------
     home : Home
-        The folder; nothing is done if it has no cluster.
+        The home. Nothing is done if it has no cluster.
     wanted : HomeSettings
-        What a new cluster would be made with.
+        The settings that a new cluster would get.
 
     Raises
     ------
     InvalidConfig
-        If the file is damaged and has no usable copy, or is missing while processes of the home run.
+        If the file is damaged and has no usable copy, or is missing while the home's processes are running.
     """
     path = home.folder / SETTINGS
     if not home.exists and not _masters_with_disks(home):
@@ -67,7 +67,7 @@ def repair_settings(home: Home, wanted: HomeSettings) -> None:
 
 
 def _checked(home: Home, path: Path) -> HomeSettings | Exception:
-    """Return the settings in a file, or why no node could start with them."""
+    """Return the settings in a file, or the error that makes them unusable."""
     try:
         settings = home.settings_in(path)
     except (FileNotFoundError, msgspec.MsgspecError) as error:
@@ -86,7 +86,7 @@ def _masters_with_disks(home: Home) -> tuple[NodeId, ...]:
 
 
 def _rebuilt(home: Home, wanted: HomeSettings) -> HomeSettings:
-    """Return the wanted settings with the masters, the id and the age of the cluster that was there."""
+    """Return `wanted` with the masters, id and creation time of the existing cluster."""
     if living := home.living():
         raise InvalidConfig(
             f"{home.folder / SETTINGS} is missing while {', '.join(living)} still run; end them with "
@@ -97,7 +97,7 @@ def _rebuilt(home: Home, wanted: HomeSettings) -> HomeSettings:
     numbers = [path.stem.partition("-")[2] for path in (home.folder / "nodes").glob("worker-*.lock")]
     workers_made = max([wanted.made[1], *(int(each) for each in numbers if each.isdecimal())])
     cluster, began = oldest_certificate(home.folder / "certs") or (wanted.cluster, wanted.began)
-    # Masters that were removed count as founders again; the log removes them a second time.
+    # Removed masters count as initial members again; replaying the log removes them a second time.
     return msgspec.structs.replace(
         wanted,
         cluster=cluster,
@@ -110,10 +110,11 @@ def _rebuilt(home: Home, wanted: HomeSettings) -> HomeSettings:
 
 
 def certify(home: Home, cluster: str, name: str, role: Role) -> None:
-    """Give a node or a client of a home a certificate, unless it has one that works.
+    """Issue a certificate to a node or client of a home, unless it has a valid one.
 
-    If the authority is damaged too, it is replaced, and with it every certificate. Running nodes use the new files from
-    their next connection on.
+    If the certificate authority is damaged too, it is replaced together with every certificate. Running
+    nodes use the new
+    files for their next connection.
     """
     authority, wanted = home.certificate_of("authority"), Identity(cluster, role, name)
     with home.writing():
@@ -136,7 +137,7 @@ def certify(home: Home, cluster: str, name: str, role: Role) -> None:
 
 
 def _roles(home: Home) -> dict[str, Role]:
-    """Return the role of each name that has a certificate's folder; a home names its nodes by their roles."""
+    """Return the role of each name that has a certificate folder. A home's nodes are named after their roles."""
     roles = {}
     for folder in (home.folder / "certs").iterdir():
         if folder.is_dir() and folder.name != "authority":

@@ -1,12 +1,11 @@
-"""What a cluster at a home is made with, and which of that can be changed later.
+"""Builds a home's settings from the arguments of `Cluster`, and applies changed arguments to an existing home.
 
-Law: a home is made only with settings that can work: they are checked before the folder is touched.
+Arguments are validated before anything is written, so a home is never created with invalid settings.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import math
 import os
 import time
 from collections.abc import Mapping
@@ -15,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.numeric import seconds
+from agentflow._util import validate
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.checks import checked_bytes, checked_seed, worker_specs
@@ -29,14 +28,14 @@ from agentflow.remote.home import FORMAT, HomeSettings, WorkerSettings, new_clus
 __all__ = ["changed_settings", "new_settings", "settings_of", "spec_of"]
 
 LINGER_SECS: Final = 86_400.0
-"""How long a cluster stays without a client and a run, unless something else is set."""
+"""The default time for which a cluster keeps running without a client or an active run."""
 
 
 FIXED: Final = {
     "masters": "nodes can be added and removed then",
     "workers": "nodes can be added and removed then",
     "max_tasks": "workers with other slots can be added then",
-    "seed": "it only spreads the times of elections",
+    "seed": "it only randomizes election timeouts",
     "locks": "another database would hand out the same fencing tokens again",
 }
 """The arguments that cannot be changed for an existing home, each with the alternative or the reason."""
@@ -56,15 +55,15 @@ def new_settings(
     locks: str | None,
     lock_ttl_secs: timedelta | float,
 ) -> HomeSettings:
-    """Describe a new cluster.
+    """Return the settings for a new cluster.
 
     Raises
     ------
     InvalidConfig
-        If one of the settings cannot work.
+        If a setting is invalid.
     """
     names = master_names(masters)
-    raft, watch = config or raft_config(thrifty=True), health or HEALTH
+    raft, health_check = config or raft_config(thrifty=True), health or HEALTH
     specs = [
         dataclasses.replace(spec, executor=executor)
         for spec in worker_specs(workers, max_tasks=max_tasks, executor=executor)
@@ -80,12 +79,14 @@ def new_settings(
             "max_tasks": _plain(max_tasks),
         },
         raft={**{each: getattr(raft, each) for each in raft.__dataclass_fields__}, "peers": names},
-        health={each: getattr(watch, each) for each in watch.__dataclass_fields__},
+        health={each: getattr(health_check, each) for each in health_check.__dataclass_fields__},
         masters=names,
         workers={f"worker-{i + 1}": settings_of(spec) for i, spec in enumerate(specs)},
         made=(masters, len(specs)),
         seed=checked_seed(seed),
-        linger_secs=LINGER_SECS if linger_secs is None else _checked_linger(linger_secs),
+        linger_secs=LINGER_SECS
+        if linger_secs is None
+        else validate.seconds("linger_secs", linger_secs, positive=True),
         max_result_bytes=checked_bytes("max_result_bytes", max_result_bytes),
         locks=locks,
         lock_ttl_secs=ClusterLocks(locks, lock_ttl_secs).ttl_s,
@@ -97,35 +98,26 @@ def _plain(number: Any) -> Any:
     return int(number) if isinstance(number, Default) else number
 
 
-def _checked_linger(linger_secs: Any) -> float:
-    limit = seconds(linger_secs)
-    if limit is None or not 0 < limit < math.inf:
-        raise InvalidConfig(
-            f"linger_secs must be a number of seconds > 0, not {linger_secs!r}", field="linger_secs"
-        )
-    return float(limit)
-
-
 def changed_settings(
-    home: os.PathLike[str], there: HomeSettings, wanted: HomeSettings, given: Mapping[str, Any]
+    home: os.PathLike[str], current: HomeSettings, wanted: HomeSettings, given: Mapping[str, Any]
 ) -> tuple[HomeSettings, tuple[str, ...]]:
     """Return a home's settings with the given arguments applied, and the names of those that change something.
 
     Parameters
     ----------
     home : Home
-        The folder.
-    there, wanted : HomeSettings
-        Those of the cluster, and those that it would have been made with now.
+        The home, for error messages.
+    current, wanted : HomeSettings
+        The existing cluster's settings, and those that a new cluster would get from the arguments.
     given : mapping
-        The arguments that somebody gave; the others stay as they are.
+        The arguments that the user passed explicitly. Other settings keep their current values.
 
     Raises
     ------
     InvalidConfig
-        If an argument differs that is fixed when a cluster is made.
+        If an argument would change a setting that is fixed at creation.
     """
-    made, asked = _arguments_of(there), _arguments_of(wanted)
+    made, asked = _arguments_of(current), _arguments_of(wanted)
     fields = tuple(field for field in given if field in made and made[field] != asked[field])
     for field in fields:
         if field in FIXED:
@@ -135,21 +127,21 @@ def changed_settings(
                 field=field,
             )
         if field == "config":
-            changes: dict[str, Any] = {"raft": {**wanted.raft, "peers": there.raft["peers"]}}
+            changes: dict[str, Any] = {"raft": {**wanted.raft, "peers": current.raft["peers"]}}
         elif field == "executor":
             workers = {
                 name: msgspec.structs.replace(each, executor=asked[field])
-                for name, each in there.workers.items()
+                for name, each in current.workers.items()
             }
-            changes = {"asked": {**there.asked, field: asked[field]}, "workers": workers}
+            changes = {"asked": {**current.asked, field: asked[field]}, "workers": workers}
         else:
             changes = {field: getattr(wanted, field)}
-        there = msgspec.structs.replace(there, **changes)
-    return there, fields
+        current = msgspec.structs.replace(current, **changes)
+    return current, fields
 
 
 def _arguments_of(settings: HomeSettings) -> dict[str, Any]:
-    """Give what a cluster was made with, by the names of the arguments."""
+    """Return the arguments of `Cluster` that correspond to a home's settings."""
     kept = ("health", "seed", "linger_secs", "max_result_bytes", "locks", "lock_ttl_secs")
     raft = RaftConfig(**{**settings.raft, "peers": ()})
     return {
@@ -161,12 +153,12 @@ def _arguments_of(settings: HomeSettings) -> dict[str, Any]:
 
 
 def spec_of(settings: WorkerSettings) -> WorkerSpec:
-    """Give the specification of a worker that a home describes."""
+    """Convert a worker's stored settings to a `WorkerSpec`."""
     return WorkerSpec(**{name: getattr(settings, name) for name in settings.__struct_fields__})
 
 
 def settings_of(spec: WorkerSpec) -> WorkerSettings:
-    """Describe a worker for a home."""
+    """Convert a `WorkerSpec` to the form in which a home stores it."""
     return WorkerSettings(
         spec.group,
         spec.max_tasks,

@@ -1,7 +1,8 @@
-"""Who the masters are, as a process knows it from their rosters.
+"""Tracks the set of masters from the rosters that they send.
 
-Law: the roster of the highest index counts, whichever master tells it and in whatever order. Only a master that was a member
-and is one no more is forgotten: one that waits to be admitted is in no roster yet.
+The roster with the highest index wins, regardless of its sender and the order of arrival. A master counts
+as having
+left only if it was a member before: one that is waiting to be admitted is not in any roster yet.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ __all__ = ["Members"]
 
 
 class Members:
-    """The members by the newest roster; none before the first.
+    """The members according to the newest roster; empty until the first arrives.
 
     Examples
     --------
     >>> members = Members()
     >>> members.hear(Roster(7, {"m1": None, "m2": None})), members.hear(Roster(9, {"m2": None, "m3": None}))
     (set(), {'m1'})
-    >>> members.hear(Roster(8, {"m1": None})), members.besides(["m4", "m2"])
+    >>> members.hear(Roster(8, {"m1": None})), members.merged_with(["m4", "m2"])
     (set(), ('m4', 'm2', 'm3'))
     """
 
@@ -31,13 +32,13 @@ class Members:
         self._index = 0
 
     def hear(self, roster: Roster) -> set[NodeId]:
-        """Take a roster, unless a newer one is known; return the masters that have left."""
+        """Apply a roster, unless a newer one is known; return the masters that have left."""
         if roster.index < self._index:
             return set()
         left = set(self.names).difference(roster.members)
         self._index, self.names = roster.index, tuple(roster.members)
         return left
 
-    def besides(self, others: Iterable[NodeId]) -> tuple[NodeId, ...]:
-        """Return these masters, and after them the members that are not among them."""
+    def merged_with(self, others: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Return `others`, followed by the members that are not among them."""
         return tuple(dict.fromkeys([*others, *self.names]))

@@ -1,11 +1,12 @@
-"""One trace of what happened in several processes.
+"""Merges the traces of several processes into one.
 
-Law: every event is in it once, and after what caused it. Events are added in the order of their times, up to the instant
-until which every process that answers has told what happened there.
+Invariant: every event appears once, and after its cause. Events are appended in time order, up to the
+instant that all
+responsive processes have reported.
 
-Times are put in order by this process's clock, and shown as the masters' tables have them.
-
-What processes tell is unpacked when somebody reads the trace: most of it nobody ever reads.
+Events are ordered by this process's clock and shown with the control plane's time. Records stay packed
+until the trace
+is read, because most of them never are.
 """
 
 from __future__ import annotations
@@ -26,118 +27,120 @@ from agentflow.runtime.trace import Trace
 
 __all__ = ["MergedTrace"]
 
-REMEMBERED: Final = 100_000
-"""How many of the newest events and messages of a process can still be named as causes."""
+MAX_CAUSES: Final = 100_000
+"""How many recent events and messages can still be resolved as the cause of a later event."""
 
 PACKED_BYTES: Final = 64 << 20
-"""How much of what nobody has read yet is kept; a busy cluster tells as much in some minutes."""
+"""The limit on unread records. A busy cluster produces this much in a few minutes."""
 
-SAME_SECS: Final = 0.01
-"""A smaller change of the difference between two clocks is an error of measurement."""
+CLOCK_NOISE_SECS: Final = 0.01
+"""A smaller change in the offset between two clocks is treated as measurement error."""
 
 
 class MergedTrace:
-    """Puts the traces of processes together.
+    """The combined trace of all processes of a cluster.
 
     Parameters
     ----------
     limit : int
         How many of the newest events to keep.
-    called_here : callable
-        Gives the name that a node has in this process: others call it by its process too.
+    local_name : callable
+        Converts a node's id to the form used in this process, by removing this process's prefix.
     """
 
-    def __init__(self, limit: int, called_here: Callable[[NodeId], NodeId]) -> None:
+    def __init__(self, limit: int, local_name: Callable[[NodeId], NodeId]) -> None:
         self._trace = Trace(limit)
         self._limit = limit
-        self._called_here = called_here
-        self._told: deque[tuple[str, int, bytes | list[Record], float]] = deque()
-        """What processes told that is not unpacked yet, with the number of records and the skew of their times."""
-        self._told_count = self._told_bytes = 0
+        self._local_name = local_name
+        self._packed: deque[tuple[str, int, bytes | list[Record], float]] = deque()
+        """Batches that have not been unpacked: the process, the number of records, the records and the clock skew."""
+        self._packed_count = self._packed_bytes = 0
         self._until = 0.0
-        self._dates: list[tuple[float, float]] = []
-        """From which time of this process the tables are how far ahead of it."""
+        self._offsets: list[tuple[float, float]] = []
+        """Pairs of a local time and the control plane's offset from that time on."""
         self._lock = free_in_children(threading.Lock())
         self._waiting: list[tuple[float, int, str, Record]] = []
-        self._tie = self._messages = 0
-        self._place: dict[tuple[str, int], int] = {}
-        """The number here of an event of a process."""
-        self._number: dict[tuple[NodeId, int], int] = {}
-        """The number here of a message, by its sender and the number it had there."""
+        self._tie = self._message_count = 0
+        self._seqs: dict[tuple[str, int], int] = {}
+        """The sequence number in the merged trace, by process and original sequence number."""
+        self._message_ids: dict[tuple[NodeId, int], int] = {}
+        """The message id in the merged trace, by sender and original id."""
         self._sent: dict[int, tuple[int, int]] = {}
-        """Where a message's sending stands, and its Lamport time, by the message's number here."""
+        """The sequence number and Lamport time of each message's send event, by its id in the merged trace."""
 
     def add(self, process: str, records: bytes | list[Record], skew: float = 0.0) -> int:
-        """Take the records, packed or not, of a process whose clock is `skew` ahead of this one's; return their number."""
+        """Add packed or plain records from a process whose clock is `skew` ahead; return their number."""
         count = count_records(records) if isinstance(records, bytes) else len(records)
         with self._lock:
-            self._told.append((process, count, records, skew))
-            self._told_count += count
-            self._told_bytes += _size(records)
-            while self._told_count - self._told[0][1] > self._limit or (
-                self._told_bytes > PACKED_BYTES and len(self._told) > 1
+            self._packed.append((process, count, records, skew))
+            self._packed_count += count
+            self._packed_bytes += _size(records)
+            while self._packed_count - self._packed[0][1] > self._limit or (
+                self._packed_bytes > PACKED_BYTES and len(self._packed) > 1
             ):
-                _, gone, packed, _ = self._told.popleft()
-                self._told_count -= gone
-                self._told_bytes -= _size(packed)
+                _, gone, packed, _ = self._packed.popleft()
+                self._packed_count -= gone
+                self._packed_bytes -= _size(packed)
         return count
 
     @property
     def ahead(self) -> float:
-        """The time of the masters' tables minus that of this process."""
-        return self._dates[-1][1] if self._dates else 0.0
+        """The control plane's time minus this process's."""
+        return self._offsets[-1][1] if self._offsets else 0.0
 
-    def date(self, since: float, ahead: float) -> None:
-        """Take note that the masters' tables are `ahead` of this process's clock from an instant on."""
-        if not self._dates:
-            self._dates.append((-math.inf, ahead if abs(ahead) > SAME_SECS else 0.0))
-        elif abs(ahead - self.ahead) > SAME_SECS:
-            self._dates.append((max(since, self._dates[-1][0]), ahead))
+    def set_offset(self, since: float, ahead: float) -> None:
+        """Record that the control plane's time is `ahead` of this process's clock from `since` on."""
+        if not self._offsets:
+            self._offsets.append((-math.inf, ahead if abs(ahead) > CLOCK_NOISE_SECS else 0.0))
+        elif abs(ahead - self.ahead) > CLOCK_NOISE_SECS:
+            self._offsets.append((max(since, self._offsets[-1][0]), ahead))
 
-    def complete(self, until: float) -> None:
-        """Take note that everything up to this instant has been told."""
+    def mark_complete(self, until: float) -> None:
+        """Record that all events up to `until` have been reported."""
         self._until = until
 
     @property
     def trace(self) -> Trace:
-        """What happened, as far as it is complete."""
+        """The merged trace, up to the time at which it is complete."""
         with self._lock:
             self._merge()
         return self._trace
 
     def _merge(self) -> None:
-        while self._told:
-            process, _, told, skew = self._told.popleft()
-            for record in unpack_records(told) if isinstance(told, bytes) else told:
+        while self._packed:
+            process, _, batch, skew = self._packed.popleft()
+            for record in unpack_records(batch) if isinstance(batch, bytes) else batch:
                 self._tie += 1
                 self._waiting.append((record.time - skew, self._tie, process, record))
-        self._told_count = self._told_bytes = 0
+        self._packed_count = self._packed_bytes = 0
         self._waiting.sort()
         count = 0
         for at, _, process, record in self._waiting:
             if at > self._until:
                 break
-            ahead = self._dates[bisect_right(self._dates, (at, math.inf)) - 1][1] if self._dates else 0.0
+            ahead = (
+                self._offsets[bisect_right(self._offsets, (at, math.inf)) - 1][1] if self._offsets else 0.0
+            )
             self._append(process, record, at + ahead)
             count += 1
         del self._waiting[:count]
-        for known in (self._place, self._number, self._sent):
+        for known in (self._seqs, self._message_ids, self._sent):
             _trim(known)
 
     def _append(self, process: str, record: Record, time: float) -> None:
-        name = self._called_here
+        name = self._local_name
         source, destination = name(record.source), name(record.destination)
-        cause = self._place.get((process, record.cause), -1)
+        cause = self._seqs.get((process, record.cause), -1)
         message, seen = -1, 0
         if record.message >= 0:
-            known = self._number.get((source, record.message))
+            known = self._message_ids.get((source, record.message))
             if known is None:
-                self._messages += 1
-                known = self._number[source, record.message] = self._messages
+                self._message_count += 1
+                known = self._message_ids[source, record.message] = self._message_count
             message = known
             if record.kind == "send" and message in self._sent:
-                # Whoever heard it has told of its sending already.
-                self._place[process, record.seq] = self._sent[message][0]
+                # The receiver has already recorded the send event.
+                self._seqs[process, record.seq] = self._sent[message][0]
                 return
             if record.kind != "send":
                 cause, seen = self._sent.get(message, (cause, 0))
@@ -153,7 +156,7 @@ class MergedTrace:
             record.payload,
             seen,
         )
-        self._place[process, record.seq] = made.seq
+        self._seqs[process, record.seq] = made.seq
         if record.kind == "send":
             self._sent[message] = (made.seq, made.lamport)
 
@@ -163,7 +166,7 @@ def _size(records: bytes | list[Record]) -> int:
 
 
 def _trim(known: dict[Any, Any]) -> None:
-    """Forget the oldest."""
-    if len(known) > 2 * REMEMBERED:
-        for key in list(islice(known, len(known) - REMEMBERED)):
+    """Drop the oldest items once there are twice as many as needed."""
+    if len(known) > 2 * MAX_CAUSES:
+        for key in list(islice(known, len(known) - MAX_CAUSES)):
             del known[key]

@@ -1,9 +1,11 @@
-"""What the nodes of other processes told of themselves last, in the shape that a cluster's readers know.
+"""Read-only local copies of the state of nodes that run in other processes.
 
-Law: a mirror is for reading: nothing done to it reaches the node. What is read after `Mirrors.refresh` is at least as new as
-the call.
+A mirror has the same interface as the node's state machine, so views and explanations work unchanged. After
+`Mirrors.refresh` returns, the mirror of every node that replied is at least as recent as the call.
 
-A client does not ask for tables: it applies the committed log to a control plane of its own, as a follower does.
+A client does not download the masters' tables on each read. Like a follower, it applies the committed log
+to its own
+replica of the control plane.
 """
 
 from __future__ import annotations
@@ -37,27 +39,27 @@ from agentflow.remote.operations import (
 
 __all__ = ["MasterMirror", "Mirrors", "PlaneReplica"]
 
-LOOK_SECS: Final = 0.5
-"""How long a reader waits for a node's answer; a node that is later is not waited for again until it has answered."""
+REPORT_SECS: Final = 0.5
+"""How long a reader waits for a node's report. A node that is late is not waited for again until it replies."""
 
 IMAGE_SECS: Final = 10.0
-"""The same for the masters' tables, without which a reader would find no runs."""
+"""How long a reader waits for a snapshot of the masters' tables, without which it would find no runs."""
 
 ANSWER_SECS: Final = 60.0
-"""How long the answer may take. Whoever asked anew after each `LOOK_SECS` would never learn what takes a busy node longer to tell."""
+"""The timeout of the request itself. Retrying after `REPORT_SECS` would never get a reply from a slow node."""
 
-PAGES: Final = 50
-"""How many answers in a row a node may need to tell all that is new."""
+MAX_PAGES: Final = 50
+"""The most consecutive reports that are requested from a node in one refresh."""
 
 
-class Asking(Protocol):
-    """How an operation reaches a node's process; see `Links.request`."""
+class Requester(Protocol):
+    """Sends a request to a node's process. See `Links.request`."""
 
     async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes: ...
 
 
 class MasterMirror(Master):
-    """A master as it last described itself."""
+    """A master's state according to its last report."""
 
     def __init__(self, node_id: NodeId, config: MasterConfig, plane: Plane) -> None:
         self.id = node_id
@@ -65,32 +67,32 @@ class MasterMirror(Master):
         self.plane = plane
         self.lead = None
         self.clock = PlaneClock(is_shared=False)
-        self._backlog = Backlog(patience=0.0)  # the plane is complete as it comes
-        self._held: tuple[Entry, ...] = ()
+        self._backlog = Backlog(patience=0.0)  # the replica has applied everything already
+        self._entries: tuple[Entry, ...] = ()
 
     @property
     def last(self) -> Entry:
-        """The last entry of its log that is known here."""
-        return self._held[-1] if self._held else Entry(0, 0)
+        """The last entry of its log that has been received."""
+        return self._entries[-1] if self._entries else Entry(0, 0)
 
     @cached_property
     def raft(self) -> RaftMachine:  # type: ignore[override]
-        """A copy of its machine, made when somebody looks at it."""
-        return copy_of(self.report, self._held, self.config.raft)
+        """A copy of its Raft state machine, built on first access."""
+        return copy_of(self.report, self._entries, self.config.raft)
 
     def applied_after(self, index: Index) -> tuple[Entry, ...]:
-        """Return what it has applied after an index; nothing if its log begins later."""
+        """Return the entries that it has applied after an index; none if its log starts later."""
         base = self.report.base
-        return self._held[index - base : max(0, self.report.applied - base)] if index >= base else ()
+        return self._entries[index - base : max(0, self.report.applied - base)] if index >= base else ()
 
-    def take(self, report: MasterReport, plane: Plane, skew: float = 0.0) -> bool:
-        """Show what a master told whose clock is `skew` ahead of this process's; return whether it has more log."""
+    def update(self, report: MasterReport, plane: Plane, skew: float = 0.0) -> bool:
+        """Apply a report from a master whose clock is `skew` ahead; return whether it has more entries to send."""
         self.clock.ahead = skew + report.tables_ahead
         base = report.raft.base
-        held = (*self._held, *report.entries) if report.follows else report.entries
-        if held and held[0].index <= base:
-            held = held[base + 1 - held[0].index :]
-        self._held, self.plane = held, plane
+        entries = (*self._entries, *report.entries) if report.follows else report.entries
+        if entries and entries[0].index <= base:
+            entries = entries[base + 1 - entries[0].index :]
+        self._entries, self.plane = entries, plane
         self.report, self.tables_bytes = report.raft, report.tables_bytes
         self.__dict__.pop("raft", None)
         self.lead = None
@@ -102,7 +104,7 @@ class MasterMirror(Master):
 
 
 class PlaneReplica:
-    """The control plane of the masters, from their log."""
+    """A replica of the control plane, built from the masters' log."""
 
     def __init__(self) -> None:
         self.plane = Plane()
@@ -110,184 +112,194 @@ class PlaneReplica:
         self.applied: Index = 0
 
     def install(self, image: bytes, index: Index) -> None:
-        """Begin with the plane as it was at an index."""
+        """Replace the plane with a snapshot taken at `index`."""
         self.plane, self.applied = load(image), index
         self.plane.directing = False
 
     def follow(self, master: MasterMirror) -> None:
-        """Apply what a master has applied."""
+        """Apply the entries that a master has applied and the replica has not."""
         for entry in master.applied_after(self.applied):
             if entry.data and not entry.kind:
                 self.plane.apply(decode(entry.data))
             self.applied = entry.index
 
 
-class _Seen:
-    """What is known of one node."""
+class _NodeView:
+    """The last report of one node, and the request in flight to it."""
 
     def __init__(self) -> None:
         self.report: NodeReport | None = None
         self.next_record = -1
         self.skew = 0.0
-        """Its clock minus that of this process."""
+        """The node's clock minus this process's."""
         self.mirror: MasterMirror | None = None
         self.is_late = False
         self.answers = 0
-        self.asking: asyncio.Task[None] | None = None
+        self.request: asyncio.Task[None] | None = None
 
 
 class Mirrors:
-    """Keeps a mirror of each node of other processes.
+    """Polls the nodes and keeps a mirror of each.
 
     Parameters
     ----------
-    links : Asking
-        The way to the nodes.
+    links : Requester
+        Sends the requests.
     trace : MergedTrace
-        Gets what happened there.
+        Receives the nodes' trace records.
     config : MasterConfig
         The masters' settings.
     now : callable, optional
-        Reads this process's clock; without it all clocks are taken to agree.
+        Returns this process's time. Without it, all clocks are assumed to agree.
     """
 
     def __init__(
-        self, links: Asking, trace: MergedTrace, config: MasterConfig, now: Callable[[], float] | None = None
+        self,
+        links: Requester,
+        trace: MergedTrace,
+        config: MasterConfig,
+        now: Callable[[], float] | None = None,
     ) -> None:
         self._now = now
         self._links = links
         self._trace = trace
         self._config = config
-        self._seen: dict[NodeId, _Seen] = {}
+        self._views: dict[NodeId, _NodeView] = {}
         self.replica = PlaneReplica()
         self._running: asyncio.Task[None] | None = None
         self._queued: asyncio.Task[None] | None = None
         self.tables_bytes = 0
-        """How large the masters' tables were when they were last measured."""
+        """The last measured size of the masters' tables."""
 
     def report(self, node_id: NodeId) -> NodeReport | None:
-        """Return what a node told last; None if it has told nothing since it began."""
-        found = self._seen.get(node_id)
+        """Return a node's last report, or None if it has not reported since it started."""
+        found = self._views.get(node_id)
         return None if found is None else found.report
 
     def master(self, node_id: NodeId) -> MasterMirror | None:
-        """Return the mirror of a master; None if it has told nothing since it began."""
-        found = self._seen.get(node_id)
+        """Return a master's mirror, or None if it has not reported since it started."""
+        found = self._views.get(node_id)
         return None if found is None or found.report is None else found.mirror
 
     def is_late(self, node_id: NodeId) -> bool:
-        """Whether a node has not answered the last question in time."""
-        found = self._seen.get(node_id)
+        """Return whether a node failed to reply to the last request in time."""
+        found = self._views.get(node_id)
         return found is not None and found.is_late
 
     def forget(self, node_id: NodeId) -> None:
-        """Show a node no more: its process has ended, or another one begins."""
-        self._seen.pop(node_id, None)
+        """Discard a node's mirror, because its process has exited or is being restarted."""
+        self._views.pop(node_id, None)
 
     def forget_all(self) -> None:
-        """Begin again with empty tables: what was read is of another history."""
-        self._seen.clear()
+        """Discard all mirrors and the replica, because they belong to another history."""
+        self._views.clear()
         self.replica = PlaneReplica()
 
-    # --- asking ---------------------------------------------------------------------------------------------
+    # --- polling --------------------------------------------------------------------------------------------
 
     async def refresh(self, nodes: tuple[NodeId, ...]) -> None:
-        """Ask these nodes what they are now; callers at one time share the answers, and none gets older ones."""
+        """Request a report from each of these nodes, and wait for those that reply in time.
+
+        Concurrent callers share one round of requests. They never join a round that started before their call.
+        """
         if self._queued is None:
-            self._queued = asyncio.ensure_future(self._round_after(self._running, nodes))
+            self._queued = asyncio.ensure_future(self._poll_all_after(self._running, nodes))
         await asyncio.shield(self._queued)
 
-    async def _round_after(self, before: asyncio.Task[None] | None, nodes: tuple[NodeId, ...]) -> None:
+    async def _poll_all_after(self, before: asyncio.Task[None] | None, nodes: tuple[NodeId, ...]) -> None:
         if before is not None:
             await asyncio.wait([before])
         self._running, self._queued = self._queued, None
-        late = {node for node in nodes if node in self._seen and self._seen[node].is_late}
+        late = {node for node in nodes if node in self._views and self._views[node].is_late}
         for node in late:
-            self._begin(node)
-        await asyncio.gather(*(self._look(node) for node in nodes if node not in late))
+            self._ensure_request(node)
+        await asyncio.gather(*(self._poll(node) for node in nodes if node not in late))
         asked: set[NodeId] = set()
-        while donors := [node for node in self._follow() if node not in asked]:
+        while donors := [node for node in self._advance_replica() if node not in asked]:
             asked.add(donors[0])
-            await self._look(donors[0], for_image=True)
-        # What stands still or is down tells nothing more; what it did is put in its place when it goes on.
-        seen = [self._seen.get(node) for node in nodes]
-        answered = [each.report.now - each.skew for each in seen if each and each.report and not each.is_late]
+            await self._poll(donors[0], for_image=True)
+        # Nodes that are paused or down are left out. Their records are merged when they report again.
+        views = [self._views.get(node) for node in nodes]
+        answered = [
+            each.report.now - each.skew for each in views if each and each.report and not each.is_late
+        ]
         until = min(answered, default=math.inf)
-        mirrors = [each.mirror for each in seen if each and each.mirror and not each.is_late]
+        mirrors = [each.mirror for each in views if each and each.mirror and not each.is_late]
         if leaders := [each for each in mirrors if each.is_serving]:
-            self._trace.date(until, max(leaders, key=lambda each: each.report.term).clock.ahead)
-        self._trace.complete(until)
+            self._trace.set_offset(until, max(leaders, key=lambda each: each.report.term).clock.ahead)
+        self._trace.mark_complete(until)
 
-    async def _look(self, node: NodeId, *, for_image: bool = False) -> None:
-        """Ask one node, and wait until it has told all that is new or is late."""
-        seen = self._begin(node, for_image=for_image)
-        asking, heard = seen.asking, -1
-        assert asking is not None
-        while not asking.done() and heard != seen.answers:
-            heard = seen.answers
-            await asyncio.wait([asking], timeout=IMAGE_SECS if for_image else LOOK_SECS)
-        if asking.done():
-            asking.result()
+    async def _poll(self, node: NodeId, *, for_image: bool = False) -> None:
+        """Request a node's reports, and wait until it has sent all of them or is late."""
+        view = self._ensure_request(node, for_image=for_image)
+        request, answers = view.request, -1
+        assert request is not None
+        while not request.done() and answers != view.answers:
+            answers = view.answers
+            await asyncio.wait([request], timeout=IMAGE_SECS if for_image else REPORT_SECS)
+        if request.done():
+            request.result()
         else:
-            seen.is_late = True  # whoever reads sees its last mirror, and its state says how it is
+            view.is_late = True  # readers see its last mirror
 
-    def _begin(self, node: NodeId, *, for_image: bool = False) -> _Seen:
-        """Ask one node, unless it is being asked."""
-        seen = self._seen.setdefault(node, _Seen())
-        if seen.asking is None or seen.asking.done():
-            seen.asking = asyncio.ensure_future(self._ask(node, seen, for_image))
-        return seen
+    def _ensure_request(self, node: NodeId, *, for_image: bool = False) -> _NodeView:
+        """Start requesting a node's reports, unless a request is in flight."""
+        view = self._views.setdefault(node, _NodeView())
+        if view.request is None or view.request.done():
+            view.request = asyncio.ensure_future(self._request_reports(node, view, for_image))
+        return view
 
-    async def _ask(self, node: NodeId, seen: _Seen, for_image: bool) -> None:
-        """Ask one node until it has told all that is new."""
-        for _ in range(PAGES):
-            last = Entry(0, 0) if seen.mirror is None else seen.mirror.last
+    async def _request_reports(self, node: NodeId, view: _NodeView, for_image: bool) -> None:
+        """Request reports from a node until it has nothing more to send."""
+        for _ in range(MAX_PAGES):
+            last = Entry(0, 0) if view.mirror is None else view.mirror.last
             asked = StatusRequest(
-                last.index, last.term, self.replica.applied if for_image else -1, seen.next_record
+                last.index, last.term, self.replica.applied if for_image else -1, view.next_record
             )
-            asked_at = 0.0 if self._now is None else self._now()
+            sent_at = 0.0 if self._now is None else self._now()
             try:
                 answer = unpack_answer(await self._links.request(node, pack(asked), ANSWER_SECS))
             except AgentflowError:
-                seen.is_late = True
+                view.is_late = True
                 return
-            seen.is_late = False
-            seen.answers += 1
+            view.is_late = False
+            view.answers += 1
             assert isinstance(answer, NodeReport)
-            if self._seen.get(node) is not seen:
+            if self._views.get(node) is not view:
                 return
-            if seen.report is not None and seen.report.life != answer.life:
-                # Another process: what was asked of it is of the one before.
-                asking, seen = seen.asking, _Seen()
-                seen.asking, self._seen[node] = asking, seen
+            if view.report is not None and view.report.life != answer.life:
+                # The node has restarted, so the positions in the request refer to its previous process.
+                request, view = view.request, _NodeView()
+                view.request, self._views[node] = request, view
                 continue
             if self._now is not None:
-                # The node read its clock between the question and the answer.
-                seen.skew = min(max(seen.skew, answer.now - self._now()), answer.now - asked_at)
-            if not self._take(node, seen, answer):
+                # The node read its clock between the request and the reply.
+                view.skew = min(max(view.skew, answer.now - self._now()), answer.now - sent_at)
+            if not self._apply_report(node, view, answer):
                 return
 
-    def _take(self, node: NodeId, seen: _Seen, report: NodeReport) -> bool:
-        """Show what a node told; return whether it has more to tell."""
-        count = self._trace.add(node, report.records, seen.skew)
-        had = seen.next_record
-        seen.report, seen.next_record = report, report.next_record
+    def _apply_report(self, node: NodeId, view: _NodeView, report: NodeReport) -> bool:
+        """Update a node's mirror; return whether the node has more to send."""
+        count = self._trace.add(node, report.records, view.skew)
+        had = view.next_record
+        view.report, view.next_record = report, report.next_record
         more = count >= report.page and had >= 0
         if report.master is not None:
             if report.master.image and report.master.image_at > self.replica.applied:
                 self.replica.install(report.master.image, report.master.image_at)
-            if seen.mirror is None:
-                seen.mirror = MasterMirror(node, self._config, self.replica.plane)
-            more = seen.mirror.take(report.master, self.replica.plane, seen.skew) or more
+            if view.mirror is None:
+                view.mirror = MasterMirror(node, self._config, self.replica.plane)
+            more = view.mirror.update(report.master, self.replica.plane, view.skew) or more
         return more
 
-    def _follow(self) -> list[NodeId]:
-        """Bring the replica up to the master that has applied most.
+    def _advance_replica(self) -> list[NodeId]:
+        """Bring the replica up to the master that has applied the most.
 
-        If its log begins too late for that, name the masters whose image would do. Followers come first: to make an image
-        keeps a master from all else.
+        If that master's log starts too late, return the masters that could send a snapshot. Followers
+        come first, because a
+        master does nothing else while it takes one.
         """
-        there = [each.mirror for each in self._seen.values() if each.mirror is not None and not each.is_late]
+        there = [each.mirror for each in self._views.values() if each.mirror is not None and not each.is_late]
         if not there:
             return []
         there.sort(key=lambda each: each.report.applied)
@@ -302,6 +314,6 @@ class Mirrors:
         return [each.id for each in sorted(donors, key=lambda each: each.lead is not None)]
 
 
-async def ask(links: Asking, node: NodeId, operation: Operation, timeout_s: float) -> Any:
-    """Have a node's process do something; return its answer."""
+async def ask(links: Requester, node: NodeId, operation: Operation, timeout_s: float) -> Any:
+    """Send a request to a node's process and return the reply."""
     return unpack_answer(await links.request(node, pack(operation), timeout_s))

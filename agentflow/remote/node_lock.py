@@ -1,9 +1,11 @@
-"""The lock file of a home's node: whether its process is alive, and how to signal it.
+"""The lock file of a node at a home, which shows whether its process is alive and identifies it for signals.
 
-Law: one process at a time is a node, and a process that got a dead node's id is never taken for it.
+Invariant: at most one process runs as a given node, and a process that reuses a dead node's pid is never
+mistaken for it.
 
-On POSIX a node is alive while it holds the lock, which others test with a shared one. On Windows a test would itself
-look like a holder, so the file names the process by its id and its creation time instead.
+On POSIX, a node is alive while it holds the lock, and other processes test that with a shared lock. On
+Windows such a
+test would itself look like a holder, so the file identifies the process by its pid and creation time instead.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ __all__ = ["Signal", "holder", "repair", "send", "take"]
 
 
 class Signal(enum.IntEnum):
-    """What a node's process can be told; on POSIX the values are the signals' numbers."""
+    """The signals that can be sent to a node. On POSIX the values are the signal numbers."""
 
     END = signal.SIGTERM
     if sys.platform == "win32":
@@ -34,21 +36,21 @@ class Signal(enum.IntEnum):
 
 
 _LONGEST: Final = 64
-"""No lock file has more bytes."""
+"""The maximum size of a lock file, in bytes."""
 
 
 NAMED_SECS: Final = 30.0
-"""How long a process may take to write its id into its lock file, or to `repair` it."""
+"""How long a process may take to write its pid to its lock file, or to `repair` it."""
 
 
 def take(path: str) -> int | None:
-    """Lock the file for this process and return its descriptor; None if the node is alive already."""
+    """Lock the file for this process and return its descriptor, or None if the node is already running."""
     descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT)
     while not try_lock(descriptor):
         if holder(path) is not None:
             os.close(descriptor)
             return None
-        time.sleep(0.001)  # somebody is testing the lock, or its last holder is being cleaned up
+        time.sleep(0.001)  # another process is testing the lock, or its last holder is still exiting
     os.truncate(descriptor, 0)
     if sys.platform == "win32":
         end_request(path).unlink(missing_ok=True)
@@ -57,7 +59,7 @@ def take(path: str) -> int | None:
 
 
 def repair(descriptor: int) -> None:
-    """Write this process's id into its lock file again, if the file has been overwritten."""
+    """Write this process's pid to its lock file again if the file has been overwritten."""
     identity = _identity(os.getpid())
     if read_at(descriptor, _LONGEST, AFTER_LOCK) != identity:
         os.truncate(descriptor, 0)
@@ -65,7 +67,7 @@ def repair(descriptor: int) -> None:
 
 
 def holder(path: str) -> int | None:
-    """Return the id of the node's process, 0 if it has not written it yet; None if it is not alive."""
+    """Return the node's pid, 0 if it has not been written yet, or None if the node is not running."""
     try:
         descriptor = open_descriptor(path, os.O_RDWR)
     except OSError:
@@ -94,7 +96,7 @@ if sys.platform == "win32":
     import psutil
 
     def end_request(path: str) -> Path:
-        """Name the file whose existence asks the node to end; Windows has no signal that a process could handle."""
+        """Return the path of the file that asks the node to exit. Windows has no signal that it could handle."""
         return Path(path).with_suffix(".end")
 
     def _identity(pid: int) -> bytes:

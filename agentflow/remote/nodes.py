@@ -1,9 +1,10 @@
-"""The nodes of a cluster that are processes: what every client may ask them for, wherever they are."""
+"""The client's interface to masters and workers that run as processes, at a home or on other machines."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
@@ -34,45 +35,45 @@ from agentflow.transport.tcp import Links
 __all__ = ["ProcessDeployment", "RemoteNodes"]
 
 OPERATION_SECS: Final = 2.0
-"""How long a node may take to do what it is asked."""
+"""The timeout of a request to a node."""
 
 
-class RemoteNodes:
-    """Asks processes for operations.
+class RemoteNodes(ABC):
+    """Sends requests to the processes of a cluster. Subclasses know which nodes exist and what state they are in.
 
-    Parameters
+    Attributes
     ----------
     links : Links
         The connections to the nodes.
     mirrors : Mirrors
-        What the nodes told.
+        The nodes' last reports.
     """
 
     def __init__(self, links: Links, mirrors: Mirrors) -> None:
-        self._links = links
-        self._mirrors = mirrors
-        self._asked: set[asyncio.Task[None]] = set()
+        self.links = links
+        self.mirrors = mirrors
+        self._tasks: set[asyncio.Task[None]] = set()
 
     @property
+    @abstractmethod
     def ids(self) -> tuple[NodeId, ...]:
-        """Their ids, the masters first."""
-        raise NotImplementedError
+        """The ids of all nodes, masters first."""
 
     @property
     def plane(self) -> Plane:
-        """The control plane, as it follows from what the masters told of their log."""
-        return self._mirrors.replica.plane
+        """The client's replica of the control plane."""
+        return self.mirrors.replica.plane
 
+    @abstractmethod
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
-        raise NotImplementedError
 
     def reports(self) -> dict[NodeId, NodeReport]:
-        """Return what each node told last, of those that have told something."""
-        return {node: report for node in self.ids if (report := self._mirrors.report(node)) is not None}
+        """Return the last report of each node that has sent one."""
+        return {node: report for node in self.ids if (report := self.mirrors.report(node)) is not None}
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> None:
-        """Have a master change the membership, or hand leadership on."""
+        """Ask a master to change the membership or to transfer leadership."""
         if isinstance(request, ConfigChange):
             operation = ChangeMembership(change=request)
         elif isinstance(request, Transfer):
@@ -80,75 +81,77 @@ class RemoteNodes:
         else:
             raise Refused(f"{node_id} is a process and cannot be asked for a {type(request).__name__}")
 
-        async def tell() -> None:
+        async def send() -> None:
             answer: Any = None
             try:
-                done = await ask(self._links, node_id, operation, OPERATION_SECS)
+                done = await ask(self.links, node_id, operation, OPERATION_SECS)
                 if isinstance(done, Ack) and done.refused:
                     answer = Refused(done.refused)
             except AgentflowError as error:
                 answer = error
             callback(answer, True)
 
-        self.soon(tell())
+        self.spawn(send())
 
-    def tell_all(self, operation: SetMasters) -> None:
-        """Have every process that answers do something, without waiting for it."""
-        self.soon(self.tell_and_wait(operation))
+    def broadcast(self, operation: SetMasters) -> None:
+        """Send a request to all nodes that are up, without waiting for the replies."""
+        self.spawn(self.send_and_wait(operation))
 
-    async def tell_and_wait(self, operation: Operation, nodes: Iterable[NodeId] | None = None) -> None:
-        """Have processes do something, and wait for those that answer in time."""
-        await self._tell_each(operation, [node for node in nodes or self.ids if self.state(node) == "up"])
+    async def send_and_wait(self, operation: Operation, nodes: Iterable[NodeId] | None = None) -> None:
+        """Send a request to those of `nodes` that are up (default: all), and wait for the replies."""
+        await self.send_to(operation, [node for node in nodes or self.ids if self.state(node) == "up"])
 
-    async def _tell_each(self, operation: Operation, nodes: Iterable[NodeId]) -> None:
-        async def tell(node_id: NodeId) -> None:
-            # One that misses it learns of the masters by their rosters, and of the wires by `SharedFaults`.
+    async def send_to(self, operation: Operation, nodes: Iterable[NodeId]) -> None:
+        """Send a request to these nodes, whatever their state, and wait until each replies or times out."""
+
+        async def send(node_id: NodeId) -> None:
+            # A node that misses the request catches up through the masters' rosters and `SharedFaults`.
             with contextlib.suppress(AgentflowError):
-                await ask(self._links, node_id, operation, OPERATION_SECS)
+                await ask(self.links, node_id, operation, OPERATION_SECS)
 
-        await asyncio.gather(*map(tell, nodes))
+        await asyncio.gather(*map(send, nodes))
 
     async def metrics(self) -> dict[NodeId, bytes | None]:
-        """Ask every process for its metrics; None of one that does not answer in time."""
+        """Request every node's metrics. The value is None for a node that does not reply in time."""
 
-        async def measure(node_id: NodeId) -> bytes | None:
+        async def request(node_id: NodeId) -> bytes | None:
             try:
-                answer = await ask(self._links, node_id, MetricsRequest(), OPERATION_SECS)
+                answer = await ask(self.links, node_id, MetricsRequest(), OPERATION_SECS)
             except AgentflowError:
                 return None
             assert isinstance(answer, MetricsReport)
             return answer.reading
 
         nodes = self.ids
-        return dict(zip(nodes, await asyncio.gather(*map(measure, nodes)), strict=True))
+        return dict(zip(nodes, await asyncio.gather(*map(request, nodes)), strict=True))
 
-    def soon(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do something without waiting for it."""
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in the background."""
         task = asyncio.ensure_future(work)
-        self._asked.add(task)
-        task.add_done_callback(self._asked.discard)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     async def shut_down_all(self) -> None:
-        """Tell every process to end."""
-        await self.tell_and_wait(Shutdown())
+        """Ask every process to exit."""
+        await self.send_and_wait(Shutdown())
 
-    def reap(self) -> None:
-        """Wait for what this process started to start them."""
+    def reap(self) -> None:  # noqa: B027
+        """Wait for the launcher processes that this client started, if any."""
 
 
 class ProcessDeployment(Deployment):
-    """Masters and workers in processes of their own, and clients in this one.
+    """A deployment whose masters and workers are other processes, and whose clients are in this one.
 
     Parameters
     ----------
     host : ProcessHost
-        The host of this process.
+        This process's host.
     nodes : RemoteNodes
-        The processes.
+        The masters and workers.
     merged : MergedTrace
-        What happened at all nodes.
+        The trace of all processes.
     raft, health, seed
-        As of `Deployment`.
+        See `Deployment`.
     """
 
     host: ProcessHost
@@ -172,20 +175,20 @@ class ProcessDeployment(Deployment):
 
     @property
     def trace(self) -> Trace:
-        """What happened at all nodes."""
+        """The trace of all processes."""
         return self._merged.trace
 
     def plane(self) -> Plane:
-        """The control plane to read from: one for all masters, so who leads need not be found out."""
+        """Return the replica of the control plane, or an empty plane if no master is reachable."""
         is_there = any(self.master(node_id) is not None for node_id in self.master_ids)
         return self._nodes.plane if is_there else Plane()
 
     def _know(self, masters: tuple[NodeId, ...]) -> None:
-        self._know_here(masters)
-        self._nodes.tell_all(SetMasters(masters))
+        self.set_local_masters(masters)
+        self._nodes.broadcast(SetMasters(masters))
 
-    def _know_here(self, masters: tuple[NodeId, ...]) -> None:
-        """Tell the clients of this process who the masters are."""
+    def set_local_masters(self, masters: tuple[NodeId, ...]) -> None:
+        """Update the list of masters in this process's clients."""
         self.master_ids = masters
         for client in self.client_ids:
             machine = self.host.machine(client)

@@ -1,6 +1,10 @@
-"""What a client asks of a node's process itself, beside the messages between the nodes.
+"""The requests that a client sends to a node's process, and their replies.
 
-Law: whoever asks is a client of the cluster; the transport lets nobody else ask. An operation is answered once.
+They use the same connections as the nodes' messages, but are handled by the process and not by its state
+machine. The
+transport accepts them only from clients of the cluster, and each request gets one reply. Tags and the
+order of fields
+are the wire format: add fields at the end, with a default.
 """
 
 from __future__ import annotations
@@ -37,16 +41,17 @@ __all__ = [
 
 
 class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
-    """Tell what you are, and what happened since I asked last.
+    """Request a node's state and its new events. The reply is a `NodeReport`.
 
     Parameters
     ----------
     last, last_term : int
-        The last entry of this master's log that the asker has.
+        The index and term of the last entry that the client has of this master's log.
     applied : int
-        Up to where the asker's own control plane has applied the log; -1 if it wants none from this master.
+        The index up to which the client's replica has applied the log, or -1 if it needs no snapshot from
+        this master.
     seen : int
-        The number of the first record of the trace that the asker has not seen; -1 for the newest page.
+        The sequence number of the first trace record that the client lacks, or -1 for the newest page.
     """
 
     last: Index = 0
@@ -56,44 +61,44 @@ class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
 
 
 FaultsVersion: TypeAlias = tuple[int, str]
-"""Orders the changes of the wires: how many there were, and which client made the last."""
+"""Orders changes to the network faults: a counter, and the client that made the change."""
 
 FIRST_FAULTS_VERSION: Final[FaultsVersion] = (0, "")
-"""The edition that a process begins with."""
+"""The version with which a process starts."""
 
 
 class SetFaults(msgspec.Struct, frozen=True, tag="rewire", array_like=True):
-    """Give the wires from your node these faults, unless you have a later edition; see `Network.describe`."""
+    """Set the faults of a node's outgoing links, unless it has a later version. See `Network.describe`."""
 
     faults: dict[str, Any]
     edition: FaultsVersion | None = None
-    """None from a client of an older release, whose faults are always taken."""
+    """The version of `faults`. Clients of older releases send None, and their faults are always applied."""
 
 
 class SetMasters(msgspec.Struct, frozen=True, tag="meet", array_like=True):
-    """These are the masters from now on; `addresses` says where they listen, if the nodes cannot know."""
+    """Set the list of masters. `addresses` is needed if the nodes cannot look them up in a home."""
 
     masters: tuple[NodeId, ...]
     addresses: dict[NodeId, tuple[str, int]] = {}
 
 
 class ChangeMembership(msgspec.Struct, frozen=True, tag="change", array_like=True):
-    """Change who the members are, or hand leadership on."""
+    """Ask a master to change the membership or to transfer leadership."""
 
     change: ConfigChange | None = None
     transfer: Transfer | None = None
 
 
 class Shutdown(msgspec.Struct, frozen=True, tag="end", array_like=True):
-    """End your process."""
+    """Ask a node's process to exit."""
 
 
 class ClusterInfoRequest(msgspec.Struct, frozen=True, tag="introduce", array_like=True):
-    """Tell what a client needs to know that has nothing but your address."""
+    """Request the cluster's settings, for a client that knows only this node's address."""
 
 
 class MetricsRequest(msgspec.Struct, frozen=True, tag="measure", array_like=True):
-    """Tell your metrics."""
+    """Request a node's metrics."""
 
 
 Operation: TypeAlias = (
@@ -104,8 +109,11 @@ Operation: TypeAlias = (
 class MasterReport(msgspec.Struct, frozen=True, array_like=True):
     """A master's state.
 
-    `last` is the end of its log. `entries` follow what the asker has, or `raft.base` if that did not fit. `image` is the
-    control plane as it was at `image_at`, if the log does not reach back to where the asker's own is.
+    `last` is the last index of its log. If `follows` is true, `entries` continue the client's copy of the
+    log; otherwise
+    they start after `raft.base`. `image` is a snapshot of the control plane at index `image_at`. It is
+    sent only if the
+    log has been compacted past the client's replica.
     """
 
     raft: RaftReport
@@ -117,15 +125,15 @@ class MasterReport(msgspec.Struct, frozen=True, array_like=True):
     image: bytes = b""
     image_at: Index = 0
     tables_bytes: int = 0
-    """The size of its last image."""
+    """The size of its last snapshot."""
     reads_asks: bool = False
-    """Whether it reads several commands in one message; a master of an older release does not say so."""
+    """Whether it accepts several commands in one message. False for masters of older releases."""
     tables_ahead: float = 0.0
-    """The time of the tables minus the master's own."""
+    """The control plane's time minus the master's own."""
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
-    """What a worker's tasks wait for; see `ClusterSnapshot`."""
+    """The tasks of a worker and what they are waiting for. See `ClusterSnapshot`."""
 
     running: tuple[Order, ...] = ()
     asking: dict[AttemptId, tuple[str, ...]] = {}
@@ -136,7 +144,11 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, tag="sight", array_like=True):
-    """The answer to a `StatusRequest`; where `records` holds `page` of them, there may be more. Each process has its own `life`."""
+    """The reply to a `StatusRequest`.
+
+    If `records` holds `page` records, more may be available. `life` identifies the process, and changes
+    on a restart.
+    """
 
     now: float
     life: int
@@ -147,19 +159,19 @@ class NodeReport(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     master: MasterReport | None = None
     worker: WorkerReport | None = None
     refused: tuple[Tally, ...] = ()
-    """Whom it did not let in, and what it did not hear."""
+    """The connections and messages that the node has refused."""
     expires: float = math.inf
     """Unix time at which its certificate expires."""
     edition: FaultsVersion | None = None
-    """That of `faults`; a node of an older release does not say it."""
+    """The version of `faults`; None from nodes of older releases."""
     is_out_of_files: bool = False
-    """Whether it has reached the limit of open files."""
+    """Whether the process has reached its limit of open files."""
     free_bytes: int | None = None
-    """The free space on a master's disk, if that is known."""
+    """The free space on a master's disk, if known."""
 
 
 class ClusterInfo(msgspec.Struct, frozen=True, tag="introduction", array_like=True):
-    """The answer to `ClusterInfoRequest`: where the masters listen, and the settings of `RaftConfig` and `HealthCheckConfig`."""
+    """The reply to a `ClusterInfoRequest`: the masters' addresses, `RaftConfig` and `HealthCheckConfig`."""
 
     masters: dict[NodeId, tuple[str, int]]
     raft: dict[str, Any]
@@ -167,13 +179,13 @@ class ClusterInfo(msgspec.Struct, frozen=True, tag="introduction", array_like=Tr
 
 
 class MetricsReport(msgspec.Struct, frozen=True, tag="measures", array_like=True):
-    """The answer to `MetricsRequest`; `agentflow.monitoring` reads it."""
+    """The reply to a `MetricsRequest`, in the format of `agentflow.monitoring`."""
 
     reading: bytes
 
 
 class Ack(msgspec.Struct, frozen=True, tag="done", array_like=True):
-    """The answer to any other operation; `refused` says why nothing was done."""
+    """The reply to any other request. `refused` is the reason if the request was not carried out."""
 
     refused: str = ""
 
@@ -186,15 +198,15 @@ _answers: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
 
 
 def pack(message: Operation | Answer) -> bytes:
-    """Turn an operation or its answer into bytes."""
+    """Encode a request or a reply."""
     return _encoder.encode(message)
 
 
 def unpack_operation(data: bytes) -> Operation:
-    """Return the operation that was packed; `msgspec.MsgspecError` if there is none."""
+    """Decode a request; raise `msgspec.MsgspecError` if the data is not one."""
     return _operations.decode(data)
 
 
 def unpack_answer(data: bytes) -> Answer:
-    """Return the answer that was packed."""
+    """Decode a reply."""
     return _answers.decode(data)

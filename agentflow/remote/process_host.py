@@ -1,6 +1,6 @@
-"""A host some of whose nodes are processes: to crash such a node kills its process, to read it shows its mirror.
+"""A `Host` whose masters and workers are other processes.
 
-Law: what is done to a node that is a process is done to the process, and its state is that of the process.
+Crashing, pausing or restarting such a node acts on its process, and reading its state machine returns its mirror.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ __all__ = ["NodeSet", "ProcessHost"]
 
 
 class NodeSet(Protocol):
-    """The nodes that are processes."""
+    """The nodes that run as processes."""
 
     @property
     def ids(self) -> tuple[NodeId, ...]:
-        """Their ids."""
+        """The ids of all nodes."""
         ...
 
     def state(self, node_id: NodeId) -> str:
@@ -30,47 +30,47 @@ class NodeSet(Protocol):
         ...
 
     def machine(self, node_id: NodeId) -> Machine | None:
-        """Return what the node last told of itself; None while it is down."""
+        """Return the node's mirror, or None while it is down."""
         ...
 
     def life(self, node_id: NodeId) -> int:
-        """Return how often the node was started."""
+        """Return how many times the node has been started."""
         ...
 
     def disk(self, node_id: NodeId) -> Disk | None:
-        """Return the disk of a node that is down, to be read; else None."""
+        """Return the disk of a node that is down, or None if it is not accessible."""
         ...
 
     def start(self, node_id: NodeId) -> None:
-        """Begin to start the node's process."""
+        """Start the node's process without waiting for it."""
         ...
 
     def kill(self, node_id: NodeId) -> None:
-        """End the node's process at once."""
+        """Kill the node's process."""
         ...
 
     def pause(self, node_id: NodeId) -> None:
-        """Have the node's process stand still."""
+        """Suspend the node's process."""
         ...
 
     def resume(self, node_id: NodeId) -> None:
-        """Let the node's process go on."""
+        """Resume the node's process."""
         ...
 
     def remove(self, node_id: NodeId) -> None:
-        """End the node's process, for good."""
+        """Stop the node's process and remove the node from the cluster."""
         ...
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> None:
-        """Have a master do something."""
+        """Send a request to a master."""
         ...
 
 
 class ProcessHost(Host):
-    """The host of a client's process, with the cluster's other nodes in processes of their own."""
+    """The host of a client process. It runs clients and agents itself, and delegates other nodes to `processes`."""
 
     processes: NodeSet
-    """To be set before it is used."""
+    """Must be set before the host is used."""
 
     def _is_process(self, node_id: NodeId) -> bool:
         return node_id not in self.hosted and node_id in self.processes.ids
@@ -81,11 +81,11 @@ class ProcessHost(Host):
         return (*self.processes.ids, *super().nodes)
 
     def machine(self, node_id: NodeId) -> Machine | None:
-        """Return the node's machine or its mirror; None while it is down."""
+        """Return the node's state machine or its mirror, or None while it is down."""
         return self.processes.machine(node_id) if self._is_process(node_id) else super().machine(node_id)
 
     def incarnation(self, node_id: NodeId) -> int:
-        """Return how often the node was started."""
+        """Return how many times the node has been started."""
         return self.processes.life(node_id) if self._is_process(node_id) else super().incarnation(node_id)
 
     def state(self, node_id: NodeId) -> str:
@@ -93,7 +93,7 @@ class ProcessHost(Host):
         return self.processes.state(node_id) if self._is_process(node_id) else super().state(node_id)
 
     def raised(self, node_id: NodeId) -> str:
-        """Return the error with which a node of this process took itself down; a process's log has its own."""
+        """Return the error that crashed a local node. Errors of other processes are in their logs."""
         return "" if self._is_process(node_id) else super().raised(node_id)
 
     def rate(self, node_id: NodeId) -> float:
@@ -101,7 +101,7 @@ class ProcessHost(Host):
         return 1.0 if self._is_process(node_id) else super().rate(node_id)
 
     def disk(self, node_id: NodeId) -> Disk | None:
-        """Return what the node persists on, where that can be read."""
+        """Return the node's disk, if it is accessible."""
         return self.processes.disk(node_id) if self._is_process(node_id) else super().disk(node_id)
 
     def add(self, node_id: NodeId, factory: Factory, disk: Disk | None = None, start: bool = True) -> None:
@@ -111,51 +111,51 @@ class ProcessHost(Host):
         super().add(node_id, factory, disk, start)
 
     def remove(self, node_id: NodeId) -> None:
-        """End a node and forget it, unless another client has done so meanwhile."""
+        """Stop and remove a node, unless another client has already done so."""
         if self._is_process(node_id):
-            self._note(node_id, "remove")
+            self._record(node_id, "remove")
             self.processes.remove(node_id)
         elif node_id in self.hosted:
             super().remove(node_id)
 
     def crash(self, node_id: NodeId, reason: str = "") -> None:
-        """Take a node down at once: what was not durable is lost."""
+        """Kill a node. State that is not durable is lost."""
         if self._is_process(node_id):
             if self.state(node_id) != "down":
                 self.processes.kill(node_id)
-                self._note(node_id, "crash", reason)
+                self._record(node_id, "crash", reason)
         else:
             super().crash(node_id, reason)
 
     def restart(self, node_id: NodeId) -> None:
-        """Start a node from what its disk holds, ending it first if it is up."""
+        """Start a node from its disk, killing it first if it is up."""
         if self._is_process(node_id):
             self.crash(node_id, "restart")
-            self._note(node_id, "restart")
+            self._record(node_id, "restart")
             self.processes.start(node_id)
         else:
             super().restart(node_id)
 
     def pause(self, node_id: NodeId) -> None:
-        """Make a node stand still."""
+        """Suspend a node."""
         if self._is_process(node_id):
             if self.state(node_id) in ("up", "starting"):
                 self.processes.pause(node_id)
-                self._note(node_id, "pause")
+                self._record(node_id, "pause")
         else:
             super().pause(node_id)
 
     def resume(self, node_id: NodeId) -> None:
-        """Let a paused node go on."""
+        """Resume a paused node."""
         if self._is_process(node_id):
             if self.state(node_id) == "paused":
                 self.processes.resume(node_id)
-                self._note(node_id, "resume")
+                self._record(node_id, "resume")
         else:
             super().resume(node_id)
 
     def skew(self, node_id: NodeId, *, offset: float | None = None, rate: float | None = None) -> None:
-        """Make the clock of a node of this process wrong; other processes have the machine's."""
+        """Skew the clock of a local node. Other processes use the system clock."""
         if self._is_process(node_id):
             raise Refused(
                 f"{node_id} is a process, and its clock is the machine's; a Simulation has clocks to set"
@@ -169,12 +169,12 @@ class ProcessHost(Host):
         callback: Callable[[Any, bool], None],
         token: int | None = None,
     ) -> int:
-        """Ask a node something; see `Host.ask`."""
+        """Send a request to a node. See `Host.ask`."""
         if not self._is_process(node_id):
             return super().ask(node_id, request, callback, token)
         self.processes.ask(node_id, request, callback)
         return self.questions.token() if token is None else token
 
-    def _note(self, node_id: NodeId, kind: str, reason: str = "") -> None:
-        """Record what was done to a process: it cannot tell itself."""
+    def _record(self, node_id: NodeId, kind: str, reason: str = "") -> None:
+        """Add a fault to the trace on behalf of the process, which cannot record it itself."""
         self.trace.append(self.driver.now, node_id, kind, type=reason)

@@ -1,10 +1,12 @@
-"""Records of the trace as bytes, so that a node's process can tell what happened there.
+"""Encodes trace records, so that a node's process can send them to clients.
 
-Law: a record of an event in `agentflow.core` comes back equal; a payload of any other class comes back as its `repr`. Only
-classes of these rooms are made from the bytes.
+A payload whose class is defined in `agentflow.core` or `agentflow.check` decodes to an equal object.
+Payloads of other
+classes decode to their `repr`: the decoder instantiates no other classes.
 
-Snapshots and long entries of the log come back without their data. A master's trace names each entry up to four times, and
-its mirror has the log whole.
+Snapshots and long log entries are sent without their data. A master's trace mentions each entry up to
+four times, and
+its mirror already has the whole log.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from agentflow.core.record import Record
 
 __all__ = ["count_records", "join_records", "pack_records", "unpack_records"]
 
-_ROOMS: Final = ("agentflow.core.", "agentflow.check.")
+_TRUSTED_PACKAGES: Final = ("agentflow.core.", "agentflow.check.")
 
 LONG_ENTRY_BYTES: Final = 4096
 
@@ -31,7 +33,7 @@ _WITH_ENTRIES: Final = frozenset({Message, Write, EntriesApplied})
 
 
 class _Packed(msgspec.Struct, array_like=True, gc=False):
-    """A record; `kind_of` names the class of its payload, and what it is many of: `()` a tuple, `[]` a list."""
+    """A record on the wire. `payload_type` names the payload's class, followed by `()` or `[]` for a sequence."""
 
     seq: int
     time: float
@@ -43,26 +45,26 @@ class _Packed(msgspec.Struct, array_like=True, gc=False):
     source: str
     destination: str
     type: str
-    kind_of: str
+    payload_type: str
     payload: Any
 
 
-class _Told(_Packed, array_like=True, gc=False):
-    """A packed record as it is read: what its payload is has to be known first."""
+class _Undecoded(_Packed, array_like=True, gc=False):
+    """A received record, whose payload cannot be decoded until `payload_type` has been read."""
 
     payload: msgspec.Raw
 
 
 _ARRAY_16: Final = 0xDC
-"""How MessagePack begins an array of more than 15 things; one of more than 65,535 begins with the next number."""
+"""MessagePack's marker for an array of 16 to 65,535 items. The next value marks longer arrays."""
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=repr)
 _plain = msgspec.msgpack.Decoder()
-_records = msgspec.msgpack.Decoder(list[_Told])
+_records = msgspec.msgpack.Decoder(list[_Undecoded])
 
 
 def pack_records(records: Iterable[Record]) -> bytes:
-    """Turn records into bytes.
+    """Encode records.
 
     Examples
     --------
@@ -74,24 +76,24 @@ def pack_records(records: Iterable[Record]) -> bytes:
     try:
         return _encoder.encode(packed)
     except UNFIT:
-        return _encoder.encode([_fit(each) for each in packed])
+        return _encoder.encode([_encodable(each) for each in packed])
 
 
-def _fit(packed: _Packed) -> _Packed:
-    """Say in words what cannot be written, such as a number past 64 bits."""
+def _encodable(packed: _Packed) -> _Packed:
+    """Replace a payload that cannot be encoded, such as an integer over 64 bits, with its `repr`."""
     try:
-        _encoder.encode([packed])  # as deep as it will stand
+        _encoder.encode([packed])  # in a list, to test it at its real nesting depth
     except UNFIT:
-        return msgspec.structs.replace(packed, kind_of="", payload=repr(packed.payload))
+        return msgspec.structs.replace(packed, payload_type="", payload=repr(packed.payload))
     return packed
 
 
 def _pack(record: Record) -> _Packed:
     payload = record.payload
     kind = type(payload)
-    name = _kind_of_many(payload) if kind is tuple or kind is list else _names[kind]
+    name = _sequence_type(payload) if kind is tuple or kind is list else _type_names[kind]
     if kind in _WITH_ENTRIES:
-        payload = _without_bulk(payload)
+        payload = _without_data(payload)
     elif name is None:
         payload = repr(payload)
     return _Packed(
@@ -110,8 +112,8 @@ def _pack(record: Record) -> _Packed:
     )
 
 
-def _without_bulk(payload: Any) -> Any:
-    """Return a message, a write or a note of Raft without the data of its snapshot and of its long entries."""
+def _without_data(payload: Any) -> Any:
+    """Return a Raft message, write or note without the data of its snapshot and long entries."""
     replace = msgspec.structs.replace
     for entry in payload.entries:
         if len(entry.data) > LONG_ENTRY_BYTES:
@@ -126,7 +128,7 @@ def _without_bulk(payload: Any) -> Any:
 
 
 def join_records(parts: Sequence[bytes]) -> bytes:
-    """Return records that were packed in parts as if they had been packed at once.
+    """Concatenate the results of several calls of `pack_records` without decoding them.
 
     Examples
     --------
@@ -143,7 +145,7 @@ def _head_bytes(data: bytes) -> int:
 
 
 def count_records(data: bytes) -> int:
-    """Return how many records were packed, without a look at them.
+    """Return the number of packed records without decoding them.
 
     Examples
     --------
@@ -154,7 +156,7 @@ def count_records(data: bytes) -> int:
 
 
 def unpack_records(data: bytes) -> list[Record]:
-    """Return the records that `pack_records` packed."""
+    """Decode the result of `pack_records`."""
     return [
         Record(
             each.seq,
@@ -167,42 +169,42 @@ def unpack_records(data: bytes) -> list[Record]:
             each.source,
             each.destination,
             each.type,
-            (_decoder_of(each.kind_of) if each.kind_of else _plain).decode(each.payload),
+            (_decoder_of(each.payload_type) if each.payload_type else _plain).decode(each.payload),
         )
         for each in _records.decode(data)
     ]
 
 
-def _kind_of_many(payload: Sequence[Any]) -> str | None:
-    """Name what a tuple or a list is made of; None for a class that is not of these rooms."""
-    inner = _names[type(payload[0])] if payload else ""
+def _sequence_type(payload: Sequence[Any]) -> str | None:
+    """Return the type name of a tuple or list, or None if its items are of an untrusted class."""
+    inner = _type_names[type(payload[0])] if payload else ""
     many = "()" if type(payload) is tuple else "[]" if inner else ""
     return None if inner is None else inner + many
 
 
-class _Names(dict[type, str | None]):
-    """The names of classes of these rooms; None for any other that has fields, and nothing for plain data."""
+class _TypeNames(dict[type, str | None]):
+    """Caches type names: empty for plain data, and None for a Struct outside the trusted packages."""
 
     def __missing__(self, kind: type) -> str | None:
         name: str | None = ""
         if issubclass(kind, msgspec.Struct):
             whole = f"{kind.__module__}:{kind.__qualname__}"
-            name = whole if whole.startswith(_ROOMS) else None
+            name = whole if whole.startswith(_TRUSTED_PACKAGES) else None
         self[kind] = name
         return name
 
 
-_names: Final = _Names()
+_type_names: Final = _TypeNames()
 
 
 @functools.cache
 def _decoder_of(name: str) -> msgspec.msgpack.Decoder[Any]:
-    """Return what decodes a class of these rooms, or several of it; a name of anything else gives plain data."""
+    """Return the decoder for a type name. Unknown and untrusted names decode to plain data."""
     one = name.removesuffix("()").removesuffix("[]")
     found: Any = Any
     if one:
         module, _, path = one.partition(":")
-        if not module.startswith(_ROOMS):
+        if not module.startswith(_TRUSTED_PACKAGES):
             return _plain
         found = sys.modules.get(module) or importlib.import_module(module)
         for part in path.split("."):

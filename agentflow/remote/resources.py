@@ -1,4 +1,4 @@
-"""Checks of what a process needs from its machine: file descriptors and disk space."""
+"""Checks the operating system resources that a process needs: file descriptors and disk space."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from agentflow.transport.tcp.listener import NO_FILES
 __all__ = ["free_bytes", "is_out_of_files", "write_error"]
 
 PROBE_BYTES: Final = 8192
-"""Too much for a file system to keep in the file's inode."""
+"""Large enough that a file system cannot store the data in the inode."""
 
 
 def is_out_of_files() -> bool:
-    """Whether this process has reached its own limit of open files, or the system's."""
+    """Return whether this process has reached its own or the system's limit of open files."""
     try:
         os.close(os.open(os.devnull, os.O_RDONLY))
     except OSError as error:

@@ -1,7 +1,8 @@
-"""The faults of the network, which all processes of a cluster share: each drops or delays what it sends itself.
+"""Synchronizes injected network faults across the processes of a cluster.
 
-Law: the latest edition holds everywhere, whichever client made it. A node that was down, stopped or not yet there is told as
-soon as a client sees that it has an earlier one.
+Each process drops or delays its own outgoing messages. The faults with the latest version apply
+everywhere, whichever
+client set them. A node that missed a change is updated as soon as a client sees its older version.
 """
 
 from __future__ import annotations
@@ -19,92 +20,97 @@ __all__ = ["SharedFaults"]
 
 
 class SharedFaults:
-    """Keeps the network of a client's process and those of the nodes the same, from `adopt` or `tell` on.
+    """Keeps a client's `Network` and the nodes' equal, from the first call of `adopt` or `publish`.
 
     Parameters
     ----------
     network : Network
-        That of this process.
+        This process's network.
     process : str
-        What others call this process.
+        This process's id.
     nodes : RemoteNodes
-        The nodes.
-    called_here : callable
-        Gives the name that a node has in this process.
+        The masters and workers.
+    local_name : callable
+        Converts a node's id to the form used in this process.
     """
 
     def __init__(
-        self, network: Network, process: NodeId, nodes: RemoteNodes, called_here: Callable[[NodeId], NodeId]
+        self, network: Network, process: NodeId, nodes: RemoteNodes, local_name: Callable[[NodeId], NodeId]
     ) -> None:
         self._network = network
         self._process = process
         self._nodes = nodes
-        self._called_here = called_here
-        self._edition = FIRST_FAULTS_VERSION
-        self._version: int | None = None
-        """That of the network here when it was the edition."""
-        self._being_told: set[NodeId] = set()
+        self._local_name = local_name
+        self._faults_version = FIRST_FAULTS_VERSION
+        self._network_version: int | None = None
+        """`Network.version` at the last synchronization; a different value means a local change."""
+        self._updating: set[NodeId] = set()
 
     def adopt(self) -> None:
-        """Give the network here the faults that the nodes have."""
+        """Copy the nodes' newest faults into the local network."""
         newest = max(
             self._nodes.reports().values(),
             key=lambda report: report.edition or FIRST_FAULTS_VERSION,
             default=None,
         )
         if newest is not None:
-            self._edition = newest.edition or FIRST_FAULTS_VERSION
-            self._network.restore(network_from(_renamed(newest.faults, self._called_here)))
-        self._version = self._network.version
+            self._faults_version = newest.edition or FIRST_FAULTS_VERSION
+            self._network.restore(network_from(_renamed(newest.faults, self._local_name)))
+        self._network_version = self._network.version
 
     async def publish(self) -> None:
-        """Give the nodes the faults that the network has here, and wait for those that answer."""
-        self._edition, self._version = (self._newest()[0] + 1, self._process), self._network.version
-        await self._nodes.tell_and_wait(self._operation())
+        """Send the local network's faults to the nodes, and wait for those that reply."""
+        self._faults_version, self._network_version = (
+            (self._newest()[0] + 1, self._process),
+            self._network.version,
+        )
+        await self._nodes.send_and_wait(self._operation())
 
     async def sync(self) -> None:
-        """Pass on what has changed, here or elsewhere; the mirrors have just been renewed."""
-        if self._version is None:
+        """Propagate local and remote changes. Call it after refreshing the mirrors."""
+        if self._network_version is None:
             return
-        if self._version != self._network.version:
+        if self._network_version != self._network.version:
             await self.publish()
             return
-        if self._newest() > self._edition:
+        if self._newest() > self._faults_version:
             self.adopt()
         reports = self._nodes.reports().items()
-        behind = {node for node, report in reports if report.edition and report.edition < self._edition}
-        if behind := behind - self._being_told:
-            self._being_told |= behind
-            self._nodes.soon(self._catch_up(behind))
+        behind = {
+            node for node, report in reports if report.edition and report.edition < self._faults_version
+        }
+        if behind := behind - self._updating:
+            self._updating |= behind
+            self._nodes.spawn(self._catch_up(behind))
 
     async def _catch_up(self, nodes: set[NodeId]) -> None:
         try:
-            await self._nodes.tell_and_wait(self._operation(), nodes)
+            await self._nodes.send_and_wait(self._operation(), nodes)
         finally:
-            self._being_told -= nodes
+            self._updating -= nodes
 
     def _newest(self) -> FaultsVersion:
         return max(
             [
-                self._edition,
+                self._faults_version,
                 *(report.edition or FIRST_FAULTS_VERSION for report in self._nodes.reports().values()),
             ]
         )
 
     def _operation(self) -> SetFaults:
-        def called_there(node: NodeId) -> NodeId:
+        def global_name(node: NodeId) -> NodeId:
             return node if node in self._nodes.ids or "/" in node else f"{self._process}/{node}"
 
-        return SetFaults(_renamed(self._network.describe(), called_there), self._edition)
+        return SetFaults(_renamed(self._network.describe(), global_name), self._faults_version)
 
 
-def _renamed(facts: Mapping[str, Any], name: Callable[[NodeId], NodeId]) -> dict[str, Any]:
-    """Return the description of a network with other names for its nodes."""
+def _renamed(faults: Mapping[str, Any], name: Callable[[NodeId], NodeId]) -> dict[str, Any]:
+    """Return a network's description with `name` applied to every node id."""
     renamed = {
-        "partition": [list(map(name, group)) for group in facts.get("partition", ())],
-        "cut": [(name(a), name(b)) for a, b in facts.get("cut", ())],
-        "isolated": list(map(name, facts.get("isolated", ()))),
-        "slow": {name(node): ms for node, ms in facts.get("slow", {}).items()},
-        "slow_links": [(name(a), name(b), ms) for a, b, ms in facts.get("slow_links", ())],
+        "partition": [list(map(name, group)) for group in faults.get("partition", ())],
+        "cut": [(name(a), name(b)) for a, b in faults.get("cut", ())],
+        "isolated": list(map(name, faults.get("isolated", ()))),
+        "slow": {name(node): ms for node, ms in faults.get("slow", {}).items()},
+        "slow_links": [(name(a), name(b), ms) for a, b, ms in faults.get("slow_links", ())],
     }
-    return {kind: renamed.get(kind, value) for kind, value in facts.items()}
+    return {kind: renamed.get(kind, value) for kind, value in faults.items()}

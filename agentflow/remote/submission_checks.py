@@ -1,6 +1,11 @@
-"""How much masters that are processes take: their commands and their tables have to fit into frames.
+"""Checks that a client makes before it sends work to other processes: size limits and version differences.
 
-Law: the client refuses, before it sends anything. What makes the tables smaller is always taken.
+Commands and the masters' tables must fit into transport frames. The client enforces that before sending
+anything, and
+always allows commands that shrink the tables.
+
+Versions are compared only on submission, so a program on any Python can inspect a cluster. A worker that is not
+connected yet is compared at a later submission, and itself rejects bytecode that it cannot run.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow._util.tracebacks import level_of_caller
 from agentflow._util.versions import PYTHON, differences
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeySet, SubmitRun
@@ -21,20 +27,20 @@ from agentflow.ids import NodeId
 __all__ = ["MAKE_ROOM", "TABLES_BYTES", "WorkerVersions", "check_sizes"]
 
 COMMAND_BYTES: Final = 60_000_000
-"""The longest command. A client's frame has room for it, and for what is sent along."""
+"""The maximum size of a command. It leaves room for the envelope in a client's frame."""
 
 TABLES_BYTES: Final = 300_000_000
-"""Tables past this size take nothing new. They can triple before they are measured again, and a master's frame holds that."""
+"""Tables above this size accept nothing new. They can triple between measurements and still fit a frame."""
 
 MAKE_ROOM: Final = (
-    "release runs that are needed no more (run.release() for some of cluster.runs), or set large keys to None"
+    "release runs that you no longer need (run.release() for some of cluster.runs), or set large keys to None"
 )
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def check_sizes(commands: Iterable[ClientCommand], tables_bytes: int) -> None:
-    """Refuse commands of which one is too long, or adds to tables that are too large.
+    """Check that no command is too large, and that none adds to tables that are full.
 
     Raises
     ------
@@ -60,14 +66,14 @@ def check_sizes(commands: Iterable[ClientCommand], tables_bytes: int) -> None:
             )
         if tables_bytes > TABLES_BYTES:
             raise QueueFull(
-                f"{what} was not sent: the masters' tables have {tables_bytes:,} bytes, and take nothing new past "
+                f"{what} was not sent: the masters' tables have {tables_bytes:,} bytes, and accept nothing new past "
                 f"{TABLES_BYTES:,}; {MAKE_ROOM}, and try again in half a minute",
                 limit=TABLES_BYTES,
             )
 
 
 class WorkerVersions:
-    """Refuses work that no worker can run, and warns once of each other difference.
+    """Refuses work that no worker can run, and warns once about each other version difference.
 
     Parameters
     ----------
@@ -80,7 +86,7 @@ class WorkerVersions:
         self._reported: set[tuple[str, str]] = set()
 
     def check(self, workers: Mapping[NodeId, Mapping[str, str]], has_bytecode: Callable[[], bool]) -> None:
-        """Compare the workers' versions; `has_bytecode` tells whether the submission sends code by value."""
+        """Compare the workers' versions with ours. `has_bytecode()` is true if the work contains pickled code."""
         found: dict[tuple[str, str], list[NodeId]] = defaultdict(list)
         for worker, theirs in workers.items():
             if theirs != self._ours:
@@ -88,7 +94,7 @@ class WorkerVersions:
                     found[difference].append(worker)
         pythons = {version: nodes for (name, version), nodes in found.items() if name == PYTHON}
         if pythons and sum(map(len, pythons.values())) == len(workers) and has_bytecode():
-            facts = " and ".join(_fact(PYTHON, version, nodes) for version, nodes in pythons.items())
+            facts = " and ".join(_describe(PYTHON, version, nodes) for version, nodes in pythons.items())
             raise Refused(
                 f"this program runs Python {self._ours[PYTHON]}, but {facts}. Lambdas and the functions and classes of a "
                 "notebook or script are sent as bytecode, which another release cannot run, so nothing was submitted. Use "
@@ -102,7 +108,7 @@ class WorkerVersions:
                     else "its objects may not unpickle there, or may behave differently"
                 )
                 warnings.warn(
-                    f"this program has {name} {self._ours[name]}, but {_fact(name, version, nodes)}: {risk}. Use the "
+                    f"this program has {name} {self._ours[name]}, but {_describe(name, version, nodes)}: {risk}. Use the "
                     "same version for programs and workers",
                     RuntimeWarning,
                     stacklevel=level_of_caller(),
@@ -110,11 +116,7 @@ class WorkerVersions:
                 self._reported.add((name, version))
 
 
-def _fact(name: str, version: str, workers: list[NodeId]) -> str:
+def _describe(name: str, version: str, workers: list[NodeId]) -> str:
     first, *rest = sorted(workers)
-    who = (
-        f"{first} and {len(rest)} more {'worker' if len(rest) == 1 else 'workers'} have"
-        if rest
-        else f"{first} has"
-    )
+    who = f"{first} and {plural(len(rest), 'more worker')} have" if rest else f"{first} has"
     return f"{who} {name} {version}"

@@ -1,4 +1,11 @@
-"""Where the processes of a cluster keep values and locks."""
+"""Locates and opens the stores in which a cluster's processes keep values and locks.
+
+A home keeps both in its folder. A cluster on several machines keeps values under the URL given as
+`--objects`, in one
+folder per history, so that clusters can share a bucket. A marker file identifies that folder under any
+URL, because
+machines may mount it at different paths and it may be copied elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -38,28 +45,33 @@ __all__ = [
 ]
 
 OBJECTS: Final = "objects"
-"""The attribute by which a worker that has no home tells the URL of the values."""
+"""The worker attribute that holds the URL of the values. Workers at a home do not set it."""
 
 ADDRESS: Final = "address"
-"""The attribute by which it tells clients where it listens."""
+"""The worker attribute that holds the address at which clients can reach the worker."""
 
 
 def home_values(home: Home) -> SharedFiles:
-    """Open the store of functions, arguments, results and errors."""
-    return shared_values(home.folder / "values", is_replaced=_Replacement(home).has_happened, is_known=True)
+    """Open a home's store of functions, arguments, results and errors."""
+    return shared_values(
+        home.folder / "values", is_replaced=_ReplacementCheck(home).has_happened, is_known=True
+    )
 
 
-class _Replacement:
-    """Notices that another cluster was made at a home's path. Its attempts, and so its values, have the same numbers."""
+class _ReplacementCheck:
+    """Detects that another cluster was created at a home's path. Its values would have the same keys."""
 
     def __init__(self, home: Home) -> None:
         self._home, self._path = home, str(home.folder / SETTINGS)
         self._cluster = home.settings().cluster
         self._seen: tuple[object, bool] = (None, False)
-        """The version of `cluster.json` that was read last, and the answer that it gave."""
+        """The version of `cluster.json` that was read last, and the result for that version."""
 
     def has_happened(self) -> bool:
-        """Answer by one `stat`, unless the settings have changed. While they cannot be read, the last answer holds."""
+        """Return whether the home was replaced. This costs one `stat` unless the settings have changed.
+
+        While the settings cannot be read, the previous result is returned.
+        """
         with suppress(OSError, InvalidConfig):
             if (version := version_of(os.stat(self._path))) != self._seen[0]:
                 self._seen = version, self._home.settings().cluster != self._cluster
@@ -67,22 +79,22 @@ class _Replacement:
 
 
 def home_locks(home: Home, settings: HomeSettings) -> str:
-    """Name the database of the locks."""
+    """Return the URL of a home's lock database."""
     if settings.locks:
         return settings.locks
     database = home.folder / "locks.db"
-    database.touch(mode=0o600)  # SQLite would let others read it
+    database.touch(mode=0o600)  # SQLite would create it world-readable
     return sqlite_url(database)
 
 
 MARKER: Final = "history"
-"""The key of the marker."""
+"""The key of the marker that identifies a history's folder."""
 
 
 def checked_url(objects: str) -> str:
-    """Return the full form of a URL for values; raise `InvalidConfig` if nothing can be written there.
+    """Return the normalized URL for values; raise `InvalidConfig` if it is not writable.
 
-    A local folder that is missing is not created: only the masters know whether it is new or away.
+    A missing local folder is not created, because only the masters know whether it is new or just not mounted.
     """
     if (folder := missing_folder(objects)) is None:
         store = remote_values(objects)
@@ -98,12 +110,12 @@ def checked_url(objects: str) -> str:
 
 
 def open_place(url: str, standing: Standing, *, waits_for_folder: bool = True) -> RemoteFiles:
-    """Open the values of the history that a master's standing describes; make their folder if it has none yet.
+    """Open the store of the history that `standing` describes, and create its folder if it has never had one.
 
     Raises
     ------
     InvalidConfig
-        If the history has values or workers, and they are elsewhere; or if its folder is away and not waited for.
+        If the history keeps its values elsewhere, or if its folder is missing and `waits_for_folder` is false.
     """
     identity = standing.identity
     place = url if identity is None else values_url(url, identity)
@@ -112,7 +124,7 @@ def open_place(url: str, standing: Standing, *, waits_for_folder: bool = True) -
         if not is_marked_somewhere:
             _make_folder(url, folder)
         elif url not in standing.objects:
-            raise _elsewhere(url, standing)
+            raise _wrong_place_error(url, standing)
         elif not waits_for_folder:
             raise InvalidConfig(
                 f"the folder of this cluster's values, {folder}, is missing; mount its disk or put it back. If the "
@@ -122,12 +134,12 @@ def open_place(url: str, standing: Standing, *, waits_for_folder: bool = True) -
     store = remote_values(place, waits=True)
     if is_marked_somewhere and url not in standing.objects and MARKER not in store:
         store.close()
-        raise _elsewhere(url, standing)
+        raise _wrong_place_error(url, standing)
     return store
 
 
 def _make_folder(url: str, folder: Path) -> None:
-    """Make a history's folder with the permissions of the place, which a group of users may share."""
+    """Create a history's folder with its parent's permissions, since a group of users may share it."""
     remote_values(url).close()
     try:
         make_folder(folder, folder.parent.stat().st_mode & 0o777)
@@ -135,7 +147,7 @@ def _make_folder(url: str, folder: Path) -> None:
         raise write_failed(str(folder), error) from error
 
 
-def _elsewhere(url: str, standing: Standing) -> InvalidConfig:
+def _wrong_place_error(url: str, standing: Standing) -> InvalidConfig:
     known = " or ".join(standing.objects) or "the place to which its runs were submitted or restored"
     return InvalidConfig(
         f"{url} does not hold the values of this cluster, which are in {known}; give that as --objects (objects= of "
@@ -145,22 +157,26 @@ def _elsewhere(url: str, standing: Standing) -> InvalidConfig:
 
 
 def mark_place(store: RemoteFiles, standing: Standing) -> None:
-    """Mark a place as that of a history, before the first value is written there."""
+    """Write the history's marker, if it is missing. Call it before storing the first value."""
     if standing.identity is not None and MARKER not in store:
         store.put(MARKER, standing.identity.id)
 
 
 class AnnouncedValues:
-    """Opens the place when a value is first needed: a client can connect before the first worker has.
+    """The store that the workers use, located through the URL in their registrations.
+
+    It is opened on first use, so that a client can connect before any worker has registered. Nothing is
+    written while the
+    workers disagree about the URL.
 
     Parameters
     ----------
     announced : callable
-        Gives the URL that each worker has told.
+        Returns the URL that each worker has registered.
     standing : callable
-        Gives the standing of the cluster's history, which names its folder.
+        Returns the standing of the cluster's history, which determines its folder.
     url : str, optional
-        The place, if it is known already.
+        The URL, if it is already known.
     """
 
     def __init__(
@@ -175,29 +191,29 @@ class AnnouncedValues:
     def __repr__(self) -> str:
         return f"<AnnouncedValues {self._store}>"
 
-    def _found(self) -> RemoteFiles:
+    def _opened(self) -> RemoteFiles:
         if self._store is None:
             self._store = open_place(self._url or self._workers_url(), self._standing())
         return self._store
 
     def _workers_url(self) -> str:
-        told = self._announced()
-        if not told:
+        urls = self._announced()
+        if not urls:
             raise Refused(
-                "no worker has registered yet, and they tell where values are kept; start one with `agentflow worker`, "
+                "no worker has registered yet, so the location of the values is unknown; start one with `agentflow worker`, "
                 "or pass objects= to af.connect"
             )
-        if len(set(told.values())) > 1:
-            places = ", ".join(f"{worker}: {url}" for worker, url in sorted(told.items()))
+        if len(set(urls.values())) > 1:
+            places = ", ".join(f"{worker}: {url}" for worker, url in sorted(urls.items()))
             raise Refused(
                 f"the workers keep values in different places ({places}), so none could read another's; start all with "
                 "the same --objects"
             )
-        return next(iter(told.values()))
+        return next(iter(urls.values()))
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Write a value; return its size in bytes."""
-        store = self._found()
+        store = self._opened()
         if not self._is_marked:
             mark_place(store, self._standing())
             self._is_marked = True
@@ -205,27 +221,27 @@ class AnnouncedValues:
 
     def get(self, key: Key) -> Any:
         """Return the value; raise `ObjectLost` if it is not there."""
-        return self._found().get(key)
+        return self._opened().get(key)
 
     def kept(self, key: Key) -> Kept:
-        """Return the value to lend from; raise `ObjectLost` if it is not there."""
-        return self._found().kept(key)
+        """Return the value in a form that can be lent to readers; raise `ObjectLost` if it is not there."""
+        return self._opened().kept(key)
 
     def take(self, key: Key) -> Kept:
         """Return the value for its last reader."""
-        return self._found().take(key)
+        return self._opened().take(key)
 
     def delete(self, key: Key) -> bool:
         """Remove a value; return whether there was one."""
-        return self._found().delete(key)
+        return self._opened().delete(key)
 
     def __contains__(self, key: Key) -> bool:
-        return key in self._found()
+        return key in self._opened()
 
     def is_intact(self, key: Key) -> bool:
-        """Return whether a value is there as it was written."""
-        return is_intact(self._found(), key)
+        """Return whether a value exists and is undamaged."""
+        return is_intact(self._opened(), key)
 
     def stats(self) -> StoreStats:
-        """Return counts and sizes; none while no worker has told where values are."""
-        return StoreStats() if self._store is None and self._url is None else self._found().stats()
+        """Return counts and sizes, which are zero until the store has been located."""
+        return StoreStats() if self._store is None and self._url is None else self._opened().stats()

@@ -304,7 +304,7 @@ class NodeProcess:
 
     def meet(self, masters: tuple[NodeId, ...]) -> None:
         """Know these masters from now on, and all members: a client may not have heard of the newest."""
-        masters = self.members.besides(masters)
+        masters = self.members.merged_with(masters)
         for gone in set(self.masters) - set(masters):
             self.links.leave(gone)
         for new in set(masters) - set(self.masters):

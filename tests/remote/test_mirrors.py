@@ -26,7 +26,7 @@ class SlowNode:
 
 
 def test_a_node_that_takes_long_to_answer_is_asked_once_and_heard(monkeypatch):
-    monkeypatch.setattr(mirrors, "LOOK_SECS", 0.01)
+    monkeypatch.setattr(mirrors, "REPORT_SECS", 0.01)
 
     async def main():
         node = SlowNode()
