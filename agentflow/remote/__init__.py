@@ -1,18 +1,24 @@
-"""Clusters whose nodes are processes, seen from a client's process.
+"""The client side of clusters whose nodes are separate processes.
 
-`af.Cluster(home=folder)` is a `HomeCluster`, `af.connect(addresses)` a `ConnectedCluster`; both are kinds of
-`ProcessCluster`. They read and change their nodes like any other cluster, because a `ProcessHost` stands for them: to kill a
-node there kills a process, and to read it shows a mirror of it.
+`af.Cluster(home=folder)` runs the nodes on this machine, and `af.connect(addresses)` attaches to nodes on
+other machines.
+The processes themselves are in `agentflow.server`. Both kinds are read and controlled like any other
+cluster, through a
+`ProcessHost`: crashing a node kills its process, and reading a node returns a local mirror of its state.
 
-1. `home` is the folder: who the nodes are, where they listen, which of them live. `home_nodes` starts and ends them; the
-   processes themselves are `agentflow.server`. Of nodes on other machines, `connected_nodes` knows what they answer.
-2. Messages between nodes go over `agentflow.transport.tcp`. Beside them a client asks nodes for `operations`.
-   `members` follows who the masters are, `shared_faults` the faults of the network, whichever client changed them.
-3. Before something is read, `Mirrors.refresh` asks every node what it is (`StatusRequest`, answered by a `NodeReport`). `MasterMirror`
-   shows a master; `PlaneReplica` applies the masters' log, so that all tables are read here; `MergedTrace` puts together
-   what happened in all processes.
-4. Functions, arguments and results are files that all processes reach: `values`. `shared_runs` finds the runs of other
-   programs there. `submission_checks` says how much the masters themselves take.
-5. Agents live in the processes of clients. `agent_bus` joins them: `agent_registry` knows who has which, `other_clients` who
-   still answers.
+1. `home` is the folder that lists the nodes and their addresses; `home_settings` and `home_repair` create
+   and repair its
+   settings. `HomeNodes` starts and stops its processes. `ConnectedNodes` tracks nodes on other machines.
+2. The nodes' messages travel over `agentflow.transport.tcp`, and so do a client's requests, which are defined in
+   `operations`. `members` tracks the set of masters, and `shared_faults` synchronizes injected network faults.
+3. Before each read, `Mirrors.refresh` sends a `StatusRequest` to every node and applies its `NodeReport`.
+   `MasterMirror`
+   holds a master's state, `PlaneReplica` applies the masters' log to a local control plane, and
+   `MergedTrace` combines
+   the events of all processes.
+4. Functions, arguments and results are files that all processes can reach; `values` locates them.
+   `submission_checks` enforces size limits and compares library versions before work is sent.
+5. Agents run in client processes, and `agent_bus` connects them: directly at a home, where
+   `agent_registry` records their
+   names, and through the masters on several machines (`relayed_bus`).
 """

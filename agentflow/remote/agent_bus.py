@@ -1,10 +1,14 @@
-"""The bus of a home: it joins the agents of all client processes that are attached to one cluster.
+"""Connects the agents of all client processes that are attached to one cluster.
 
-Law: an agent of another process is there while that process is connected and says so. All that two processes say to each
-other goes over one connection, in order: messages, and who came, left or subscribed.
+An agent of another process exists for as long as that process is connected and announces it. Messages and
+announcements
+between two processes share one connection, so they arrive in order.
 
-Processes with agents listen on loopback and talk to each other directly. No master takes part, so agents go on talking
-while masters are down, stopped or cut off; and what a process cannot read in time stays with those who send it.
+At a home, processes with agents listen on loopback and connect to each other directly. No master is
+involved, so agents
+keep working while the masters are down, paused or partitioned. Messages that a process cannot read in
+time are buffered
+by their senders. On several machines, `relayed_bus` routes through the masters instead.
 """
 
 from __future__ import annotations
@@ -24,90 +28,92 @@ from agentflow.core.agents.messages import AgentMessage, Presence, Reset
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.observe.status.details import MailStatus
-from agentflow.remote.agent_registry import AgentRegistry
-from agentflow.remote.agent_stories import AgentStories
+from agentflow.remote.agent_registry import AgentRegistry, NoRegistry
 from agentflow.remote.merged_trace import MergedTrace
-from agentflow.remote.other_clients import OtherClients, Ways
+from agentflow.remote.other_clients import ClientLinks, OtherClients, TraceExchange
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.codec import MessageCodec
-from agentflow.transport.tcp import Address, Links, Peer, Role
+from agentflow.transport.tcp import Address, Peer, Role
 
 __all__ = ["ProcessBus"]
 
 _T = TypeVar("_T")
 
 MAILBOXES: Final = b"mailboxes"
-"""Asks a process how its agents are."""
+"""The request for the mailbox status of a process's agents."""
 
 _mailboxes = msgspec.msgpack.Decoder(list[MailStatus])
 
-GONE_SECS: Final = 1.0
-"""How often a lost process is looked for until it is back or dead."""
+RECONNECT_SECS: Final = 1.0
+"""How often to check whether a disconnected process is still alive."""
 
 
 class ProcessBus(LiveBus):
-    """A bus that reaches into other processes.
+    """A message bus that spans processes.
 
     Parameters
     ----------
     driver : NetworkedDriver
-        Runs the host of this process; the bus is its gateway.
+        Runs this process's host. The bus is its gateway.
     cluster : ClusterBase
-        Its trace tells what happened in all processes.
-    registry : AgentRegistry
-        Who else has agents.
+        Provides the trace of all processes.
+    registry : AgentRegistry or NoRegistry
+        Finds the other processes that have agents.
     process : str
-        What others call this process.
+        This process's id.
     """
 
     def __init__(
-        self, driver: NetworkedDriver, cluster: ClusterBase, registry: AgentRegistry, process: NodeId
+        self,
+        driver: NetworkedDriver,
+        cluster: ClusterBase,
+        registry: AgentRegistry | NoRegistry,
+        process: NodeId,
     ) -> None:
         super().__init__(driver, cluster.began, cluster.called)
         self.process_tag = process.partition(".")[2]
         self._cluster = cluster
         self._registry = registry
         self._codec = _ContentCodec()
-        self._home_of: dict[NodeId, NodeId] = {}
-        """The process of each agent that is not in this one."""
-        self._spoke_for: dict[NodeId, NodeId] = {}
-        """The same, with those that have left: what they said last may still be on its way."""
-        self._heirs: dict[NodeId, tuple[NodeId, Presence]] = {}
-        """What another process told of an agent while this one knew it elsewhere: it counts once the first has left."""
-        self._told: dict[NodeId, tuple[str, ...]] = {}
-        """The agents here, and their subscriptions, as the others know them."""
+        self._process_of: dict[NodeId, NodeId] = {}
+        """The process of each remote agent."""
+        self._last_process_of: dict[NodeId, NodeId] = {}
+        """Like `_process_of`, but includes agents that have left, whose last messages may still arrive."""
+        self._successors: dict[NodeId, tuple[NodeId, Presence]] = {}
+        """Announcements of agents that another process still has.
+
+        Each is applied when that process drops the name.
+        """
+        self._announced: dict[NodeId, tuple[str, ...]] = {}
+        """The local agents and their subscriptions, as last announced to the other processes."""
         self._opening = free_in_children(threading.Lock())
         self._is_open = False
         self._entered = asyncio.Event()
-        """Set when those who were there before are connected."""
+        """Set once this process has connected to those that were registered before it."""
 
-    def connect(self, links: Links, merged: MergedTrace) -> None:
-        """Use these connections, and this trace for what others tell; to be called before one is made."""
-        self.use(links, merged)
-
-    def use(self, links: Ways, merged: MergedTrace) -> None:
-        """Reach the others in this way."""
+    def connect(self, links: ClientLinks, merged: MergedTrace) -> None:
+        """Set the connections, and the trace for remote events. Must be called before any peer connects."""
         self._links = links
         self._others = OtherClients(links)
-        self._stories = AgentStories(self.host, merged, self._others)
+        self._traces = TraceExchange(self.host, merged, self._others)
         self._merged = merged
 
     @property
     def codec(self) -> MessageCodec:
-        """What turns messages into bytes: all that is sent may have to leave the process."""
+        """The codec for all messages, since any of them may have to leave the process."""
         return self._codec
 
     def address_of(self, process: NodeId) -> Address | None:
-        """Return where another process listens, if it is known."""
+        """Return the address of another process, if known."""
         return self._registry.address_of(process)
 
-    # --- coming and going -----------------------------------------------------------------------------------
+    # --- processes ------------------------------------------------------------------------------------------
 
     def _open(self) -> None:
-        """Find the other processes and let them find this one, unless that was done."""
+        """Register this process and connect to the others, unless that has been done."""
         with self._opening:
             if not self._is_open:
-                self._await(self._enter())
+                self._run_or_spawn(self._enter())
                 self._is_open = True
 
     async def _enter(self) -> None:
@@ -115,186 +121,190 @@ class ProcessBus(LiveBus):
             others = self._registry.enter(await self._links.listen())
             for process in others:
                 self._links.keep(process)
-            await self._others.await_all(others)
+            await self._others.wait_connected(others)
         finally:
             self._entered.set()
-        await self._settle()
+        await self._flush()
 
     def end(self) -> None:
-        """Leave the home; whoever is connected hears it when the links are closed."""
+        """Unregister this process. Its peers notice when the connections close."""
         with self._opening:
             self._is_open = False
             self._registry.leave()
         self.call(self._others.close)
 
     def changed(self, peer: Peer, is_here: bool) -> None:
-        """Take note that a process came or went."""
+        """Handle a peer that has connected or disconnected."""
         process = peer.id
         if peer.role is not Role.CLIENT:
             return
         if is_here:
             self._others.add(process)
-            self._say(process, Presence("", tuple(self._told)))
-            for agent, topics in self._told.items():
-                self._say(process, Presence(agent, topics))
+            self._send_control(process, Presence("", tuple(self._announced)))
+            for agent, topics in self._announced.items():
+                self._send_control(process, Presence(agent, topics))
             return
         self._others.remove(process)
-        self._catch_up()
-        self._heirs = {agent: heir for agent, heir in self._heirs.items() if heir[0] != process}
-        for agent in [agent for agent, home in self._home_of.items() if home == process]:
-            self._lose(agent)
-        self._look_for(process)
+        self._drain_queue()
+        self._successors = {
+            agent: successor for agent, successor in self._successors.items() if successor[0] != process
+        }
+        for agent in [agent for agent, owner in self._process_of.items() if owner == process]:
+            self._remove_remote(agent)
+        self._reconnect(process)
 
-    def _look_for(self, process: NodeId) -> None:
-        """Try to reach a process again until it is back or has ended."""
-        if process in self._others.here:
+    def _reconnect(self, process: NodeId) -> None:
+        """Keep trying to reach a process until it reconnects or has exited."""
+        if process in self._others.connected:
             return
-        if self._registry.is_there(process):
-            self._driver.after(GONE_SECS, self._look_for, process)
+        if self._registry.is_alive(process):
+            self._driver.after(RECONNECT_SECS, self._reconnect, process)
         else:
             self._links.leave(process)
 
-    # --- who is there ---------------------------------------------------------------------------------------
+    # --- agents ---------------------------------------------------------------------------------------------
 
     def reserve(self, name: NodeId) -> None:
-        """Take a name for a new agent; refuse one that an agent of another process has."""
-        self._registry.take(name)
+        """Claim a name for a new agent; raise `InvalidConfig` if another process has it."""
+        self._registry.claim(name)
         self._open()
 
     def left(self, agent: BusMember) -> None:
-        """Remove a closed agent, and leave its name to others."""
+        """Remove a closed agent and release its name."""
         super().left(agent)
         if agent.id not in self.agents:
-            self._registry.give_back(agent.id)
+            self._registry.release(agent.id)
 
     def change(self, fn: Callable[..., _T], *args: Any) -> _T:
-        """Run `fn`, which changes who is there or what they subscribed to; then the other processes know it."""
+        """Call `fn`, which changes agents or subscriptions, and wait until the other processes know of the change."""
 
         def run() -> _T:
             result = fn(*args)
-            self._tell()
+            self._announce()
             return result
 
         result = self.call(run)
         if self._is_open:
-            self._await(self._settle())
+            self._run_or_spawn(self._flush())
         return result
 
-    def _tell(self) -> None:
-        """Tell the others what has changed."""
-        present, told = self.directory.present, self._told
+    def _announce(self) -> None:
+        """Send the changes to agents and subscriptions to the other processes."""
+        present, announced = self.directory.present, self._announced
         here = {agent: self.directory.subscriptions(agent) for agent in self.agents if agent in present}
-        news = [Presence(agent, topics) for agent, topics in here.items() if told.get(agent) != topics]
-        news += [Presence(agent) for agent in told if agent not in here]
-        self._told = here
-        for each in news:
-            for process in tuple(self._others.here):
-                self._say(process, each)
+        changes = [
+            Presence(agent, topics) for agent, topics in here.items() if announced.get(agent) != topics
+        ]
+        changes += [Presence(agent) for agent in announced if agent not in here]
+        self._announced = here
+        for each in changes:
+            for process in tuple(self._others.connected):
+                self._send_control(process, each)
 
     def notify_down(self, agent_id: NodeId) -> None:
-        """Tell the agents that wait for its answers that an agent went down."""
+        """Notify the agents that are waiting for replies from an agent that has crashed."""
         super().notify_down(agent_id)
-        for process in tuple(self._others.here):
-            self._say(process, Reset(), agent_id)
+        for process in tuple(self._others.connected):
+            self._send_control(process, Reset(), agent_id)
 
-    def _say(self, process: NodeId, said: Presence | Reset, agent: NodeId = "") -> None:
-        """Tell a process something; one that has too much to read has to ask for all of it anew."""
+    def _send_control(self, process: NodeId, payload: Presence | Reset, agent: NodeId = "") -> None:
+        """Send an announcement. If the peer's buffer is full, reconnect, which sends the whole state again."""
         source = agent or self._links.me.id
         if not self._links.send(
-            Record(-1, 0.0, source, "send", source=source, destination=process, payload=said)
+            Record(-1, 0.0, source, "send", source=source, destination=process, payload=payload)
         ):
             self._links.leave(process)
             self._links.keep(process)
 
-    async def _settle(self) -> None:
-        """Wait until the others have heard what was said to them, and we what they said before."""
+    async def _flush(self) -> None:
+        """Wait until all messages sent so far, in both directions, have been received."""
         await self._entered.wait()
         await self._others.ask(lambda process: b"")
 
     async def serve(self, peer: Peer, body: bytes) -> bytes:
-        """Answer another process: that all before was heard, or what happened here."""
+        """Answer a request for mailboxes or trace records. An empty request is the round trip of `_flush`."""
         if body == MAILBOXES:
             return msgspec.msgpack.encode(self.local_mailboxes())
-        return self._stories.tell(body) if body else b""
+        return self._traces.answer(body) if body else b""
 
-    def _note(self, process: NodeId, told: Presence) -> None:
-        """Take note of what another process tells of an agent."""
-        agent, topics = told.agent, told.topics
+    def _on_presence(self, process: NodeId, presence: Presence) -> None:
+        """Apply another process's announcement. One without an agent lists all agents of that process."""
+        agent, topics = presence.agent, presence.topics
         if not agent:
-            for gone in [each for each, home in self._home_of.items() if home == process]:
+            for gone in [each for each, owner in self._process_of.items() if owner == process]:
                 if gone not in (topics or ()):
-                    self._lose(gone)
+                    self._remove_remote(gone)
             return
         if agent in self.agents:
-            return  # it was there before, and the other process will hear that it is here
-        if self._home_of.get(agent, process) != process:
-            self._heirs[agent] = process, told
+            return  # the local agent came first, and will be announced to that process
+        if self._process_of.get(agent, process) != process:
+            self._successors[agent] = process, presence
             return
-        if agent not in self._home_of:
+        if agent not in self._process_of:
             if topics is None:
                 return
-            self._home_of[agent] = self._spoke_for[agent] = process
+            self._process_of[agent] = self._last_process_of[agent] = process
             self.directory.add_remote(agent)
         elif topics is None:
-            self._lose(agent)
+            self._remove_remote(agent)
             return
         known = self.directory.subscriptions(agent)
         self.directory.subscribe(agent, tuple(each for each in topics if each not in known))
         self.directory.unsubscribe(agent, tuple(each for each in known if each not in topics))
 
-    def _lose(self, agent: NodeId) -> None:
-        """Forget an agent of another process, and tell those who wait for its answers."""
-        del self._home_of[agent]
+    def _remove_remote(self, agent: NodeId) -> None:
+        """Forget a remote agent, and notify the agents that are waiting for its replies."""
+        del self._process_of[agent]
         self.directory.remove_remote(agent)
         super().notify_down(agent)
-        if agent in self._heirs:
-            self._note(*self._heirs.pop(agent))
+        if agent in self._successors:
+            self._on_presence(*self._successors.pop(agent))
 
     # --- messages -------------------------------------------------------------------------------------------
 
     def send(self, sent: Record) -> bool:
-        """Send a message to a node of another process; False if it was surely not sent."""
-        process = self._home_of.get(sent.destination)
+        """Send a message to a node of another process; return False if it was definitely not sent."""
+        process = self._process_of.get(sent.destination)
         if process is not None:
             sent = msgspec.structs.replace(sent, destination=f"{process}/{sent.destination}")
         return self._links.send(sent)
 
     def hear(self, sent: Record) -> None:
-        """Take what came from another process."""
-        said = sent.payload
-        if said.__class__ is AgentMessage:
-            self._take(sent, said)
-        elif isinstance(said, Presence | Reset):
-            self._catch_up()
+        """Handle a message from another process."""
+        payload = sent.payload
+        if payload.__class__ is AgentMessage:
+            self._deliver(sent, payload)
+        elif isinstance(payload, Presence | Reset):
+            self._drain_queue()
             process, _, agent = sent.source.partition("/")
-            if isinstance(said, Presence):
-                self._note(process, said)
-            elif self._home_of.get(agent) == process:
+            if isinstance(payload, Presence):
+                self._on_presence(process, payload)
+            elif self._process_of.get(agent) == process:
                 super().notify_down(agent)
         else:
             self.host.deliver(sent)
 
-    def _catch_up(self) -> None:
-        """Have all that came before heard before what comes now changes who is there."""
+    def _drain_queue(self) -> None:
+        """Deliver queued messages, so that they are handled before a later change of membership."""
         if self.host.queue:
             self.host.turn(self.now)
 
-    def _take(self, sent: Record, message: AgentMessage) -> None:
-        """Give an agent here a message of one elsewhere."""
+    def _deliver(self, sent: Record, message: AgentMessage) -> None:
+        """Deliver a remote agent's message to a local agent, or return it to its sender."""
         host, to = self.host, sent.destination
         process, _, name = sent.source.partition("/")
-        if self._spoke_for.get(name) != process:
-            name = sent.source  # so nobody takes it for the agent of that name
+        if self._last_process_of.get(name) != process:
+            name = sent.source  # keep the prefix, so that it cannot pass for the agent of that name
         if message.from_ == to and message.to == name:
-            # It comes back: nobody listens there.
+            # Our own message was returned, because its recipient does not exist.
             host.bounce(msgspec.structs.replace(sent, source=to, destination=name))
             return
-        seat = host.hosted.get(to)
-        if seat is None or seat.machine is None or to not in self.agents:
+        node = host.hosted.get(to)
+        if node is None or node.machine is None or to not in self.agents:
             self._links.send(msgspec.structs.replace(sent, source=to, destination=sent.source))
             return
-        # Its sending is told here too, so that this process has the whole story of what it heard; and told as a little
-        # later than it was, so that it comes after what its sender did in the same instant.
+        # Record the send event here too, so that the local trace is complete for every received message. Its
+        # time is slightly later than the real one, to follow the sender's other events of that instant.
         at = min(self.now, message.timestamp - self.began + 1e-6)
         host.deliver(
             host.trace.append(
@@ -302,44 +312,54 @@ class ProcessBus(LiveBus):
             )
         )
 
-    # --- what is read ---------------------------------------------------------------------------------------
+    # --- reading --------------------------------------------------------------------------------------------
 
     async def gather(self) -> None:
-        """Have the other processes tell what happened to their agents."""
-        if self._others.here:
-            await self._stories.gather()
+        """Fetch the new trace records of the other processes' agents."""
+        if self._others.connected:
+            await self._traces.gather()
 
     def read(self, fn: Callable[[], _T]) -> _T:
-        """Call `fn` when the trace has what happened in all processes."""
+        """Call `fn` once the trace includes the events of all processes."""
         return self._cluster.read(fn)
 
     def records(self) -> Iterable[Record]:
-        """The trace of all processes, oldest first."""
+        """Return the trace of all processes, oldest first."""
         return self._cluster.records()
 
     def records_since(self, seq: int) -> list[Record]:
-        """Return the records of that trace from number `seq` on."""
+        """Return the records of the merged trace from sequence number `seq` on."""
         return self.read(lambda: self._merged.trace.since(seq))
 
     def remote_mailboxes(self) -> tuple[MailStatus, ...]:
-        """Read the agents of other processes, as far as these answer."""
-        if self.here or not self._others.here:
-            return ()
-        answers = self._loops.run(self._others.ask(lambda process: MAILBOXES))
+        """Return the mailbox status of the agents of other processes that respond."""
+        answers = self.ask_others(MAILBOXES)
         return tuple(box for answer in answers.values() for box in _mailboxes.decode(answer))
+
+    def ask_others(self, request: bytes) -> dict[NodeId, bytes]:
+        """Send a request to all other processes and return the replies; none if called on the event loop."""
+        if self.here or not self._others.connected:
+            return {}
+        return self._loops.run(self._others.ask(lambda process: request))
+
+    def process_of(self, agent: NodeId) -> NodeId | None:
+        """Return the other process that has an agent, if any."""
+        return self._process_of.get(agent)
 
     # --- waiting --------------------------------------------------------------------------------------------
 
-    def _await(self, work: Coroutine[Any, Any, None]) -> None:
-        """Wait for something; on the loop itself, let it go on meanwhile."""
+    def _run_or_spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine and wait for it; on the event loop, where waiting would deadlock, run it in the
+        background.
+        """
         if self._loops.is_on_loop:
-            self._others.soon(work)
+            self._others.spawn(work)
         else:
             self._loops.run(work)
 
 
 class _ContentCodec(MessageCodec):
-    """Refuses content that is too long for a frame: the other end would take it for an attack."""
+    """Rejects content that is too large for a frame, because the receiver would close the connection."""
 
     LIMIT: Final = 32 * 2**20
 

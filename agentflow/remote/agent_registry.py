@@ -1,7 +1,8 @@
-"""Which processes of a home have agents, where they can be reached, and which names are taken.
+"""Records which processes of a home have agents, their addresses, and the agents' names.
 
-Law: a name belongs to one living process at a time. A process is there for as long as it holds the lock on its own file,
-so what a killed one left counts for nothing.
+Invariant: a name belongs to at most one running process. Each process holds a lock on its own file, so
+the file of a
+killed process is ignored.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ from agentflow.transport.tcp import Address
 __all__ = ["AgentRegistry", "NoRegistry"]
 
 ENDING_SECS: Final = 0.2
-"""A process that was killed may still have its files when others have heard that its connections ended."""
+"""How long a killed process may still hold its file after its connections have closed."""
 
 
 class _Entry(msgspec.Struct, frozen=True):
-    """What a process writes into its file; the port is 0 until it listens."""
+    """The contents of a process's file. The port is 0 until it listens."""
 
     host: str
     port: int
@@ -45,14 +46,14 @@ class _Entry(msgspec.Struct, frozen=True):
 
 
 class AgentRegistry:
-    """The folder `agents` of a home, as one process uses it.
+    """One process's access to the `agents` folder of a home.
 
     Parameters
     ----------
     home : Home
         The home.
     process : str
-        What others call this process.
+        This process's id.
     """
 
     def __init__(self, home: Home, process: NodeId) -> None:
@@ -64,7 +65,7 @@ class AgentRegistry:
         self._addresses: dict[NodeId, Address] = {}
 
     def enter(self, address: Address) -> tuple[NodeId, ...]:
-        """Tell where this process listens; return the others that do."""
+        """Publish this process's address, and return the other processes that are listening."""
         with self._home.alone():
             self._write(_Entry(*address, os.getpid(), self._entry.agents))
             found = {process: (entry.host, entry.port) for process, entry in self._others() if entry.port}
@@ -72,16 +73,16 @@ class AgentRegistry:
         return tuple(found)
 
     def address_of(self, process: NodeId) -> Address | None:
-        """Return where a process listens that was there before this one."""
+        """Return the address of a process that was registered before this one."""
         return self._addresses.get(process)
 
-    def is_there(self, process: NodeId) -> bool:
-        """Whether a process lives and has agents."""
+    def is_alive(self, process: NodeId) -> bool:
+        """Return whether a process is running and registered."""
         with self._home.alone():
             return process in dict(self._others())
 
-    def take(self, name: NodeId) -> None:
-        """Take a name for an agent of this process.
+    def claim(self, name: NodeId) -> None:
+        """Claim a name for an agent of this process.
 
         Raises
         ------
@@ -103,8 +104,8 @@ class AgentRegistry:
                 )
             time.sleep(0.005)
 
-    def give_back(self, name: NodeId) -> None:
-        """Leave a name to others."""
+    def release(self, name: NodeId) -> None:
+        """Release a name."""
         if self._descriptor < 0:
             return
         with self._home.alone():
@@ -113,17 +114,17 @@ class AgentRegistry:
                 self._write(msgspec.structs.replace(self._entry, agents=agents))
 
     def leave(self) -> None:
-        """Tell that this process has no agents any more."""
+        """Unregister this process."""
         if self._descriptor >= 0:
             with self._home.alone():
-                self.let_go()
+                self.close_file()
                 retry_in_use((self._folder / self._process).unlink)
 
-    def let_go(self) -> None:
-        """Close the file: in a forked child it would keep the parent alive in the eyes of others."""
+    def close_file(self) -> None:
+        """Close the locked file. A forked child must do so, or its parent would appear alive after exiting."""
         os.close(self._descriptor)
         self._descriptor = -1
-        _entered.discard(self)
+        _registered.discard(self)
 
     def _write(self, entry: _Entry) -> None:
         if self._descriptor < 0:
@@ -131,14 +132,14 @@ class AgentRegistry:
             path = self._folder / self._process
             self._descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             lock(self._descriptor)
-            _entered.add(self)
+            _registered.add(self)
         data = msgspec.json.encode(entry)
         os.truncate(self._descriptor, 0)
         write_at(self._descriptor, data, AFTER_LOCK)
         self._entry = entry
 
     def _others(self) -> Iterator[tuple[NodeId, _Entry]]:
-        """Read what the living have written, and remove what the dead left."""
+        """Yield the entries of the other running processes, and delete the files of dead ones."""
         for path in self._folder.glob("*"):
             if path.name == self._process:
                 continue
@@ -154,31 +155,37 @@ class AgentRegistry:
                 yield path.name, msgspec.json.decode(data, type=_Entry)
 
 
-class NoRegistry(AgentRegistry):
-    """That of clients which share no folder; their bus finds the others and asks them for names."""
-
-    def __init__(self) -> None:
-        self._descriptor = -1
-        self._addresses = {}
+class NoRegistry:
+    """The registry of clients that share no folder. Their bus finds peers and claims names through the masters."""
 
     def enter(self, address: Address) -> tuple[NodeId, ...]:
-        """Name nobody."""
+        """Return no processes."""
         return ()
 
-    def is_there(self, process: NodeId) -> bool:
-        """Whoever is there is connected."""
+    def is_alive(self, process: NodeId) -> bool:
+        """Return False: a disconnected process is not waited for."""
         return False
 
-    def take(self, name: NodeId) -> None:
+    def claim(self, name: NodeId) -> None:
         """Do nothing."""
 
+    def release(self, name: NodeId) -> None:
+        """Do nothing."""
 
-_entered: Final[weakref.WeakSet[AgentRegistry]] = weakref.WeakSet()
+    def leave(self) -> None:
+        """Do nothing."""
+
+    def address_of(self, process: NodeId) -> Address | None:
+        """Return None: the other processes are reached through the masters."""
+        return None
 
 
-def _leave_to_parent() -> None:
-    for registry in list(_entered):
-        registry.let_go()
+_registered: Final[weakref.WeakSet[AgentRegistry]] = weakref.WeakSet()
 
 
-in_children(_leave_to_parent)
+def _close_in_child() -> None:
+    for registry in list(_registered):
+        registry.close_file()
+
+
+in_children(_close_in_child)
