@@ -349,9 +349,7 @@ class ProcessBus(LiveBus):
     # --- waiting --------------------------------------------------------------------------------------------
 
     def _run_or_spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine and wait for it; on the event loop, where waiting would deadlock, run it in the
-        background.
-        """
+        """Run a coroutine and wait for it, except on the event loop, where waiting would deadlock."""
         if self._loops.is_on_loop:
             self._others.spawn(work)
         else:

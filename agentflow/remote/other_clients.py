@@ -37,7 +37,7 @@ class ClientLinks(Protocol):
 
     @property
     def me(self) -> Peer:
-        """This process's identity."""
+        """The identity of this process."""
         ...
 
     async def listen(self) -> Address:

@@ -80,6 +80,6 @@ def test_a_node_that_starts_while_somebody_looks_whether_it_lives_waits_for_that
     fcntl.flock(looker, fcntl.LOCK_SH)
     monkeypatch.setattr(homes.time, "sleep", lambda _: os.close(looker))
     lock = home.lock_node("master-1")
-    with pytest.raises(af.Refused, match=r"master-1 of .* runs already"):
+    with pytest.raises(af.Refused, match=r"master-1 of .* is already running"):
         home.lock_node("master-1")
     os.close(lock)
