@@ -85,14 +85,14 @@ def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
 
 
 def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(machines, monkeypatch):
-    ask, delay_secs = Mirrors._ask, 1.0
+    ask, delay_secs = Mirrors._request_reports, 1.0
 
     async def ask_slowly(self, node, *args):
         if node == "m2" and self.report(node) is None:
             await asyncio.sleep(delay_secs)
         await ask(self, node, *args)
 
-    monkeypatch.setattr(Mirrors, "_ask", ask_slowly)
+    monkeypatch.setattr(Mirrors, "_request_reports", ask_slowly)
     start(machines, "m1")
     start(machines, "m2", "--join")
     with af.connect(machines.places.values(), tls=machines.certs / "me", timeout=SOON) as admin:
