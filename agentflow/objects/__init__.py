@@ -18,7 +18,6 @@ value                           a reader gets                                mod
 ==============================  ===========================================  ==============================
 number, text, function, ...     the value itself                             `immutable`
 list, dict, set, ...            a copy                                       `copy_containers`
-long list of texts              a copy that an earlier reader has dropped    `reused_lists`
 array, DataFrame                a copy; a large one is copied when written   `arrays`, `shared_memory`
 any other object                a copy, or the object if it has none         `copy_objects`
 ==============================  ===========================================  ==============================

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow.objects.copy_objects import as_it_is, pinned, refuse
 from agentflow.objects.immutable import IMMUTABLE
-from agentflow.objects.reused_lists import LONG, TEXTS, ReusedList
 
 if TYPE_CHECKING:
     from agentflow.objects.copying import Copying, Way
@@ -26,9 +25,7 @@ def _list(copying: Copying, value: list[Any]) -> Any:
     made: Any
     if IMMUTABLE.issuperset(map(type, value)):
         made = copying.memo[id(value)] = value.copy()
-        if len(made) >= LONG and copying.notes is not None and TEXTS.issuperset(map(type, made)):
-            copying.note(made, ReusedList())
-        elif len(made) >= MANY:
+        if len(made) >= MANY:
             copying.note(made, _shallow)
         return made
     if len(value) >= MANY and (made := copying.rows(value)) is not None:

@@ -183,16 +183,9 @@ def test_a_table_is_copied_row_by_row_and_a_row_that_is_changed_stays_one_s_own(
         assert kept.lend() == table
 
 
-def test_a_long_list_of_texts_is_lent_again_only_if_nobody_has_it_and_nobody_changed_it():
+def test_each_reader_of_a_long_list_of_texts_gets_an_unchanged_copy():
     words = [str(at) for at in range(2000)]
     kept = keep({"words": words})
-    places = set()
-    for _ in range(5):
-        mine = kept.lend()["words"]
-        assert mine == words
-        places.add(id(mine))
-        del mine
-    assert len(places) == 1
     held = [kept.lend()["words"] for _ in range(50)]
     assert len({id(each) for each in held}) == 50
     part = iter(held[0])
@@ -353,7 +346,7 @@ def test_a_buffer_is_data_and_everybody_reads_all_of_it():
 
 
 @pytest.mark.parametrize("convert", [enum.StrEnum("Word", {"ZERO": "0"}), lambda word: np.array([word] * 2)])
-def test_a_long_list_of_texts_is_not_lent_again_after_a_reader_has_converted_one(convert):
+def test_a_text_that_one_reader_converts_stays_a_text_for_the_next(convert):
     kept = keep([str(at) for at in range(2000)])
     for _ in range(3):
         mine = kept.lend()
