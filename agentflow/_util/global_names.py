@@ -9,9 +9,16 @@ import types
 from collections.abc import Container, Iterator
 from typing import Final
 
-__all__ = ["assigned_globals", "global_names", "quoted_names"]
+__all__ = [
+    "GLOBAL_LOADS",
+    "assigned_globals",
+    "global_names",
+    "nested_code",
+    "quoted_names",
+    "string_literals",
+]
 
-_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
+GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
 _QUERY_METHODS: Final = frozenset({"query", "eval"})
 _IDENTIFIER: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)")
@@ -29,7 +36,7 @@ def global_names(code: types.CodeType) -> tuple[str, ...]:
     >>> global_names((lambda table: len(table.query("amount > @LEAST"))).__code__)
     ('len', 'LEAST')
     """
-    return tuple(dict.fromkeys([*_names_in(code, _LOADS), *quoted_names(code)]))
+    return tuple(dict.fromkeys([*_names_in(code, GLOBAL_LOADS), *quoted_names(code)]))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -45,34 +52,35 @@ def quoted_names(code: types.CodeType) -> tuple[str, ...]:
     These are the `@name`s of code that calls `DataFrame.query` or `eval`, and all words of code that uses the builtins
     `eval`, `exec` or `globals`. A string that is built at run time can name others.
     """
-    parts = list(_with_inner(code))
-    mentioned = {name for part in parts for name in part.co_names}
-    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_names_in(code, _LOADS)):
+    mentioned = {name for part in nested_code(code) for name in part.co_names}
+    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_names_in(code, GLOBAL_LOADS)):
         pattern = _IDENTIFIER
     elif mentioned & _QUERY_METHODS:
         pattern = _QUERY_VARIABLE
     else:
         return ()
-    strings = [text for part in parts for text in _strings(part.co_consts)]
+    strings = string_literals(code)
     own = {*code.co_varnames, *code.co_cellvars, *code.co_freevars} if "globals" not in mentioned else ()
     return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text) if name not in own))
 
 
 def _names_in(code: types.CodeType, instructions: Container[str]) -> list[str]:
-    steps = (step for part in _with_inner(code) for step in dis.get_instructions(part))
+    steps = (step for part in nested_code(code) for step in dis.get_instructions(part))
     return [step.argval for step in steps if step.opname in instructions]
 
 
-def _with_inner(code: types.CodeType) -> Iterator[types.CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _with_inner(constant)
+def nested_code(code: types.CodeType) -> Iterator[types.CodeType]:
+    """Yield a code object and those of the functions, classes and comprehensions in it, depth first."""
+    return (each for each in _constants(code) if isinstance(each, types.CodeType))
 
 
-def _strings(constant: object) -> Iterator[str]:
-    if isinstance(constant, str):
-        yield constant
-    elif isinstance(constant, tuple | frozenset):
-        for each in constant:
-            yield from _strings(each)
+def string_literals(code: types.CodeType) -> Iterator[str]:
+    """Yield the string constants of code, inner functions included."""
+    return (each for each in _constants(code) if type(each) is str)
+
+
+def _constants(value: object) -> Iterator[object]:
+    yield value
+    if isinstance(value, types.CodeType | tuple | frozenset):
+        for each in value.co_consts if isinstance(value, types.CodeType) else value:
+            yield from _constants(each)

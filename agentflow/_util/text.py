@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["plural", "short_repr", "shorten", "visible", "visible_lines"]
+__all__ = ["a_kind", "plural", "short_repr", "shorten", "visible", "visible_lines"]
 
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, marks that change the direction of text, and lone surrogates."""
@@ -52,6 +52,18 @@ def plural(count: int, noun: str, irregular: str = "") -> str:
     ('1 task', '1,200 tasks', '2 retries')
     """
     return f"{count:,} {noun if count == 1 else irregular or noun + 's'}"
+
+
+def a_kind(value: object) -> str:
+    """Return the name of a value's type with its article.
+
+    Examples
+    --------
+    >>> a_kind(1), a_kind([])
+    ('an int', 'a list')
+    """
+    name = type(value).__name__
+    return f"{'an' if name[:1].lower() in 'aeiou' else 'a'} {name}"
 
 
 def visible(text: str) -> str:

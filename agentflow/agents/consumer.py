@@ -30,7 +30,7 @@ from agentflow.core.agents.handle_messages import Done, Mail, Outcome, Part, Wis
 from agentflow.core.agents.messages import SCALAR, AgentMessage, as_type, copied
 from agentflow.errors import RequestTimeout
 from agentflow.execution.failures import report_of
-from agentflow.execution.tracing.here import spans_here
+from agentflow.execution.tracing import spans_here
 
 __all__ = ["Consumer", "Handling", "current"]
 

@@ -33,7 +33,7 @@ from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknow
 from agentflow.execution.batches import InBatches, as_yielded
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.slot_lending import level_here
-from agentflow.execution.tracing.here import spans_here
+from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
 from agentflow.ids import TaskId
 

@@ -56,7 +56,7 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.choose import stays_in_process
-from agentflow.executors.pickling import pack
+from agentflow.executors.packing import pack
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 from agentflow.objects.memory_limit import MemoryLimit

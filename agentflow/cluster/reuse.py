@@ -17,8 +17,7 @@ from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.files import is_as_it_was
 from agentflow.execution.fingerprint import mark_of
-from agentflow.execution.incomparable import warn_of_doubts
-from agentflow.execution.unchanged import CodeMarks, unchanged
+from agentflow.execution.unchanged import CodeMarks, unchanged, warn_of_doubts
 from agentflow.ids import AttemptId, RunId, TaskId
 
 if TYPE_CHECKING:

@@ -20,15 +20,15 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig, NoSuchTask, Refused, StorageFailed, Unknown
+from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import map_in_batches
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable, Keep, compile_flow
 from agentflow.execution.copied_generators import warn_of_copied_generators
 from agentflow.execution.locks import NO_LOCKS
 from agentflow.execution.slot_lending import level_here
-from agentflow.execution.tracing.here import spans_here
+from agentflow.execution.tracing import spans_here
 from agentflow.execution.unchanged import is_other, marks_of
-from agentflow.execution.wrappers import Wrapper
 from agentflow.ids import CLIENT, RunId
 
 if TYPE_CHECKING:

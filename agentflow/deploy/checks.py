@@ -19,7 +19,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.executors.choose import ENGINES
-from agentflow.executors.cores import core_count
+from agentflow.executors.spawning import core_count
 from agentflow.transport.network import Network
 
 

@@ -1,30 +1,39 @@
-"""From a workflow to calls on a worker, and back to values.
+"""Compiles workflows into calls, runs the calls on workers, and stores their results.
 
-An order that a worker got from the leader:
+An `Order` is the leader's assignment of one attempt of a task to a worker. It goes through these steps:
 
-1. The worker's machine asks for `Execute`, and the host calls `RunnerLauncher.launch`.
-2. `WorkerRunner.start` gives the order, or a batch of them, to the worker's runner: threads, processes or an executor of
-   the user's. If the task declares locks, `LockedWork` takes them first. In our own threads and processes, `BatchRun`
-   runs a slot's orders one after another and hands large values from one to the next.
-3. `CallRunner.perform` finds the function and its arguments, puts the values of earlier tasks in their places, and calls.
-   What runs elsewhere gets the complete call from `CallRunner.call_of`.
-4. `CallRunner.complete` stores the value, or the exception, and returns a `Completion`, which goes to the masters.
+1. The worker's state machine emits `Execute`, and the host calls `RunnerLauncher.launch`.
+2. `WorkerRunner.start` passes the order, or a batch of orders, to the worker's runner: threads, processes
+   or the user's executor. If the task declares locks, `LockedWork` acquires them first. In agentflow's
+   own threads and processes, `BatchRun` executes a batch sequentially and passes large values directly
+   from one task to the next.
+3. `CallRunner.perform` looks up the function and its arguments, replaces task handles by results, and
+   makes the call. For an external executor, `CallRunner.call_of` builds the complete call instead.
+4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to
+   the masters.
 
-The modules:
+Submitting:
 
-- `compile` divides a workflow into what the masters need and what stays here; `arguments` copies what later cells could
-  change.
-- `launcher`, `worker_runner`, `batch_run`, `call_runner`: the steps above.
-- `shipping`, `shipped_batch`, `process_batch`: what a worker process is sent, what it does, and what comes back.
-- `locks`, `patient_lock`: locks that tasks declare. `slot_lending`: a task that waits for another run lends its slot.
-- `current_task`: what a running function can learn about itself. `failures`: what is stored of an exception.
-- `once_per_process`: what the tasks of a process share, such as a model.
-- `shell`: a command as a task. `batches`: a map whose tasks take several items, by `chunksize=`.
-  `lookup_tables`: which arguments its calls can share.
-- `caller_settings`, `pandas_options`: the settings of libraries that a run takes from its caller. `copied_generators`: the
-  warning that tasks draw the same random numbers.
-- `wrappers`: what a map puts around the user's function, and which part of a function is copied.
-- `unchanged`: which tasks of an earlier run are still the same, for `reuse=`. `files`: whether the files that they read and
-  wrote are. `fingerprint` makes the digest of a call, from `value_hash` and `value_parts` for data, and from `code_hash`,
-  `code_reading` and `code_origin` for code. `incomparable`: why a call has none.
+- `compile` splits a workflow into the graph for the masters and a table of calls for the object store.
+  `arguments` snapshots the arguments, and `caller_settings` the settings of libraries such as NumPy and
+  pandas.
+- `batches` implements `chunksize=`. `copied_generators` warns if tasks would draw the same random numbers.
+- `stored_flow`, `shared_values` and `run_code` store a run for other processes, with the source of the
+  user's modules.
+
+Running:
+
+- `launcher`, `worker_runner`, `batch_run` and `call_runner` are the steps above. `failures` converts
+  exceptions to reports.
+- `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
+- `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
+- `current_task`, `once_per_process` and `shell` are for use in tasks. `tracing` and `spans` support
+  OpenTelemetry.
+
+Reusing results with `reuse=`:
+
+- `unchanged` finds the tasks that are the same as in an earlier run, and `files` checks the files that
+  they read or wrote.
+- `fingerprint` computes the digest of a call. It uses `value_hash` and `value_parts` for data, and
+  `code_hash`, `code_reading` and `code_origin` for code.
 """

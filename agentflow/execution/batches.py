@@ -9,7 +9,8 @@ from __future__ import annotations
 import functools
 import inspect
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+import types
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from agentflow._util.numeric import whole
@@ -19,13 +20,12 @@ from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, w
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.core.value_copies import is_constant
 from agentflow.errors import InvalidConfig
-from agentflow.execution.lookup_tables import lookup_tables
-from agentflow.execution.wrappers import Wrapper, shared_part
-from agentflow.objects.copying import Copying
-from agentflow.objects.immutable import IMMUTABLE
-from agentflow.objects.repeated_loans import RepeatedLoan
+from agentflow.execution.arguments import Wrapper, shared_part
+from agentflow.execution.code_reading import read_only_parameters
+from agentflow.objects.copying import IMMUTABLE, Copying, is_flat
+from agentflow.objects.lending import RepeatedLoan
 
-__all__ = ["InBatches", "as_yielded", "joined", "map_in_batches"]
+__all__ = ["InBatches", "as_yielded", "joined", "lookup_tables", "map_in_batches"]
 
 SHOWN_CHARS = 200
 
@@ -98,6 +98,35 @@ def _separate(
         return mine(item, **dict(zip(kwargs, values, strict=True)))
 
     return call, range(len(items))
+
+
+def lookup_tables(fn: Any, kwargs: Mapping[str, Any]) -> list[Any]:
+    """Return the containers among the arguments of `fn(item, **kwargs)` that the call cannot change or hand on.
+
+    Examples
+    --------
+    >>> lookup_tables(lambda word, weights, seen: seen.add(weights[word]), {"weights": {"a": 1}, "seen": set()})
+    [{'a': 1}]
+    """
+    args: tuple[Any, ...] = ()
+    while type(fn) is functools.partial or isinstance(fn, Wrapper):
+        if isinstance(fn, Wrapper):
+            fn = fn.fn
+        else:
+            fn, args, kwargs = fn.func, (*fn.args, *args), {**fn.keywords, **kwargs}
+    if type(fn) is not types.FunctionType or len(args) > fn.__code__.co_argcount:
+        return []
+    code = fn.__code__
+    named = [*zip(code.co_varnames, args, strict=False), *kwargs.items()]
+    mutable = [(name, value) for name, value in named if type(value) not in IMMUTABLE]
+    # Another argument could hold the same container, and the function could change it there.
+    if not all(is_flat(value) for _, value in mutable):
+        return []
+    read = read_only_parameters(code)
+    by_keyword = code.co_varnames[code.co_posonlyargcount :]
+    read -= {name for name in kwargs if name not in by_keyword}
+    others = {id(value) for name, value in mutable if name not in read}
+    return [value for _, value in mutable if id(value) not in others]
 
 
 def as_yielded(items: Iterator[Any], *, is_lazy: bool) -> Iterator[Any]:

@@ -33,12 +33,11 @@ from agentflow.errors import (
 )
 from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.failures import report_of, shorten, without_frames
-from agentflow.execution.tracing.here import spans_here
+from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
-from agentflow.objects.copying import Copying
-from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.copying import IMMUTABLE, Copying
 from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
 from agentflow.objects.temporary_values import TemporaryValue
 

@@ -12,17 +12,17 @@ import functools
 import importlib
 import importlib.util
 import sys
+import threading
 import warnings
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from types import CoroutineType
 from typing import Any, Final, NamedTuple
 
-from agentflow.execution import pandas_options
+from agentflow._util.forks import free_in_children
 from agentflow.executors.log_records import here
 from agentflow.executors.pickling import can_travel
-
-__all__ = ["CallerSettings"]
 
 Values = dict[str, Any]
 
@@ -58,7 +58,7 @@ class CallerSettings(NamedTuple):
 
     def call(self, fn: Callable[[], Any]) -> Any:
         """Call a function with these settings; if it returns a coroutine, that runs with them too."""
-        if not self.values and not pandas_options.are_borrowed():
+        if not self.values and not has_pandas_overrides():
             return fn()
         with self._applied():
             value = fn()
@@ -78,9 +78,9 @@ class CallerSettings(NamedTuple):
                     stack.enter_context(apply(values))
             options = self.values.get(_PANDAS, {})
             if self.process == here():
-                pandas_options.check(options)
-            elif options or pandas_options.are_borrowed():
-                stack.enter_context(pandas_options.borrowed(options))
+                _check_pandas(options)
+            elif options or has_pandas_overrides():
+                stack.enter_context(pandas_overrides(options))
             yield
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -207,6 +207,99 @@ def _apply_sklearn(values: Values) -> AbstractContextManager[Any]:
     return applied
 
 
+# --- pandas -------------------------------------------------------------------------------------------------
+
+_COSMETIC: Final = ("display.", "styler.")
+
+
+@dataclass
+class _Override:
+    """An option that running tasks have set, and what it was before."""
+
+    replaced: Any
+    tasks: int = 0
+
+
+_lock: Final = free_in_children(threading.Lock())
+_overrides: Final[dict[str, _Override]] = {}
+
+
+def _read_pandas() -> dict[str, Any]:
+    """Return the options of this process that differ from their defaults."""
+    return {
+        key: value
+        for key, values, name, default in _option_locations(len(_pandas_config()._registered_options))
+        if (value := values[name]) is not default and value != default
+    }
+
+
+@functools.cache
+def _option_locations(count: int) -> list[tuple[str, dict[str, Any], str, Any]]:
+    """Find where each of the first `count` options is stored, with its default; an executor reads them for every call."""
+    options = list(_pandas_config()._registered_options.items())[:count]
+    return [(key, *_pandas_config()._get_root(key), option.defval) for key, option in options]
+
+
+def has_pandas_overrides() -> bool:
+    """Whether a task of this process runs with the options of another process."""
+    return bool(_overrides)
+
+
+@contextlib.contextmanager
+def pandas_overrides(options: Mapping[str, Any]) -> Iterator[None]:
+    """Set options until the last task that uses them has ended."""
+    options = {key: value for key, value in options.items() if key in _pandas_config()._registered_options}
+    with _lock:
+        for key, value in options.items():
+            if key not in _overrides:
+                _overrides[key] = _Override(_get_option(key))
+                _set_option(key, value)
+            _overrides[key].tasks += 1
+        wanted = {key: options.get(key, override.replaced) for key, override in _overrides.items()}
+    try:
+        _check_pandas(
+            wanted, "another run has set it for this worker; with executor='processes' each task has its own"
+        )
+        yield
+    finally:
+        with _lock:
+            for key in options:
+                _overrides[key].tasks -= 1
+                if not _overrides[key].tasks:
+                    _set_option(key, _overrides.pop(key).replaced)
+
+
+def _check_pandas(
+    options: Mapping[str, Any],
+    why: str = "threads share the notebook's options; keep it until the run has ended",
+) -> None:
+    """Warn of each option that changes results and is not as it was at submission."""
+    for key, value in options.items():
+        if not key.startswith(_COSMETIC) and _get_option(key) != value:
+            warnings.warn(
+                f"the pandas option {key!r} was {value!r} when the task was submitted, but is {_get_option(key)!r}: {why}",
+                RuntimeWarning,
+                stacklevel=1,
+            )
+
+
+def _get_option(key: str) -> Any:
+    values, name = _pandas_config()._get_root(key)
+    return values[name]
+
+
+def _set_option(key: str, value: Any) -> None:
+    values, name = _pandas_config()._get_root(key)
+    values[name] = value
+    if callback := _pandas_config()._registered_options[key].cb:
+        callback(key)
+
+
+@functools.cache
+def _pandas_config() -> Any:
+    return importlib.import_module("pandas._config.config")
+
+
 class _Kind(NamedTuple):
     module: str
     read: Callable[[], Values]
@@ -220,5 +313,5 @@ _KINDS: Final = {
     "NumPy error handling": _Kind("numpy", _read_errors, _apply_errors),
     "NumPy print options": _Kind("numpy", _read_printing, _apply_printing),
     "scikit-learn configuration": _Kind("sklearn", _read_sklearn, _apply_sklearn),
-    _PANDAS: _Kind("pandas", pandas_options.changed, None),
+    _PANDAS: _Kind("pandas", _read_pandas, None),
 }

@@ -19,6 +19,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
 from agentflow.execution.code_origin import (
     installed_name,
@@ -28,9 +29,8 @@ from agentflow.execution.code_origin import (
     version_of,
 )
 from agentflow.execution.code_reading import Use, reading_of
-from agentflow.execution.incomparable import Incomparable
 from agentflow.execution.value_hash import Budget, ValueHash
-from agentflow.objects.copy_objects import a_kind
+from agentflow.execution.value_parts import Incomparable
 
 __all__ = ["CodeHash", "Scope", "variables_named"]
 

@@ -7,17 +7,19 @@ recomputation, but no variable is missed.
 from __future__ import annotations
 
 import dis
+import functools
 import hashlib
 import itertools
 import types
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
-__all__ = ["Reading", "Use", "reading_of"]
+from agentflow._util.global_names import GLOBAL_LOADS, nested_code, string_literals
+
+__all__ = ["Reading", "Use", "read_only_parameters", "reading_of"]
 
 _VARIABLE_OPCODES: Final = frozenset({*dis.haslocal, *dis.hasfree})
 _JUMPS: Final = frozenset({*dis.hasjrel, *dis.hasjabs})
-_GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 _CELL_LOADS: Final = frozenset({"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"})
 _ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
 _SIMPLE_LOADS: Final = frozenset(
@@ -77,10 +79,9 @@ def reading_of(code: types.CodeType) -> Reading:
 
 
 def _read(code: types.CodeType) -> Reading:
-    constants = list(_constants(code))
-    parts = [each for each in constants if isinstance(each, types.CodeType)]
+    parts = list(nested_code(code))
     names = frozenset(name for part in parts for name in part.co_names)
-    steps = [[step for step in dis.get_instructions(part) if step.opname != "EXTENDED_ARG"] for part in parts]
+    steps = list(map(_instructions, parts))
     uses: list[Use] = []
     imported: dict[str, list[Use]] = {}
     for store, use in itertools.chain.from_iterable(map(_imports, steps)):
@@ -94,15 +95,11 @@ def _read(code: types.CodeType) -> Reading:
         uses += [Use("closure", name, ()) for name in code.co_freevars]
         uses += itertools.chain.from_iterable(imported.values())
     digest = hashlib.sha256(ascii(_plain(code)).encode()).digest()
-    return Reading(digest, tuple(dict.fromkeys(uses)), names, tuple(c for c in constants if type(c) is str))
+    return Reading(digest, tuple(dict.fromkeys(uses)), names, tuple(string_literals(code)))
 
 
-def _constants(value: Any) -> Iterator[Any]:
-    """Yield a code object and everything among its constants, recursively."""
-    yield value
-    if isinstance(value, types.CodeType | tuple | frozenset):
-        for each in value.co_consts if isinstance(value, types.CodeType) else value:
-            yield from _constants(each)
+def _instructions(code: types.CodeType) -> list[dis.Instruction]:
+    return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
 
 
 def _plain(value: Any) -> Any:
@@ -164,7 +161,7 @@ def _uses(
     is_unconditional, cells = part is code, {*part.co_cellvars, *part.co_freevars}
     for at, step in enumerate(steps):
         is_unconditional &= step.opcode not in _JUMPS
-        is_global = step.opname in _GLOBAL_LOADS
+        is_global = step.opname in GLOBAL_LOADS
         if not is_global and not (step.opcode in _VARIABLE_OPCODES and "LOAD" in step.opname):
             continue
         *others, name = _variables(step)
@@ -191,3 +188,55 @@ def _is_store(name: str, after: Sequence[dis.Instruction]) -> bool:
     if kinds[:3] in (("SIMPLE", "BINARY", "STORE_GLOBAL"), ("SIMPLE", "BINARY", "STORE_DEREF")):
         return bool(after[2].argval == name)
     return kinds[:2] == ("SIMPLE", "STORE_SUBSCR") or kinds[:9] == ("SIMPLE", *_ITEM_INCREMENT)
+
+
+# --- parameters that are only read --------------------------------------------------------------------------
+
+_READING_METHODS: Final = frozenset({"get", "keys", "values", "items", "index", "count"})
+_FRAME_READERS: Final = frozenset({"locals", "vars", "eval", "exec", "f_locals", "query"})
+_PLAIN_LOADS: Final = ("LOAD_FAST", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
+
+
+@functools.lru_cache(maxsize=256)
+def read_only_parameters(code: types.CodeType) -> frozenset[str]:
+    """Name the parameters that code only indexes, searches or iterates over."""
+    names = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
+    for part in nested_code(code):
+        if not _FRAME_READERS.isdisjoint(part.co_names):
+            return frozenset()
+        steps = _instructions(part)
+        cells = {*part.co_cellvars, *part.co_freevars}
+        for at, step in enumerate(steps):
+            if step.opcode not in _VARIABLE_OPCODES or "LOAD" not in step.opname:
+                continue
+            loaded = _variables(step)
+            loaded = loaded[1:] if step.opname.startswith("STORE") else loaded
+            for above, name in enumerate(reversed(loaded)):
+                # Such a load hands the cell to an inner function, whose own uses are among the parts.
+                is_cell = name in cells and "DEREF" not in step.opname
+                if not is_cell and not _is_reading(steps[at + 1 :], above):
+                    names.discard(name)
+    return frozenset(names)
+
+
+def _is_reading(steps: Sequence[dis.Instruction], above: int) -> bool:
+    """Whether these instructions only read a value that lies under so many others on the stack."""
+    if not above:
+        first = steps[0]
+        if first.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            return first.argval in _READING_METHODS
+        if not first.opname.startswith(_PLAIN_LOADS):
+            return first.opname in ("CONTAINS_OP", "GET_ITER")
+    for step in steps:
+        if above == 1 and (
+            step.opname == "BINARY_SUBSCR" or (step.opname, step.argrepr) == ("BINARY_OP", "[]")
+        ):
+            return True
+        if step.opcode in dis.hasjrel or step.opname.startswith(
+            ("SWAP", "COPY", "STORE", "UNPACK", "RETURN")
+        ):
+            return False
+        above += dis.stack_effect(step.opcode, step.arg)
+        if above < 1:
+            return False
+    return False

@@ -24,10 +24,8 @@ from agentflow.core.scheduling.workflow import waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.arguments import keep_again, keep_calls
 from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.columns import Columns
 from agentflow.execution.locks import checked_locks
-from agentflow.execution.sent_handles import SentHandles
-from agentflow.execution.stored_flow import pack_flow
+from agentflow.execution.stored_flow import Columns, SentHandles, pack_flow
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import Notes

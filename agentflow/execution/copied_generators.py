@@ -23,10 +23,10 @@ from agentflow._util.tracebacks import level_of_caller
 from agentflow._util.user_code import is_library
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import InBatches
 from agentflow.execution.compile import CallTable
-from agentflow.execution.wrappers import Wrapper
-from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.copying import IMMUTABLE
 
 __all__ = ["CopiedGenerator", "warn_of_copied_generators"]
 

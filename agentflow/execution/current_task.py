@@ -6,9 +6,11 @@ protects must see them to refuse them.
 
 from __future__ import annotations
 
+import functools
+import logging
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
     from agentflow.execution.caller_settings import CallerSettings
     from agentflow.locks import BlockingLock
 
-__all__ = ["CurrentTask", "InTask", "current_task", "enter"]
+__all__ = ["STAMP", "CurrentTask", "InTask", "current_task", "enter", "stamp_records"]
 
 
 class CurrentTask:
@@ -86,8 +88,6 @@ class CurrentTask:
 def _elsewhere(
     run: RunId, task: TaskId, attempt: AttemptId, number: int, worker: NodeId, tokens: dict[str, int]
 ) -> CurrentTask:
-    from agentflow.execution.log_stamps import stamp_records  # which asks this module
-
     stamp_records()
     order = Order(attempt, run, 0, task, number, "")
     current = CurrentTask(order, worker, {})
@@ -134,3 +134,23 @@ def current_task() -> CurrentTask | None:
     """
     running = _running.get()
     return CurrentTask(*running, {}) if isinstance(running, tuple) else running
+
+
+STAMP: Final = "agentflow"
+"""The attribute of a record that names its task: a dictionary with run, task, attempt, try and worker."""
+
+
+def stamp_records() -> None:
+    """Have each record that a task logs in this process carry its stamp from here on."""
+    make = logging.getLogRecordFactory()
+    if not (isinstance(make, functools.partial) and make.func is _stamped):
+        logging.setLogRecordFactory(functools.partial(_stamped, make))
+
+
+def _stamped(make: Any, *args: Any, **kwargs: Any) -> logging.LogRecord:
+    record: logging.LogRecord = make(*args, **kwargs)
+    here = current_task()
+    if here is not None:
+        stamp = {"run": here.run, "task": here.task, "attempt": here.attempt, "try": here.number}
+        setattr(record, STAMP, {**stamp, "worker": here.worker})
+    return record

@@ -26,9 +26,8 @@ from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.execution.code_hash import CodeHash, Scope, variables_named
 from agentflow.execution.code_origin import installed_name, is_local
 from agentflow.execution.files import File
-from agentflow.execution.incomparable import Incomparable, TooLarge
 from agentflow.execution.value_hash import ArgumentHash, Budget, is_code
-from agentflow.execution.value_parts import library_of
+from agentflow.execution.value_parts import Incomparable, TooLarge, library_of
 
 __all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
 

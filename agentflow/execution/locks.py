@@ -72,7 +72,7 @@ class ClusterLocks:
 
     def hold(self, owner: str, key: str, metadata: Any = None, **settings: Any) -> BlockingLock:
         """Make the lock that `with` takes; `settings` are those of `BlockingLock`."""
-        from agentflow.execution.patient_lock import PatientLock
+        from agentflow.execution.lending_lock import PatientLock
 
         checked_key(key)
         return PatientLock(self._opened(), key, metadata, owner=owner, **settings)

@@ -11,8 +11,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
-from agentflow.executors.pickling import MAKE_IT, BufferCallback, can_travel, pack, with_class_versions
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.executors.packing import MAKE_IT, pack
+from agentflow.executors.pickling import BufferCallback, can_travel, with_class_versions
+from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 
 __all__ = ["remote_values", "shared_values"]

@@ -15,8 +15,8 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.compile import CallTable, function_numbers
-from agentflow.execution.sent_handles import SentHandles
-from agentflow.executors.pickling import pack
+from agentflow.execution.stored_flow import SentHandles
+from agentflow.executors.packing import pack
 from agentflow.ids import AttemptId
 from agentflow.objects import MemoryStore, ObjectStore
 from agentflow.objects.lending import SMALL_PART

@@ -6,19 +6,19 @@ code, which `reuse=` compares.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
 import msgspec
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.handles import RunOutput
 from agentflow.core.scheduling.workflow import outline
-from agentflow.execution.columns import Columns
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.executors.pickling import dumps, unpack
 from agentflow.ids import TaskId
 
-__all__ = ["pack_flow", "unpack_flow"]
+__all__ = ["Columns", "SentHandles", "pack_flow", "unpack_flow"]
 
 
 def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
@@ -60,3 +60,83 @@ def unpack_flow(
     calls = {task: call_of(task) for task in flow.tasks if task not in flow.sources}
     flow.calls = {task: owned(call) for task, call in calls.items() if call is not None}
     return flow, marks
+
+
+class Columns:
+    """Stands for `into(map(make, *columns))` in a pickle.
+
+    Examples
+    --------
+    >>> import pickle
+    >>> pickle.loads(pickle.dumps(Columns(list, complex, [1, 2], [3, 4])))
+    [(1+3j), (2+4j)]
+    """
+
+    def __init__(
+        self, into: Callable[[Iterable[Any]], Any], make: Callable[..., Any], *columns: Sequence[Any]
+    ) -> None:
+        self._into = into
+        self._rows = _Rows(make, columns)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._into, (self._rows,)
+
+
+class _Rows:
+    def __init__(self, make: Callable[..., Any], columns: tuple[Sequence[Any], ...]) -> None:
+        self._parts = (make, *columns)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return map, self._parts
+
+
+_ELSEWHERE: Final = Workflow("calls of a run")
+"""What handles belong to that were read. It has no tasks."""
+
+
+class _Sent:
+    """Pickled in the place of a handle, it is read as one."""
+
+    __slots__ = ("items", "source", "task")
+
+    def __init__(self, task: TaskId, items: tuple[TaskId, ...] | None, source: _Sent | None) -> None:
+        self.task = task
+        self.items = items
+        self.source = source
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _handle, (self.task, self.items, self.source)
+
+
+class SentHandles:
+    """Replaces handles by what is pickled for them, each by one object."""
+
+    def __init__(self) -> None:
+        self._made: dict[tuple[type, TaskId], _Sent] = {}
+
+    def replace_in(self, calls: list[Call | None]) -> list[Call | None]:
+        """Return the calls with such objects in the handles' places."""
+        return [call if call is None or not call.has_handles else self._replaced(call) for call in calls]
+
+    def _replaced(self, call: Call) -> Call:
+        args, kwargs = substitute(call.args, self._sent), substitute(call.kwargs, self._sent)
+        return msgspec.structs.replace(call, args=args, kwargs=kwargs)
+
+    def _sent(self, handle: TaskHandle | MapHandle) -> _Sent:
+        key = type(handle), handle.id
+        made = self._made.get(key)
+        if made is None:
+            items, source = None, None
+            if isinstance(handle, MapHandle):
+                items = tuple(each.id for each in handle) if handle.static else ()
+                source = None if handle.source is None else self._sent(handle.source)
+            made = self._made[key] = _Sent(handle.id, items, source)
+        return made
+
+
+def _handle(
+    task: TaskId, items: tuple[TaskId, ...] | None, source: TaskHandle | MapHandle | None
+) -> TaskHandle | MapHandle:
+    if items is None:
+        return TaskHandle(_ELSEWHERE, task)
+    return MapHandle(_ELSEWHERE, task, [TaskHandle(_ELSEWHERE, each) for each in items], source)

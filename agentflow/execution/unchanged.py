@@ -5,10 +5,12 @@ Law: in doubt a task has changed. Computing it again costs time; reusing it wron
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import warnings
+from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType
 from typing import Final, TypedDict
 
+from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.scheduling import Call, MapHandle, TaskDependencyGraph, TaskHandle, Workflow
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.task_options import name_of
@@ -16,7 +18,7 @@ from agentflow.execution.code_reading import reading_of
 from agentflow.execution.fingerprint import Fingerprinter, Mark
 from agentflow.ids import TaskId
 
-__all__ = ["CodeMarks", "is_other", "marks_of", "unchanged"]
+__all__ = ["CodeMarks", "ComputedAgain", "is_other", "marks_of", "unchanged", "warn_of_doubts"]
 
 FORMAT: Final = 2
 """Of stored marks. Format 1 was bytes, or a dict of bytes by task; those missed changes and are not trusted."""
@@ -143,3 +145,19 @@ def _are_equal(old: Call, new: Call) -> bool:
         return bool(old.args == new.args and old.kwargs == new.kwargs)
     except Exception:  # arrays compare element by element
         return False
+
+
+class ComputedAgain(UserWarning):
+    """Tasks of a run given as `reuse=` are computed again, because it is unknown whether they are the same."""
+
+
+def warn_of_doubts(doubts: Mapping[TaskId, str]) -> None:
+    """Warn once of tasks that are computed again only because they cannot be compared, with the first one's reason."""
+    if doubts:
+        task, reason = next(iter(doubts.items()))
+        more = f" (so are {len(doubts) - 1:,} more)" if len(doubts) > 1 else ""
+        warnings.warn(
+            f"{task!r} is computed again in spite of reuse={more}: {reason}",
+            ComputedAgain,
+            stacklevel=level_of_caller(),
+        )

@@ -18,19 +18,20 @@ import types
 from collections.abc import Collection
 from typing import Any, Final
 
+from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.execution.code_origin import installed_name, is_local
 from agentflow.execution.files import File
-from agentflow.execution.incomparable import Incomparable, TooLarge
 from agentflow.execution.value_parts import (
     METHODS,
     ArrayData,
+    Incomparable,
+    TooLarge,
     has_identity,
     least_bytes,
     library_of,
     parts_of,
 )
-from agentflow.objects.copy_objects import a_kind
 from agentflow.objects.copying import Copying
 
 __all__ = ["ArgumentHash", "Budget", "ValueHash", "is_code"]

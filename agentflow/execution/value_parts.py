@@ -20,14 +20,23 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.slots import slots_of
+from agentflow._util.text import a_kind
 from agentflow.execution.code_origin import is_local, version_of
 from agentflow.execution.files import File, stamp_of
-from agentflow.execution.incomparable import Incomparable
-from agentflow.objects.copy_objects import a_kind
-from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["METHODS", "ArrayData", "has_identity", "is_a", "least_bytes", "library_of", "parts_of"]
+__all__ = [
+    "METHODS",
+    "ArrayData",
+    "Incomparable",
+    "TooLarge",
+    "has_identity",
+    "is_a",
+    "least_bytes",
+    "library_of",
+    "parts_of",
+]
 
 Parts: TypeAlias = tuple[Any, ...]
 
@@ -41,6 +50,46 @@ _STATELESS_BASES: Final = frozenset({"abc", "collections.abc", "typing"})
 _PANDAS_INTERNALS: Final = frozenset(
     {"_mgr", "_attrs", "_flags", "_item_cache", "_is_copy", "_cacher", "_name"}
 )
+
+
+_ADVICE: Final = (
+    "pass data as an argument, and make a model or a connection in a function with @af.once_per_process"
+)
+
+
+class Incomparable(Exception):
+    """Something that a call can reach is not understood, so the call has no fingerprint.
+
+    Parameters
+    ----------
+    cause : str
+        Why, as a clause.
+    advice : str
+        What the user can do.
+    """
+
+    def __init__(self, cause: str, advice: str = _ADVICE) -> None:
+        super().__init__(cause, advice)
+        self._place = ""
+
+    def locate(self, variable: str, kind: str, function: str) -> None:
+        """Record the variable through which it was reached; the innermost one is kept."""
+        self._place = self._place or f"{variable!r} ({kind}), which {function}() reads,"
+
+    def reason(self, subject: str) -> str:
+        """Explain it to the user; `subject` is named if no variable is."""
+        cause, advice = self.args
+        return f"{self._place or subject} cannot be compared with what it was: {cause}; {advice}"
+
+
+class TooLarge(Incomparable):
+    """There is more data than a submission without `reuse=` hashes."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "it was too large to hash when the earlier run was submitted",
+            "pass large data as an argument, or reuse this run next time",
+        )
 
 
 class ArrayData(NamedTuple):

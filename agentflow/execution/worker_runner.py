@@ -23,13 +23,13 @@ from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.process_batch import ProcessBatch
 from agentflow.execution.shipping import Shipper
 from agentflow.execution.slot_lending import follow_threads, take_place
-from agentflow.execution.tracing.here import InContext, spans_here
+from agentflow.execution.tracing import InContext, spans_here
 from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunner, captured_output
 from agentflow.executors.base import Call, CallOutcome, perform
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects import MemoryStore
 from agentflow.objects.base import StoreUnavailable
-from agentflow.objects.throttle import Throttle
+from agentflow.objects.memory_limit import Throttle
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock

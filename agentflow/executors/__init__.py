@@ -1,27 +1,31 @@
-"""How workers run calls: in threads, in processes, or on any concurrent.futures.Executor.
+"""Runners that execute a worker's calls: in threads, in processes, or on any concurrent.futures.Executor.
 
-Law: a call that was started ends in one `CallOutcome`, whatever the user's function does.
+Invariant: every call that is started produces exactly one `CallOutcome`, whatever the user's function does.
 
-**Which runner?** `runner_for` makes it from the argument `executor=`: a `ThreadRunner` for "threads", a `ProcessRunner` for
-"processes", an `ExecutorRunner` for Dask, Ray or a standard pool, an `InlineRunner` for tests. Each is a `Runner`.
+`runner_for` creates a `Runner` from the `executor=` argument: a `ThreadRunner` for "threads", a
+`ProcessRunner` for
+"processes", an `ExecutorRunner` for Dask, Ray or a standard pool, and an `InlineRunner` for tests.
 
-**What happens to a call** that a worker gives to `Runner.start(key, call, done)`:
+What happens after a worker calls `Runner.start(key, call, done)`:
 
-* `ThreadRunner`: a thread takes it from the queue, `perform` calls it, and `done` gets the outcome, with what the task
-  printed (`captured_output`).
-* `ProcessRunner`: `pack` makes bytes of the call, or says which part of it cannot be pickled. A `WorkerProcess` runs it by
-  `carry_out`; `pack_outcome` and `unpack_outcome` bring the outcome back, exceptions and log records included.
-* `ExecutorRunner`: it submits a `SentCall`, which returns a `SentOutcome`. `engines` lists how the libraries differ.
+* `ThreadRunner`: a thread takes the call from the queue, `perform` runs it, and `done` receives the
+  outcome, including what the task printed (`captured_output`).
+* `ProcessRunner`: `pack` pickles the call, or reports which part of it cannot be pickled. A
+  `WorkerProcess` runs it with `carry_out`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
+* `ExecutorRunner`: submits a `SentCall`, which returns a `SentOutcome`. `engines` lists the differences
+  between the libraries.
 
-**To read the code**, begin with `base`, then `threads`, `remote` and `futures`. `pickling`, `exceptions` and `log_records`
-are about what is sent between processes, and `cores` is about how many of them fit the machine.
+Read `base` first, then `threads`, `remote` and `futures`. `pickling`, `packing`, `exceptions` and
+`log_records` serialize
+what passes between processes. `spawning` sets up new processes, `nested_processes` lets tasks start their
+own, and
+`own_modules` detects edits to the user's modules.
 """
 
-from agentflow.executors.base import CallOutcome, Runner, perform
+from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform
 from agentflow.executors.choose import ExecutorSpec, runner_for
 from agentflow.executors.engines import RayExecutor
 from agentflow.executors.futures import ExecutorRunner
-from agentflow.executors.inline import InlineRunner
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.threads import ThreadRunner
 

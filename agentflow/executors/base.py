@@ -1,12 +1,14 @@
-"""What a worker needs of a runner, and how a call becomes an `CallOutcome`.
+"""The `Runner` protocol, the function that turns a call into a `CallOutcome`, and a runner for tests.
 
-Law: work that was started ends in exactly one call of `done`, whatever the user's function does, unless
-`abandon` reported that it never ran, or the runner was closed.
+Invariant: `done` is called exactly once for each call that is started, whatever the user's function does, unless
+`abandon` withdrew the call or the runner was closed.
 """
 
 from __future__ import annotations
 
+import re
 import time
+import traceback
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from threading import Thread
@@ -15,28 +17,29 @@ from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
+from agentflow._util.global_names import global_names
+from agentflow.errors import Closed
 from agentflow.executors.captured_output import Capture, as_shown
-from agentflow.executors.unsent_globals import explain_unsent_global
 
 Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]
 
 
 class CallOutcome(msgspec.Struct):
-    """How one call ended.
+    """The result of one call.
 
     Parameters
     ----------
     value : Any
-        What the call returned; None if it raised.
+        The return value; None if the call raised.
     error : BaseException or None
-        What it raised, `SystemExit` and `KeyboardInterrupt` included.
+        The exception, including `SystemExit` and `KeyboardInterrupt`.
     started, finished : float
-        Seconds of the runner's clock.
+        Times on the runner's clock, in seconds.
     cpu_s : float
-        Processor time that the call took.
+        The CPU time that the call used.
     stdout : str
-        What it printed to stdout and stderr, as a terminal would show it; the middle of a long text is left out.
+        Its output to stdout and stderr, as a terminal would show it. The middle of a long output is omitted.
     thread : str
         The thread or process that ran it.
     """
@@ -51,7 +54,7 @@ class CallOutcome(msgspec.Struct):
 
     @property
     def ok(self) -> bool:
-        """Whether the call returned."""
+        """Whether the call returned without raising."""
         return self.error is None
 
 
@@ -60,37 +63,39 @@ Done: TypeAlias = Callable[[int, CallOutcome], None]
 
 @runtime_checkable
 class Runner(Protocol):
-    """Runs a worker's attempts. The caller names each by a key, which must not be in use."""
+    """Runs a worker's attempts. The caller identifies each by a key that is not already in use."""
 
     def start(self, key: int, call: Call, done: Done) -> None:
-        """Run `call()` when a slot is free, then `done(key, outcome)` from the runner's own thread.
+        """Run `call()` when a slot is free, then call `done(key, outcome)` from the runner's own thread.
 
-        If `call` returns a coroutine, it is run to its end on an event loop of its own.
+        If `call` returns a coroutine, it is run to completion on a new event loop.
         """
         ...
 
     def abandon(self, key: int) -> bool:
-        """Take back work that has not begun: True if it will never run, so that `done` is not called.
+        """Withdraw a call that has not started.
 
-        False if it runs or has run.
+        Return True if it will never run, in which case `done` is not called, and False if it is running
+        or has finished.
         """
         ...
 
     def replace(self, key: int) -> str | None:
-        """Free the slot of work that runs too long, by killing it where that is possible.
+        """Free the slot of a running call, by killing the call where that is possible.
 
-        Returns the name of the thread or call that still runs (a Python thread cannot be killed), or None.
-        `done` is still called when the work ends.
+        Return the name of the thread or call that is still running (a Python thread cannot be killed), or
+        None. `done` is still
+        called when the call finishes.
         """
         ...
 
     def close(self, timeout_secs: float) -> list[str]:
-        """Drop work that has not begun, wait a moment for the rest, return the names of what still runs then."""
+        """Drop queued calls, wait up to the timeout for running ones, and return the names of those still running."""
         ...
 
 
 THREAD_TIME: Final[Clock] = getattr(time, "thread_time", time.process_time)
-"""The processor time of the thread; in a browser there is one thread, and its clock is the process's."""
+"""The clock for a thread's CPU time. A browser has only one thread, and only the process's clock."""
 
 
 def perform(
@@ -100,10 +105,11 @@ def perform(
     thread: str = "",
     cpu_clock: Clock = THREAD_TIME,
 ) -> CallOutcome:
-    """Make a call and return its outcome; whatever the call raises is caught.
+    """Run a call and return its outcome, catching any exception.
 
-    The call has a context of its own, so that what one task sets in a `ContextVar` (NumPy's error state,
-    the decimal context) is not seen by the next one on the same thread.
+    Each call runs in a new context, so a `ContextVar` that one task sets (NumPy's error state, the
+    decimal context) does not
+    affect the next task on the same thread.
 
     Examples
     --------
@@ -135,7 +141,7 @@ def perform(
 
 
 def advise(error: BaseException) -> None:
-    """Add a note to the error of a task that asked for input where it has no terminal."""
+    """Add a hint to the error of a task that tried to read input in a process without a terminal."""
     asked_in_vain = isinstance(error, EOFError) and "EOF when reading a line" in str(error)
     if asked_in_vain or type(error).__name__ == "BdbQuit":
         error.add_note(
@@ -144,8 +150,27 @@ def advise(error: BaseException) -> None:
         )
 
 
+_NAME: Final = re.compile(r"'(\w+)' is not defined")
+
+
+def explain_unsent_global(error: BaseException) -> None:
+    """Extend a `NameError` that arose because a function was sent here without a global that it looks up by string."""
+    found = _NAME.search(str(error)) if isinstance(error, NameError) else None
+    if found is None:
+        return
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    # The globals of a function that was pickled by value belong to no module, so they have no `__loader__`.
+    sent = [each for each in frames if "__name__" in each.f_globals and "__loader__" not in each.f_globals]
+    own = [each.f_code for each in sent if each.f_code.co_filename != "<string>"]
+    if own and not any(found[1] in global_names(code) for code in own):
+        error.args = (
+            f"{error}. The task ran in another process, which gets only the globals that its function's code names; "
+            f"pass {found[1]} as an argument",
+        )
+
+
 def _complete(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Run a coroutine to its end; beside a loop that already runs in this thread, in another thread."""
+    """Run a coroutine to completion, in another thread if this one already has a running event loop."""
     import asyncio
 
     try:
@@ -160,3 +185,47 @@ def _complete(coroutine: Coroutine[Any, Any, Any]) -> Any:
     if outcomes[0].error is not None:
         raise outcomes[0].error
     return outcomes[0].value
+
+
+class InlineRunner:
+    """Runs each call inside `start`, in the caller's thread. Use it in tests, or to debug a task.
+
+    Parameters
+    ----------
+    name : str
+        Its name in outcomes.
+    clock : callable
+        Returns the time in seconds, for the timestamps of outcomes.
+
+    Examples
+    --------
+    >>> runner = InlineRunner()
+    >>> runner.start(1, lambda: 2 + 2, lambda key, outcome: print(key, outcome.value))
+    1 4
+    >>> runner.abandon(1)
+    False
+    """
+
+    def __init__(self, name: str = "inline", *, clock: Clock = time.monotonic) -> None:
+        self.name = name
+        self._clock = clock
+        self._closed = False
+
+    def start(self, key: int, call: Call, done: Done) -> None:
+        """Run `call()`, then `done(key, outcome)`."""
+        if self._closed:
+            raise Closed(f"{self.name} is closed")
+        done(key, perform(call, self._clock, thread=self.name))
+
+    def abandon(self, key: int) -> bool:
+        """Return False, since every started call has already finished."""
+        return False
+
+    def replace(self, key: int) -> str | None:
+        """Return None, since no call is ever left running."""
+        return None
+
+    def close(self, timeout_secs: float = 1.0) -> list[str]:
+        """Reject further calls."""
+        self._closed = True
+        return []

@@ -1,16 +1,18 @@
-"""Captures what a task prints, so that it is kept with the task and not shown in an unrelated cell.
+"""Captures a task's output, so that it is stored with the task and does not appear in an unrelated cell.
 
-Law: only threads that called `begin` are captured; for every other thread `sys.stdout` and `sys.stderr`
-behave as before. Stand-ins replace the two streams while any thread is captured, and are removed afterwards.
+Only threads that called `begin` are captured; for all others `sys.stdout` and `sys.stderr` behave as
+usual. Proxies replace
+the two streams while any thread is captured, and are removed afterwards. A proxy refers only to the
+stream that it
+replaced, so it is harmless where it cannot be removed, such as inside the user's `redirect_stdout`.
 
-A stand-in holds only the stream that it replaced. So it does no harm where it cannot be removed, as when the user holds
-it in a `redirect_stdout` of their own.
+The output of a debugger, of code that is being stepped through, and of the program's log handlers goes to
+the real
+stream, where the user can see it.
 
-Output of a debugger, or of code that is stepped through, goes to the real stream, where the user answers. So does the
-output of the program's log handlers.
-
-While the user redirects output (`%%capture`, `redirect_stdout`), threads that were captured earlier print there too:
-replacing the user's stream from another thread might outlast the redirection.
+While the user redirects output (`%%capture`, `redirect_stdout`), threads that were already captured print
+there too.
+Replacing the user's stream from another thread could outlast the redirection.
 """
 
 from __future__ import annotations
@@ -25,28 +27,30 @@ from typing import Any, Final
 from agentflow._util.forks import free_in_children, in_children
 
 LIMIT = 64 * 1024
-"""Characters kept of one task's output."""
+"""The number of characters that are kept of one task's output."""
 
 
 _has_left_program = False
 
 
 def leave_program() -> None:
-    """Note that this process only runs tasks: what a log handler or a debugger writes here, no user would see."""
+    """Mark this process as one that only runs tasks, so that the output of log handlers and debuggers is
+    captured too.
+    """
     global _has_left_program
     _has_left_program = True
 
 
 class Capture:
-    """What one thread has printed since the last `take`; of a long text, the beginning and the end.
+    """One thread's output since the last `take`. Only the beginning and the end of a long output are kept.
 
     Parameters
     ----------
     limit : int
-        How many characters are kept.
+        The number of characters to keep.
     is_away : bool
-        Whether this is not the program's process, so that no user sees the output or answers a debugger; always true
-        after `leave_program`.
+        Whether this is a worker process, where no user could see the output or use a debugger. Always true after
+        `leave_program`.
 
     Examples
     --------
@@ -75,7 +79,7 @@ class Capture:
         self._tail_size = 0
 
     def write(self, text: str) -> int:
-        """Add text, as a file would."""
+        """Append text, like a file's `write`."""
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
         length = len(text)
@@ -92,7 +96,7 @@ class Capture:
         return length
 
     def take(self) -> str:
-        """Return what was printed, and start again with nothing."""
+        """Return the captured text, and clear it."""
         if not self.size:
             return ""
         head, tail = "".join(self._head), "".join(self._tail)
@@ -104,7 +108,7 @@ class Capture:
 
 
 def as_shown(text: str) -> str:
-    r"""Return the text that a terminal shows in the end: a progress bar writes over itself.
+    r"""Return text as a terminal would finally show it, after carriage returns have overwritten lines.
 
     Examples
     --------
@@ -118,7 +122,7 @@ def as_shown(text: str) -> str:
 
 
 class SharedCapture(Capture):
-    """A capture that several threads write to."""
+    """A thread-safe capture."""
 
     __slots__ = ("_lock",)
 
@@ -127,18 +131,18 @@ class SharedCapture(Capture):
         self._lock = threading.Lock()
 
     def write(self, text: str) -> int:
-        """Add text, as a file would."""
+        """Append text, like a file's `write`."""
         with self._lock:
             return super().write(text)
 
     def take(self) -> str:
-        """Return what was printed, and start again with nothing."""
+        """Return the captured text, and clear it."""
         with self._lock:
             return super().take()
 
 
 class _Here(threading.local):
-    """The capture of this thread; a `SharedCapture` is for all threads that have none of their own."""
+    """The current thread's capture. The class attribute holds a `SharedCapture` for threads that have none."""
 
     capture: Capture | None = None
 
@@ -149,13 +153,13 @@ _captures = 0
 
 
 _OURS = frozenset({"write", "writelines", "flush"})
-"""What a stand-in does itself; it passes everything else to its stream."""
+"""The methods that a proxy implements itself. It delegates all other attributes to its stream."""
 
 
 class _StandIn:
-    """Replaces a standard stream, and passes everything on to it except the output of captured threads.
+    """A proxy for a standard stream that diverts the output of captured threads.
 
-    It counts as an instance of that stream's class too (`isinstance(sys.stdout, OutStream)`).
+    It also passes as an instance of the stream's class, as in `isinstance(sys.stdout, OutStream)`.
     """
 
     _stream: Any
@@ -204,11 +208,14 @@ class _StandIn:
 
 
 _SPEAKERS: Final = {"logging": False, "pdb": True, "bdb": True, "agentflow.executors.base": False}
-"""Modules whose frames tell who writes, and whether the user must see it; the last one runs the task."""
+"""Modules whose frames identify the writer, and whether its output must reach the user.
+
+The last one calls the task.
+"""
 
 
 def _is_for_all() -> bool:
-    """Whether the text comes from a debugger, code that is stepped through, or a log handler of the program."""
+    """Return whether the writer is a debugger, code that is being stepped through, or a log handler of the program."""
     tracer = getattr(sys.gettrace(), "__self__", None)
     if tracer is not None and isinstance(tracer, getattr(sys.modules.get("bdb"), "Bdb", ())):
         return True
@@ -216,7 +223,7 @@ def _is_for_all() -> bool:
     while frame is not None:
         module = frame.f_globals.get("__name__")
         if module in _SPEAKERS:
-            # Without any handler, logging prints as the task would.
+            # The last-resort handler prints on the task's behalf, so its output is captured.
             is_handler = module == "logging" and frame.f_locals.get("self") is not logging.lastResort
             return is_handler or _SPEAKERS[module]
         frame = frame.f_back
@@ -224,9 +231,9 @@ def _is_for_all() -> bool:
 
 
 def begin(capture: Capture) -> None:
-    """Start to capture what this thread prints, until it calls `end`.
+    """Capture this thread's output until it calls `end`.
 
-    A `SharedCapture` also takes what other threads print, unless they have a capture of their own.
+    A `SharedCapture` also receives the output of other threads that have no capture.
     """
     global _captures
     with _lock:
@@ -238,7 +245,7 @@ def begin(capture: Capture) -> None:
 
 
 def current() -> Capture | None:
-    """Return what captures this thread's output."""
+    """Return this thread's capture, or None."""
     return _here.capture
 
 
@@ -255,7 +262,7 @@ def end() -> None:
 
 
 def _let_speak() -> None:
-    """In a child that a task forked, stop capturing: its copy of the capture is never read."""
+    """Stop capturing in a child that a task forked, since its copy of the capture is never read."""
     global _captures
     _here.capture = _Here.capture = None
     _captures = 0
@@ -266,8 +273,8 @@ in_children(_let_speak)
 
 
 def _put_in() -> None:
-    # By `type`, because a stand-in's `__class__` is that of its stream. A stream with which the user has replaced
-    # ours in the meantime gets a stand-in of its own.
+    # Check `type`, because a proxy's `__class__` is that of its stream. If the user has replaced our proxy in
+    # the meantime, the new stream gets a proxy too.
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if type(stream) is not _StandIn:

@@ -1,6 +1,6 @@
-"""From the argument `executor=` to a runner.
+"""Creates a runner from the `executor=` argument.
 
-Law: an argument that cannot work is refused here, before a worker exists, by an error that names the choices.
+An invalid argument is rejected here, before the worker exists, with an error that lists the choices.
 """
 
 from __future__ import annotations
@@ -12,10 +12,9 @@ from typing import Any, Final, TypeAlias
 
 from agentflow.errors import InvalidConfig
 from agentflow.executors import captured_output
-from agentflow.executors.base import Clock, Runner
+from agentflow.executors.base import Clock, InlineRunner, Runner
 from agentflow.executors.engines import RayExecutor
 from agentflow.executors.futures import ExecutorRunner
-from agentflow.executors.inline import InlineRunner
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.threads import ThreadRunner, check_slots
 
@@ -34,25 +33,25 @@ def runner_for(
     capture: int = captured_output.LIMIT,
     processes: int | None = None,
 ) -> Runner:
-    """Make a worker's runner.
+    """Create a worker's runner.
 
     Parameters
     ----------
     spec : str, Executor, Runner or callable
         "threads", "processes", "ray" or "inline"; any `concurrent.futures.Executor`, or a client that offers one
         by `get_executor()`, as Dask's does; a runner; or a callable that is given the worker's name and
-        returns one of these. The caller shuts down an executor that it passed; one that a callable made is
+        returns one of these. The caller shuts down an executor that it passed; one that a callable created is
         shut down with the worker.
     name : str
         The worker's name.
     slots : int
-        How many attempts it runs at once.
+        The number of attempts that it runs at once.
     clock : callable
-        Gives the seconds that outcomes are stamped with.
+        Returns the time in seconds, for the timestamps of outcomes.
     capture : int
-        How many characters of a task's output are kept; with 0, tasks in threads print as usual.
+        The number of characters of a task's output to keep. With 0, tasks in threads print as usual.
     processes : int, optional
-        How many worker processes share this machine's cores; see `ProcessRunner`.
+        The number of worker processes that share this machine's cores; see `ProcessRunner`.
 
     Raises
     ------
@@ -85,7 +84,7 @@ def runner_for(
 
 
 def stays_in_process(spec: Any) -> bool:
-    """Whether an executor is known to call functions in this process."""
+    """Return whether an executor is known to call functions in this process."""
     if isinstance(spec, str):
         return spec in ("threads", "inline")
     return isinstance(spec, ThreadPoolExecutor | ThreadRunner | InlineRunner)

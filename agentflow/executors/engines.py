@@ -1,7 +1,8 @@
-"""How Dask, Ray, ipyparallel, MPI and the standard pools differ, and an executor for Ray.
+"""The differences between Dask, Ray, ipyparallel, MPI and the standard pools, and an executor for Ray.
 
-Law: a task runs as often as it was submitted. By default Dask runs equal calls only once (`pure=True`), which is wrong
-for functions with side effects.
+A task must run as often as it is submitted. By default Dask runs equal calls only once (`pure=True`),
+which is wrong for
+functions with side effects.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ class Engine(msgspec.Struct, frozen=True):
     cancellations : frozenset of str
         Names of its exceptions which mean that the call was cancelled.
     cancelled : {"never began", "killed", "unknown", "ignored"}
-        What a successful `Future.cancel` means: the call never ran, its process was killed, it may still run and its
-        end is not reported, or it does still run and its end is reported.
+        The meaning of a successful `Future.cancel`, respectively: the call never ran; its process was killed; it may
+        still run, and its outcome is not reported; it keeps running, and its outcome is reported.
     forgets : bool
-        Whether it cancels all calls when it loses its scheduler, although no caller asked for that.
+        Whether it cancels all calls by itself when it loses the connection to its scheduler.
     """
 
     submit: Mapping[str, Any] = {}
@@ -94,12 +95,12 @@ def engine_of(executor: Executor) -> Engine:
 
 
 def names_of(error: BaseException) -> set[str]:
-    """The names of an error's class and base classes, and of the class that it had in a remote process."""
+    """Return the names of an error's class and its bases, and of the class that it had in a remote process."""
     return {*(kind.__name__ for kind in type(error).__mro__), str(getattr(error, "ename", ""))}
 
 
 def trouble_of(executor: Executor) -> str:
-    """Return why an engine cannot work at the moment, as far as it knows; empty if it can.
+    """Return the reason why an engine is currently unusable, or an empty string if none is known.
 
     Examples
     --------
@@ -112,7 +113,7 @@ def trouble_of(executor: Executor) -> str:
 
 
 def is_over(executor: Executor) -> bool:
-    """Whether an engine has given up reaching its scheduler, and will never work again."""
+    """Return whether an engine has permanently given up on reaching its scheduler."""
     return _status_of(executor) in ("closing", "closed")
 
 
@@ -127,7 +128,7 @@ class RayExecutor(Executor):
     Parameters
     ----------
     **options
-        What `ray.remote(...).options` takes: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ...
+        Options for `ray.remote(...).options`: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ...
         Ray's own retries are off by default, because the cluster counts attempts and retries by itself.
 
     Raises
@@ -156,7 +157,7 @@ class RayExecutor(Executor):
         return _RayFuture(self._ray, self._remote.remote(fn, args, kwargs))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more calls. Ray itself keeps running."""
+        """Reject further calls. Ray itself keeps running."""
         self._is_down = True
 
 

@@ -1,7 +1,10 @@
-"""Exceptions as bytes, so that one raised in another process arrives unchanged.
+"""Serializes exceptions, so that one raised in another process arrives unchanged.
 
-Law: type, text, notes and chain arrive, and every attribute that can be pickled. Pickle alone drops the chain and the
-traceback, and rebuilds an exception by calling its class with `args`, which many constructors do not accept.
+The type, message, notes, chain and all picklable attributes are preserved. Plain pickle drops the chain
+and the traceback,
+and rebuilds an exception by calling its class with `args`, which many constructors do not accept.
+
+Stored errors refer to `_Sent`, `_Anatomy` and `Left` by name, so these must not be renamed.
 """
 
 from __future__ import annotations
@@ -20,14 +23,14 @@ from agentflow.errors import RemoteError
 from agentflow.executors.pickling import can_travel, dumps, unpack
 
 CHAINED_AT_MOST = 50
-"""How many exceptions of a chain are sent; the earliest are dropped."""
+"""The maximum number of chained exceptions that are sent. The earliest causes are dropped."""
 
 _ADDRESS: Final = re.compile("0x[0-9a-fA-F]+")
-"""Addresses of objects differ between processes."""
+"""Matches object addresses, which differ between processes and are ignored when comparing messages."""
 
 
 class _Sent(NamedTuple):
-    """One exception, with its place in the chain; the others are named by their position."""
+    """One serialized exception. It refers to its cause, context and subexceptions by their indexes in the chain."""
 
     data: bytes
     name: str
@@ -40,7 +43,7 @@ class _Sent(NamedTuple):
 
 
 def pack_exception(error: BaseException) -> bytes:
-    """Return an exception as bytes, with its chain and the places of its traceback."""
+    """Serialize an exception with its chain and the locations in its traceback."""
     chain = list(_chain(error))
     at = {id(each): i for i, each in enumerate(chain)}
     sent = [
@@ -60,7 +63,7 @@ def pack_exception(error: BaseException) -> bytes:
 
 
 def unpack_exception(data: bytes) -> BaseException:
-    """Return the exception that `pack_exception` packed."""
+    """Rebuild an exception from the output of `pack_exception`."""
     sent: list[_Sent] = pickle.loads(data)
     made: dict[int, BaseException] = {}
 
@@ -79,7 +82,7 @@ def unpack_exception(data: bytes) -> BaseException:
 
 
 def message_of(error: BaseException) -> str:
-    """Return an exception's text, even if its `__str__` fails."""
+    """Return an exception's message, even if its `__str__` raises."""
     try:
         return str(error)
     except Exception as own:
@@ -87,7 +90,7 @@ def message_of(error: BaseException) -> str:
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception, the parts of a group, and their causes and contexts."""
+    """Yield an exception and, recursively, its subexceptions, causes and contexts."""
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
     while waiting and len(seen) < CHAINED_AT_MOST:
@@ -106,7 +109,7 @@ def _parts(error: BaseException) -> tuple[BaseException, ...]:
 
 
 class Left:
-    """Stands for a value that could not be sent."""
+    """A placeholder for an exception's attribute or argument that could not be pickled."""
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
@@ -158,7 +161,7 @@ class _Anatomy(NamedTuple):
 
 
 def _packed(error: BaseException) -> bytes:
-    """Pack one exception so that it can be rebuilt; return empty bytes if that is impossible."""
+    """Serialize one exception without its chain. Return empty bytes if that is impossible."""
     has_answer = _has_answer(error)
     if not isinstance(error, BaseExceptionGroup) and not has_answer:
         with suppress(Exception):
@@ -170,7 +173,7 @@ def _packed(error: BaseException) -> bytes:
         data = dumps(anatomy)
         trial = unpack(data).make(list(_parts(error)))
         if has_answer:
-            trial.close()  # from Python 3.14 on it would warn that nobody did
+            trial.close()  # avoids a ResourceWarning from Python 3.14 on
         if _is_same(error, trial):
             return data
         return dumps(anatomy._replace(text=message_of(error)))
@@ -218,7 +221,7 @@ def _members(error: BaseException) -> Iterator[tuple[str, Any]]:
 
 
 def _filled_members(error: BaseException) -> set[str]:
-    """Name the members that hold something: tblib, which Dask installs, unpickles a SystemExit without its code."""
+    """Return the names of the members that are not None. tblib, which Dask installs, loses a SystemExit's code."""
     return {name for name, value in _members(error) if value is not None}
 
 
@@ -227,9 +230,10 @@ def _or_left(value: Any) -> Any:
 
 
 def _has_answer(error: BaseException) -> bool:
-    """Whether this is urllib's `HTTPError`; the server's answer is then read into it, as requests does with its own.
+    """If this is urllib's `HTTPError`, buffer the response body in it, as requests does, and return True.
 
-    Pickle would rebuild it by its constructor and then set its attributes, which closes its file.
+    Such an error must not go through plain pickle, which calls the constructor and then sets the
+    attributes, closing the file.
     """
     http = sys.modules.get("urllib.error")
     if http is None or not isinstance(error, http.HTTPError):
@@ -237,10 +241,9 @@ def _has_answer(error: BaseException) -> bool:
     if not isinstance(error.fp, io.BytesIO):
         body = b""
         with suppress(Exception):
-            said = error.fp.read()
-            body = (
-                said.encode() if isinstance(said, str) else said
-            )  # some releases put text in the place of no answer
+            body = error.fp.read()
+            if isinstance(body, str):  # some versions of Python use a StringIO for an empty response
+                body = body.encode()
             error.close()
         args = error.url, error.code, error.msg, error.hdrs, io.BytesIO(body)
         http.HTTPError.__init__(error, *args)

@@ -1,39 +1,45 @@
-"""Any `concurrent.futures.Executor` as a runner: pools, Dask, Ray, ipyparallel, MPI.
+"""A runner for any `concurrent.futures.Executor`: pools, Dask, Ray, ipyparallel, MPI.
 
-What tasks can rely on, by engine. "Pools" are the executors of the standard library and those that behave like them
-(loky's, mpi4py's); any other executor is treated like Dask.
+The table shows what tasks can rely on with each engine. "Pools" are the executors of the standard library
+and those that
+behave like them (loky's and mpi4py's). Any other executor is treated like Dask.
 
 ================  ==================  ================  =================  ==================  ================
-                  threads, pools of   processes         Dask               Ray                 ipyparallel
-                  threads (processes)
+                  threads, thread     processes         Dask               Ray                 ipyparallel
+                  (process) pools
 ================  ==================  ================  =================  ==================  ================
-cancelled: waits  never runs: it is taken back here, with every engine
-for a slot
-cancelled: waits  never runs          (nothing waits    withdrawn          withdrawn           runs, its result
-in the engine                         there)                                                   is dropped
-cancelled, or     goes on and is      killed, with its  goes on or not:    killed              goes on and is
-past its          named; threads of   children          Dask does not say                      named until it
-time-out          ours are replaced                     (a warning does)                       ends
-resources, group  counted by the control plane, with every engine
+cancelled while   never runs, with every engine
+waiting for slot
+cancelled while   never runs          (has no queue)    withdrawn          withdrawn           runs; its result
+queued in engine                                                                               is dropped
+cancelled or      continues and is    killed, with its  may continue;      killed              continues and is
+timed out while   reported; our own   children          a warning is                           reported until
+running           thread is replaced                    logged                                 it finishes
+resources, group  enforced by the control plane, with every engine
 resources of the  none                none              `client.           `RayExecutor(       targets of the
 engine                                                  get_executor(      num_gpus=1, ...)`   view
                                                         resources=...)`
-stdout, stderr    kept with the attempt and shown nowhere else, with every engine that imports agentflow. Output of
-                  threads that a task starts: only with processes; of programs that it starts: never
-log records       reach the handlers of the program, at its levels: from threads and processes at once, from others when
-                  the task ends
-processor time    of the thread       of the process    of the thread      of the thread       of the thread
-values            any (as processes)  what cloudpickle can send; else `Unpicklable` names the part that it cannot
+stdout, stderr    stored with the attempt and not shown elsewhere, if the engine can import agentflow. Output of
+                  a task's own threads is captured only with processes; that of its subprocesses never is
+log records       reach the program's handlers, at its levels: immediately from threads and processes, and
+                  when the task finishes from other engines
+CPU time          of the thread       of the process    of the thread      of the thread       of the thread
+values            any (as processes)  anything cloudpickle can send; otherwise `Unpicklable` names the part
 a process dies    (`PeerDown`)        `PeerDown`        `PeerDown`, after  `PeerDown`          `PeerDown`
-                                                        Dask's own tries
+                                                        Dask's retries
 ================  ==================  ================  =================  ==================  ================
 
-In brackets: pools of processes. When a process of MPI dies, MPI kills the whole program, and with it the kernel and all
-of its process group: do not run tasks that may crash on an `MPIPoolExecutor`. A slot is free again as soon as a call is
-given up, whatever the engine does; a place in the engine is free when its call has ended.
-`tests/executors/test_engines.py` tests each cell.
+Entries in parentheses apply to process pools. When an MPI process dies, MPI kills the whole program,
+including the kernel
+and its process group, so do not run tasks that may crash on an `MPIPoolExecutor`. A worker's slot is
+freed as soon as a
+call is abandoned, but the engine's own capacity only when the call finishes.
+`tests/executors/test_engines.py` tests each
+cell of the table.
 
-Law: the executor has at most `slots` calls at a time; the rest wait here, where they can be taken back reliably.
+At most `slots` calls are submitted to the executor at a time. The rest are queued here, where they can be
+withdrawn
+reliably.
 """
 
 from __future__ import annotations
@@ -57,7 +63,7 @@ from agentflow.executors.threads import check_slots
 log = logging.getLogger("agentflow.executors")
 
 LOST_AT_MOST = 3
-"""How often an engine may lose a call before the loss is reported."""
+"""The number of times that an engine may lose a call before the call fails."""
 
 
 class ExecutorRunner:
@@ -66,19 +72,19 @@ class ExecutorRunner:
     Parameters
     ----------
     name : str
-        What messages call it.
+        Its name in messages.
     executor : concurrent.futures.Executor
         Anything with `submit` that returns a future with `add_done_callback`.
     slots : int
-        How many calls it is given at a time.
+        The maximum number of calls that are submitted to it at a time.
     owns : bool
         Whether `close` shuts the executor down.
     submit : dict, optional
         Keywords for each `executor.submit`, for engines that accept some (Dask's `resources`, `workers`, ...).
     clock : callable
-        Gives the seconds that outcomes are stamped with.
+        Returns the time in seconds, for the timestamps of outcomes.
     capture : int
-        How many characters of a task's output are kept.
+        The number of characters of a task's output to keep.
 
     Examples
     --------
@@ -133,7 +139,7 @@ class ExecutorRunner:
 
     @property
     def trouble(self) -> str:
-        """Why the executor accepts no calls at the moment, as far as that is known; empty if it does."""
+        """The reason why the executor currently accepts no calls, or an empty string if none is known."""
         return trouble_of(self._executor) or self._refusal
 
     def start(self, key: int, call: Call, done: Done) -> None:
@@ -145,13 +151,13 @@ class ExecutorRunner:
         self._hand_on()
 
     def abandon(self, key: int) -> bool:
-        """Take back work that the executor has not begun, if that is certain."""
+        """Withdraw a call that has not been submitted to the executor yet."""
         with self._lock:
             if self._queued.pop(key, None) is not None:
                 return True
             future = self._futures.get(key)
-        # Only the standard library's executors promise that a cancelled call never ran. Its future calls `done`
-        # anyway, which reports it. `replace` deals with the other engines.
+        # Only the standard executors guarantee that a cancelled call never ran. The cancelled future still
+        # calls `done`, so the result is False. `replace` handles the other engines.
         if future is not None and self._engine.cancelled == "never began":
             future.cancel()
         return False
@@ -172,7 +178,7 @@ class ExecutorRunner:
         return f"{self.name}, call {key}"
 
     def close(self, timeout_secs: float = 1.0) -> list[str]:
-        """Drop calls that wait here, wait for those that run, return the names of those that still do."""
+        """Drop queued calls, wait for running ones, and return the names of those still running."""
         with self._lock:
             self._is_closed = True
             self._queued.clear()
@@ -188,12 +194,12 @@ class ExecutorRunner:
             self._executor.shutdown(wait=not left)
         return [] if self._engine.cancelled == "killed" else [f"{self.name}, call {key}" for key in left]
 
-    # --- how --------------------------------------------------------------------------------------------
-
     def _hand_on(self) -> None:
-        """Submit calls while slots are free.
+        """Submit queued calls while slots are free.
 
-        One caller at a time, and without recursion: a call may end, and call this, while it is submitted.
+        Only one caller does this at a time, which prevents recursion: a call may finish, and trigger this
+        method, while it is
+        being submitted.
         """
         with self._lock:
             if self._is_handing_on:
@@ -220,7 +226,7 @@ class ExecutorRunner:
             future.add_done_callback(partial(self._ended_with, key, call, done))
 
     def _submit(self, sent: SentCall) -> Future[SentOutcome]:
-        """Submit a call; an error of the executor's concerns every other call as well, so it is kept as `trouble`."""
+        """Submit a call. If the executor rejects it, record the error as `trouble`, since it affects all calls."""
         try:
             future: Future[SentOutcome] = self._executor.submit(sent, **self._keywords)
         except Unpicklable:
@@ -230,14 +236,14 @@ class ExecutorRunner:
                 f"its {type(self._executor).__name__} accepts no calls ({type(error).__name__}: {error})"
             )
             raise Refused(
-                f"{self.name} cannot run this: {self._refusal}; make a new executor and give it to a worker, "
+                f"{self.name} cannot run this: {self._refusal}; create a new executor and pass it to "
                 "cluster.add_worker(executor=...)"
             ) from error
         self._refusal = ""
         return future
 
     def _is_lost(self, key: int, call: Call, done: Done, future: Future[SentOutcome]) -> bool:
-        """Whether the engine has lost a call that was not cancelled here; it is then submitted again."""
+        """If the engine lost a call with its scheduler, queue the call again and return True."""
         if not (self._engine.forgets and future.cancelled()):
             return False
         with self._lock:
@@ -269,7 +275,7 @@ class ExecutorRunner:
         self._hand_on()
 
     def _failed(self, error: BaseException) -> CallOutcome:
-        """Return the outcome of a call that came back without a `SentOutcome`, with one of our own errors."""
+        """Return the outcome of a call that produced no `SentOutcome`, translating the engine's error to ours."""
         unfit = next((each for each in _chain(error) if isinstance(each, Unpicklable)), None)
         if unfit is not None:
             error = unfit
@@ -286,7 +292,7 @@ class ExecutorRunner:
             if not self._is_silent:
                 done(key, outcome)
         except BaseException:
-            log.exception("%s could not report the end of %s", self.name, key)
+            log.exception("%s could not report the outcome of %s", self.name, key)
         with self._ended:
             self._futures.pop(key, None)
             self._leaked.discard(key)

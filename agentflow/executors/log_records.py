@@ -1,7 +1,12 @@
-"""Log records and warnings of tasks in other processes, passed on to the program's handlers.
+"""Forwards the log records and warnings of tasks in other processes to the program's handlers.
 
-Law: a record is handled once: in the program if it has a handler for it, otherwise where the task runs. A worker that
-also writes what nobody handles gets that too, and does not print it again. Handlers that the task adds itself are called there. Levels and warning filters are those of the program when the task was sent.
+"The program" is the process that sent the task. Each record is handled once: by the program if it has a
+handler for it,
+and otherwise in the task's process. A program whose last-resort handler has `writes_rest` set also
+receives the unhandled
+records, to write them to its log without printing them again. Handlers that the task adds are called in
+its own process.
+Levels and warning filters are those that the program had when it sent the task.
 """
 
 from __future__ import annotations
@@ -22,42 +27,41 @@ from agentflow.executors.pickling import can_travel, dumps
 _log = logging.getLogger("agentflow.executors")
 
 KEPT_AT_MOST: Final = 10_000
-"""How many records of one task are passed on; the number of later ones is logged."""
+"""The maximum number of records that are forwarded for one task. The number of dropped records is logged."""
 
 Sent: TypeAlias = tuple[str, dict[str, Any]]
-"""A record of a logger, or a warning, as it is sent."""
+"""A log record or warning in transit: the logger's name and the record's fields."""
 
 _HOME: Final = os.urandom(8)
-"""Distinguishes this process from others; together with the pid, from its forks too."""
+"""A random id for this process. The pid distinguishes it from its forks."""
 
 
 def here() -> tuple[int, bytes]:
-    """Return a name for this process that is unique across machines."""
+    """Return an id for this process that is unique across machines."""
     return os.getpid(), _HOME
 
 
 class Settings(NamedTuple):
-    """How the program logs and warns.
+    """The program's configuration of logging and warnings.
 
     Attributes
     ----------
     home : tuple
-        The program's process.
+        The id of the program's process.
     levels : dict
-        Level and `propagate` of each logger by name; "" is the root.
+        The level and `propagate` flag of each logger, by name; "" is the root.
     disabled : int
-        The level given to `logging.disable`.
+        The level passed to `logging.disable`.
     handlers : dict
-        The kinds of handlers of each logger, by the logger's name.
+        The class and file of each logger's handlers, by the logger's name.
     filters : tuple
-        The filters of `warnings`.
+        The warning filters.
     shows_warnings : bool
-        Whether the program has a `warnings.showwarning` of its own, records warnings, or `logging.captureWarnings`
-        is on.
+        Whether the program overrides `warnings.showwarning`, records warnings, or uses `logging.captureWarnings`.
     printed : int
-        From which level on a record is printed that no handler takes.
+        The level of the last-resort handler, which prints the records that have no other handler.
     writes_rest : bool
-        Whether the program writes such a record down as well.
+        Whether the program also writes such records to its log.
     """
 
     home: tuple[int, bytes]
@@ -71,7 +75,7 @@ class Settings(NamedTuple):
 
 
 def settings() -> Settings:
-    """Return how this program logs and warns at present."""
+    """Return this process's current configuration of logging and warnings."""
     loggers = [logging.root, *[each for each in _loggers() if isinstance(each, logging.Logger)]]
     return Settings(
         here(),
@@ -86,7 +90,7 @@ def settings() -> Settings:
 
 
 def _are_recorded() -> bool:
-    """Whether `warnings.catch_warnings(record=True)` or `pytest.warns` collects warnings: by a list's `append`."""
+    """Return whether warnings are appended to a list, as by `catch_warnings(record=True)` or `pytest.warns`."""
     show = getattr(warnings, "_showwarnmsg_impl", None)
     return isinstance(getattr(show, "__self__", None), list)
 
@@ -104,7 +108,7 @@ def _kind(handler: logging.Handler) -> tuple[str, Any]:
 
 
 def _as_text(each: tuple[Any, ...]) -> tuple[Any, ...]:
-    """A filter of `warnings`, its patterns as `filterwarnings` takes them."""
+    """Convert a warning filter to the arguments of `filterwarnings`."""
     action, message, category, module, line = each
 
     def pattern(part: Any) -> str:
@@ -117,16 +121,16 @@ def _as_text(each: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 class Relay:
-    """Collects the log records and warnings of a task; it lives in the task's process.
+    """Collects a task's log records and warnings in the task's process.
 
     Parameters
     ----------
     program : Settings
-        How the program that sent the task logs.
+        The configuration of the program that sent the task.
     everywhere : bool
-        Whether all threads of this process belong to the task, and not only this one.
+        Whether to collect from all threads of this process, and not only from the current one.
     send : callable, optional
-        Sends the program a record at once, for `deliver`; without it, all are sent at the end.
+        Sends a record to the program immediately, for `deliver`. Without it, `end` returns all records.
     """
 
     def __init__(
@@ -139,13 +143,13 @@ class Relay:
         self._left_out = 0
 
     def begin(self) -> None:
-        """Start to log and warn as the program does."""
+        """Apply the program's configuration and start collecting."""
         _patch()
         _apply(self._program)
         _relays.set(self, self._is_everywhere)
 
     def end(self) -> bytes:
-        """Stop, and return the collected records as bytes."""
+        """Stop collecting, and return the pickled records."""
         _relays.set(None, self._is_everywhere)
         if self._left_out:
             text = f"{self._left_out:,} more records of this task were left out"
@@ -154,11 +158,11 @@ class Relay:
         return dumps(self._sent) if self._sent else b""
 
     def is_for_program(self, logger: logging.Logger) -> bool:
-        """Whether the program has a handler for this logger's records."""
+        """Return whether the program has a handler for this logger's records."""
         return any(_name(each) in self._program.handlers for each in _upwards(logger))
 
     def writes_rest(self, logger: logging.Logger) -> bool:
-        """Whether the program writes down what is printed here for want of a handler."""
+        """Return whether this logger has no handler here, and the program wants such records for its log."""
         return self._program.writes_rest and not logger.hasHandlers()
 
     def take(self, record: logging.LogRecord) -> None:
@@ -175,7 +179,7 @@ class Relay:
             self._send(dumps([sent]))
 
     def call_others(self, logger: logging.Logger, record: logging.LogRecord) -> None:
-        """Call handlers of this process that the program does not have: the task may have added them."""
+        """Call this process's handlers that the program does not have, since the task may have added them."""
         for each in _upwards(logger):
             known = self._program.handlers.get(_name(each), ())
             for handler in each.handlers:
@@ -183,7 +187,7 @@ class Relay:
                     handler.handle(record)
 
     def take_warning(self, *warning: Any) -> bool:
-        """Collect a warning if the program shows warnings in a way of its own; return whether it does."""
+        """Collect a warning if the program handles warnings itself, and return whether it does."""
         if self._program.shows_warnings:
             self._put(("", {"warning": tuple(warning)}))
         return self._program.shows_warnings
@@ -196,7 +200,7 @@ def _upwards(logger: logging.Logger | None) -> Iterable[logging.Logger]:
 
 
 def _fields(record: logging.LogRecord) -> dict[str, Any]:
-    """The fields of a record with the text formatted, because arguments may change or may not be picklable."""
+    """Return a record's fields with the message formatted, since its arguments may be mutable or unpicklable."""
     fields = {**record.__dict__, "msg": record.getMessage(), "args": None}
     error = record.exc_info[1] if record.exc_info else None
     fields["exc_info"] = None if error is None else pack_exception(error)
@@ -231,7 +235,7 @@ _relays = _Relays()
 
 
 def _log_alone() -> None:
-    """In a child that a task forked, stop collecting: no process reads the records there."""
+    """Stop collecting in a child that a task forked, since its records would never be read."""
     _relays.set(None, True)
     _relays.set(None, False)
 
@@ -240,7 +244,7 @@ in_children(_log_alone)
 
 
 def _patch() -> None:
-    """Make loggers of this process use the relay; without one, they work as before."""
+    """Route this process's loggers through the current relay. Without a relay they behave as usual."""
     if logging.Logger.callHandlers is _call_handlers:
         return
     logging.Logger.callHandlers = _call_handlers  # type: ignore[method-assign]
@@ -285,7 +289,7 @@ def _apply(program: Settings) -> None:
     warnings.showwarning = _show_warning  # type: ignore[assignment]
 
 
-# --- at home ----------------------------------------------------------------------------------------------
+# --- in the program ---------------------------------------------------------------------------------------
 
 
 def deliver(sent: bytes) -> None:
@@ -295,7 +299,7 @@ def deliver(sent: bytes) -> None:
 
 
 def _handle(name: str, fields: dict[str, Any]) -> None:
-    """Pass on one record; a filter or a `showwarning` that fails must not fail the task."""
+    """Handle one record. A failing filter or `showwarning` must not fail the task."""
     try:
         if "warning" in fields:
             warnings.showwarning(*fields["warning"])

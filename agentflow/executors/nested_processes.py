@@ -1,7 +1,8 @@
-"""Lets a task that runs in another process start processes of its own with `multiprocessing`.
+"""Lets a task in a worker process start its own processes with `multiprocessing`.
 
-Law: functions and classes of the program's `__main__`, or of a notebook, reach those processes too. `multiprocessing`
-sends them by name only, and no other process has them under that name.
+`multiprocessing` pickles functions and classes by name, but those of a notebook or of the program's
+`__main__` cannot be
+imported anywhere else. This module makes them available to the task's child processes.
 """
 
 from __future__ import annotations
@@ -18,16 +19,16 @@ from typing import Any
 from agentflow.executors.pickling import dumps
 
 _mains: list[ModuleType] = []
-"""The engine's own `__main__`, kept alive because it still runs."""
+"""The engine's original `__main__`, kept alive because its code is still running."""
 
 
 def start_as(method: str | None) -> None:
-    """Make this process, which runs only tasks, start others by the same method as the program.
+    """Set this worker process's start method to the program's, and give it an empty `__main__`.
 
     Parameters
     ----------
     method : str or None
-        What `multiprocessing.get_start_method` returns in the program; None if none was chosen there.
+        The result of `multiprocessing.get_start_method` in the program; None if it has not been set there.
     """
     multiprocessing.set_start_method(method, force=True)
     # Otherwise each process would first import the module with which the engine started this one.
@@ -37,7 +38,7 @@ def start_as(method: str | None) -> None:
 
 @contextlib.contextmanager
 def main_of(call: Any) -> Iterator[None]:
-    """While a call runs, put its globals into `__main__` if it was defined there: pickle looks them up by name.
+    """Temporarily add a call's globals to `__main__` if it was defined there, so that pickle finds them by name.
 
     Parameters
     ----------
@@ -60,7 +61,7 @@ def main_of(call: Any) -> Iterator[None]:
 
 
 def hand_on() -> None:
-    """Make `multiprocessing` send functions and classes of `__main__` by value, in both directions."""
+    """Make `multiprocessing` pickle the functions and classes of `__main__` by value, in both directions."""
     ForkingPickler.reducer_override = _by_value  # type: ignore[method-assign,assignment]
 
 

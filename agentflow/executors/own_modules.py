@@ -1,6 +1,6 @@
-"""The program's own modules: those that people edit while they work.
+"""Tracks the user's own modules, which may be edited while the program runs.
 
-Law: what is installed is not among them, and neither is agentflow itself.
+Installed packages and agentflow itself are not tracked.
 """
 
 from __future__ import annotations
@@ -21,22 +21,25 @@ _NO_MODULES: Final = ("__main__", "__mp_main__")
 
 
 def fact_of(module: object, name: str) -> Any:
-    """Read an attribute of a module without loading one that waits to be loaded; None if it has none."""
+    """Return a module's attribute, or None, without triggering the import of a lazily loaded module."""
     try:
         return object.__getattribute__(module, "__dict__").get(name)
     except AttributeError:
-        return None  # something else that a program put among the modules
+        return None  # `sys.modules` may contain objects that are not modules
 
 
 class OwnModules:
-    """The names of the program's own modules that were imported, with their files."""
+    """Finds the user's modules in `sys.modules`."""
 
     def __init__(self) -> None:
         self._seen: set[str] = set(_NO_MODULES)
         self._files: dict[str, str] = {}
 
     def files(self) -> dict[str, str]:
-        """Look for new ones; only at those that were not there before, for there are thousands of modules."""
+        """Return the file of each of the user's modules, by name.
+
+        Of the thousands of modules, only new ones are examined.
+        """
         if not sys.modules.keys() <= self._seen:
             modules = sys.modules.copy()
             for name in modules.keys() - self._seen:
@@ -48,7 +51,7 @@ class OwnModules:
 
 
 class Reloads:
-    """Counts how often modules of the program's own were loaded again, by `importlib.reload` or `%autoreload`.
+    """Counts reloads of the user's modules by `importlib.reload` or `%autoreload`.
 
     Examples
     --------
@@ -64,7 +67,7 @@ class Reloads:
         self._count = 0
 
     def count(self) -> int:
-        """Return how many there have been since it was first asked."""
+        """Return the number of reloads since the first call."""
         reloaded_at = _autoreloaded()
         for name, file in self._own.files().items():
             if name not in self._edited_at:
@@ -80,9 +83,10 @@ class Reloads:
 
 
 def _autoreloaded() -> Mapping[str, float]:
-    """Return the times of the files that `%autoreload` has read last, by module.
+    """Return the modification time of each module's file as `%autoreload` last saw it.
 
-    From IPython 9 on it patches edited functions in place, so the module itself shows no sign of it.
+    From IPython 9 on, autoreload patches edited functions in place, so the module itself shows no sign of
+    a reload.
     """
     if "IPython.extensions.autoreload" not in sys.modules:
         return {}
@@ -95,11 +99,11 @@ def _edited_at(file: str) -> float:
     try:
         return os.stat(file).st_mtime
     except OSError:
-        return 0.0  # it was removed, or lies in an archive
+        return 0.0  # it was deleted, or is inside an archive
 
 
 class EditedModules:
-    """Has the program's own modules imported anew once one of them was edited; any thread may use it."""
+    """Unloads the user's modules after an edit, so that they are imported again. It is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -108,15 +112,16 @@ class EditedModules:
         self._looked = time.time_ns()
 
     def forget(self) -> list[str]:
-        """Forget all of them if a file is not as it was when it was imported; return the names of those that were edited.
+        """If any file has changed since its import, remove all the user's modules from `sys.modules`.
 
-        What has one of them already keeps it: a function goes on with the module that it was defined in.
+        Return the names of the edited modules. Existing functions keep using the module in which they
+        were defined.
         """
         with self._lock:
             files = self._own.files()
             own = {name: module for name in files if (module := sys.modules.get(name)) is not None}
             if any(getattr(fact_of(module, "__spec__"), "_initializing", False) for module in own.values()):
-                return []  # another thread is importing one; next time is soon enough
+                return []  # another thread is importing one; check again on the next call
             before, self._looked = self._looked, time.time_ns()
             edited = [name for name in own if self._is_edited(name, files[name], before)]
             if edited:
@@ -130,8 +135,8 @@ class EditedModules:
         try:
             status = os.stat(file)
         except OSError:
-            return False  # what was removed is as it was
+            return False  # a deleted file does not count as edited
         version = status.st_mtime_ns, status.st_size
         known, self._versions[name] = self._versions.get(name), version
-        # One that was imported since the last look may have been edited since, too.
+        # A module that was imported after the last check may also have been edited after its import.
         return known != version if known else version[0] > before

@@ -1,6 +1,6 @@
-"""Processes of our own: for work that holds the GIL, or may have to be killed.
+"""A runner with its own worker processes, for tasks that hold the GIL or may have to be killed.
 
-Law: one slot is one process, so a crash or a time-out never fails a call of another slot.
+Each slot has its own process, so a crash or a timeout never affects a call in another slot.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from agentflow.errors import PeerDown, TaskCancelled
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
 from agentflow.executors.own_modules import Reloads
-from agentflow.executors.pickling import pack
+from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.threads import ThreadRunner
 from agentflow.executors.worker_process import ProcessDied, WorkerProcess
 
 
 class _Job:
-    """One call; it has a process once that is ready for it."""
+    """One call. `process` is set once a process is ready to run it."""
 
     __slots__ = ("is_killed", "process")
 
@@ -38,21 +38,21 @@ class _Job:
 
 
 class ProcessRunner:
-    """Runs calls in processes, which start as they are needed and are used again.
+    """Runs calls in processes, which are started on demand and reused.
 
     Parameters
     ----------
     name : str
         Its name in messages.
     slots : int
-        How many calls run at once, each in a process of its own.
+        The number of calls that run at once, each in a process of its own.
     clock : callable
-        Gives the seconds that outcomes are stamped with.
+        Returns the time in seconds, for the timestamps of outcomes.
     capture : int
-        How many characters of a task's output are kept.
+        The number of characters of a task's output to keep.
     processes : int, optional
-        How many worker processes share the machine's cores, by default `slots`. The thread pools of BLAS and OpenMP in
-        each get an equal share.
+        The number of worker processes that share the machine's cores; by default `slots`. The BLAS and OpenMP thread
+        pools of each process get an equal share.
 
     Attributes
     ----------
@@ -61,12 +61,12 @@ class ProcessRunner:
 
     Notes
     -----
-    Functions, arguments and results are sent by cloudpickle; an `Unpicklable` names a part that cannot be. A
-    process that dies during a call ends it with `PeerDown`, one that was killed by `replace` with
-    `TaskCancelled`. Interrupting the kernel does not interrupt the processes; killing it kills them.
+    Functions, arguments and results are sent with cloudpickle; `Unpicklable` names any part that cannot be. A call fails
+    with `PeerDown` if its process dies, and with `TaskCancelled` if `replace` kills it. Interrupting the kernel does not
+    interrupt the processes, but killing the kernel kills them.
 
-    loky and Python each start a `resource_tracker`, a small process that holds no work. Other
-    pools share them, so they run until the interpreter ends: stopped earlier, they would unlink others' semaphores.
+    loky and Python each start a `resource_tracker`, a small helper process. Other pools share the trackers, so they run
+    until the interpreter exits: stopping them earlier would unlink the semaphores of those pools.
     """
 
     def __init__(
@@ -118,17 +118,18 @@ class ProcessRunner:
             raise
 
     def abandon(self, key: int) -> bool:
-        """Take back a call that was not sent to a process."""
+        """Withdraw a call that has not been sent to a process."""
         is_taken_back = self._threads.abandon(key)
         if is_taken_back:
             self._jobs.pop(key, None)
         return is_taken_back
 
     def replace(self, key: int) -> str | None:
-        """Kill the process that runs `key`, and the processes that it started, so that nothing still runs.
+        """Kill the process that is running `key`, together with its descendants.
 
-        A process that is still starting is kept for the next call: a task whose time-out is shorter than the start
-        would otherwise never run.
+        A process that is still starting is kept for the next call. Otherwise a task whose timeout is
+        shorter than the startup time
+        could never run.
         """
         with self._lock:
             job = self._jobs.get(key)
@@ -140,7 +141,7 @@ class ProcessRunner:
         return None
 
     def close(self, timeout_secs: float = 1.0) -> list[str]:
-        """Drop calls that have not begun, wait for the rest, then kill them; no process is left."""
+        """Drop queued calls, wait up to the timeout for running ones, then kill all processes."""
         left = self._threads.close(timeout_secs)
         with self._lock:
             self._is_closed = True
@@ -154,12 +155,10 @@ class ProcessRunner:
         _runners.discard(self)
         return left
 
-    # --- how --------------------------------------------------------------------------------------------
-
     def _carry(
         self, key: int, job: _Job, prepare: Callable[[], Call], receive: Callable[[Any], None] | None
     ) -> CallOutcome:
-        """Run in a thread: send the call, wait, and unpack its outcome."""
+        """Send a call to a process, wait, and unpack the outcome. This runs on the slot's thread."""
         process, is_reusable = None, True
         try:
             data = pack(prepare(), "the call")
@@ -197,7 +196,7 @@ class ProcessRunner:
                 if job.is_killed:
                     raise self._cancelled()
                 surroundings = self._surroundings()
-                # These would import or open something else than a process that began now.
+                # These processes could import other modules, or resolve paths differently, than a new one.
                 outdated = [each for each in self._idle if each.surroundings != surroundings]
                 self._idle = [each for each in self._idle if each.surroundings == surroundings]
                 idle = self._idle.pop() if self._idle else None
@@ -209,7 +208,7 @@ class ProcessRunner:
                     pass
             except ProcessDied:
                 process.stop()
-                if idle is None:  # else it died while it was idle, and no task is to blame
+                if idle is None:  # a process that died while idle is replaced without failing the task
                     raise
             else:
                 return process
@@ -219,15 +218,17 @@ class ProcessRunner:
         return WorkerProcess(self._processes, surroundings)
 
     def _surroundings(self) -> tuple[int, tuple[str, ...], str]:
-        """Describe what a process that began now would find: which edition of edited modules, where, and its folder."""
+        """Return the state that a new process would inherit: the count of module reloads, `sys.path` and the
+        working directory.
+        """
         folder = ""
-        with contextlib.suppress(OSError):  # somebody deleted it
+        with contextlib.suppress(OSError):  # it has been deleted
             folder = os.getcwd()
         return self._reloads.count(), tuple(sys.path), folder
 
 
 def _report(done: Done, key: int, outer: CallOutcome) -> None:
-    """Pass on the process's outcome, on this side's clock."""
+    """Call `done` with the process's outcome, converted to this side's clock."""
     inner = outer.value
     if isinstance(inner, CallOutcome):
         inner.started, inner.finished = outer.finished - (inner.finished - inner.started), outer.finished
@@ -241,7 +242,10 @@ _runners: weakref.WeakSet[ProcessRunner] = weakref.WeakSet()
 
 
 def _leave_to_parent() -> None:
-    """In a forked child, forget the processes: they work for the parent, and the child must not wait for them."""
+    """Forget the worker processes in a forked child.
+
+    They belong to the parent, and the child must not wait for them.
+    """
     _runners.clear()
     with contextlib.suppress(AttributeError):
         multiprocessing.process._children.clear()  # type: ignore[attr-defined]
@@ -257,7 +261,9 @@ def _close_all() -> None:
 
 @cache
 def close_at_exit() -> None:
-    """Kill the processes at exit before `multiprocessing` waits for them, which it does in an `atexit` function."""
+    """Register a hook that kills the processes at exit, before the `atexit` handler of `multiprocessing`
+    waits for them.
+    """
     # This Python may have no such hook, or be exiting already.
     with contextlib.suppress(AttributeError, RuntimeError):
         threading._register_atexit(_close_all)  # type: ignore[attr-defined]

@@ -1,6 +1,6 @@
-"""A call on its way to another thread, process or machine, and its outcome on the way back.
+"""Wrappers that carry a call to another thread, process or machine, and its outcome back.
 
-Law: whatever a task returns, raises or logs, it never breaks the pool that runs it.
+Nothing that a task returns, raises or logs can break the pool that runs it.
 """
 
 from __future__ import annotations
@@ -17,23 +17,24 @@ from agentflow.executors.base import Call, CallOutcome, Clock, advise, perform
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.log_records import Relay, here, settings
 from agentflow.executors.nested_processes import hand_on
-from agentflow.executors.pickling import dumps, pack, unpack, unpack_call
+from agentflow.executors.packing import pack
+from agentflow.executors.pickling import dumps, unpack, unpack_call
 
 Packed: TypeAlias = tuple[bytes, bytes | None, tuple[Any, ...]]
 """The parts of an outcome: value, exception, and the rest."""
 
 
 class SentCall:
-    """A call for any executor; cloudpickle packs it, but only if the executor pickles at all.
+    """A call that any executor can run. It is pickled with cloudpickle, but only if the executor pickles it.
 
     Parameters
     ----------
     call : callable
-        What to call.
+        The call.
     capture : int
-        How many characters of its output to keep; 0 for none.
+        The number of characters of output to keep; 0 disables capturing.
     program : bytes
-        How the program logs; empty while the call is still in it.
+        The program's pickled logging configuration; empty while the call is still in the program's process.
     """
 
     def __init__(self, call: Call, capture: int = captured_output.LIMIT, program: bytes = b"") -> None:
@@ -48,16 +49,16 @@ class SentCall:
         return _sent_call, (pack(self._call, "the call"), self._capture, dumps(settings()))
 
     def packed(self) -> SentCall:
-        """Return it already pickled, or raise `Unpicklable`: for engines that always pickle.
+        """Return a copy with the call already pickled, or raise `Unpicklable`.
 
-        They would fail by themselves, but with long logs and errors of their own.
+        This is for engines that always pickle, whose own errors for such a failure are long and unclear.
         """
         make, parts = self.__reduce__()
         made: SentCall = make(*parts)
         return made
 
     def __call__(self) -> SentOutcome:
-        """Run the call, wherever this is now."""
+        """Run the call in the current thread."""
         thread = threading.current_thread().name
         return SentOutcome(*carry_out(self._call, self._capture, self._program, thread=thread))
 
@@ -71,22 +72,22 @@ def carry_out(
     owns_process: bool = False,
     send: Callable[[bytes], None] | None = None,
 ) -> tuple[CallOutcome, bytes]:
-    """Run a call; return its outcome, and its log records if this is not the program's process.
+    """Run a call. Return its outcome and, if this is not the program's process, its pickled log records.
 
     Parameters
     ----------
     call : callable
-        What to call.
+        The call.
     limit : int
-        How many characters of its output to keep; 0 for none.
+        The number of characters of output to keep; 0 disables capturing.
     program : bytes
-        How the program logs; empty if this is its process.
+        The program's pickled logging configuration; empty in the program's own process.
     thread : str
         The name of the thread or process, for the outcome.
     owns_process : bool
-        Whether all threads here belong to the task, and with them their output, records and processor time.
+        Whether to attribute the output, log records and CPU time of all threads to the task.
     send : callable, optional
-        Sends the program each record while the call runs.
+        Sends each log record to the program while the call is running.
     """
     known = unpack(program) if program else None
     relay = (
@@ -112,7 +113,7 @@ def carry_out(
 
 
 class SentOutcome:
-    """An outcome on its way back to the program.
+    """An outcome and its log records, in a form that can be returned to the program.
 
     Examples
     --------
@@ -129,9 +130,10 @@ class SentOutcome:
         return _sent_outcome, (*pack_outcome(self._outcome), self.logged, self._pid)
 
     def outcome(self, clock: Clock) -> CallOutcome:
-        """Return the outcome, with times by this side's clock.
+        """Return the outcome with its times converted to `clock`.
 
-        Clocks of other machines cannot be compared, so a call from another process counts as finished just now.
+        Clocks of different machines are not comparable, so a call from another process is treated as
+        having just finished.
         """
         outcome, now = self._outcome, clock()
         age = time.monotonic() - outcome.finished if self._pid == os.getpid() else 0.0
@@ -144,7 +146,7 @@ class SentOutcome:
 
 
 def pack_outcome(outcome: CallOutcome) -> Packed:
-    """Pickle an outcome; a value that cannot be pickled is replaced by an error that says so."""
+    """Pickle an outcome. A value that cannot be pickled is replaced by an `Unpicklable` error."""
     value, error = b"", outcome.error
     if error is None:
         try:
@@ -156,7 +158,7 @@ def pack_outcome(outcome: CallOutcome) -> Packed:
 
 
 def unpack_outcome(value: bytes, error: bytes | None, rest: tuple[Any, ...]) -> CallOutcome:
-    """Read back what `pack_outcome` made."""
+    """Rebuild an outcome from the output of `pack_outcome`."""
     try:
         if error is not None:
             return CallOutcome(None, unpack_exception(error), *rest)
@@ -173,7 +175,7 @@ def _sent_call(call: bytes, capture: int, program: bytes) -> SentCall:
 
 
 class _Unread:
-    """A call that is still packed. It is unpacked when it runs, so that a failure is the task's error."""
+    """A call that is unpickled only when it runs, so that a failure to unpickle it becomes the task's error."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data

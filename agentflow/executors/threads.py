@@ -1,9 +1,9 @@
-"""Threads of our own: the runner of workers inside the kernel.
+"""A runner with its own threads: the default for workers in the kernel.
 
-Law: a thread ends only when its runner closes or when it was replaced; no task can end it, and no thread keeps the
+A thread exits only when its runner is closed or it has been replaced. No task can end it, and no thread keeps the
 interpreter from exiting.
 
-The thread or caller that removes a key from `_queued` owns the work, to run it or to take it back.
+Removing a key from `_queued` claims the call, either to run it or to withdraw it, so no lock is needed for that.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from agentflow.executors.base import Call, CallOutcome, Clock, Done, perform
 log = logging.getLogger("agentflow.executors")
 
 LATE_SECS = 10.0
-"""How long `close` waits for a thread without work to end."""
+"""How long `close` waits for an idle thread to exit."""
 
 
 class _Seat:
-    """One thread and the work that it runs."""
+    """One thread, and the key of the call that it is running."""
 
     __slots__ = ("is_leaked", "is_working", "key", "thread")
 
@@ -38,23 +38,26 @@ class _Seat:
         self.key: int | None = None
         self.is_leaked = False
         self.is_working = False
-        """Whether it runs a call; while it only reports one, it needs no colleague for the next."""
+        """Whether it is running a call.
+
+        A thread that is only reporting an outcome is about to be free for the next.
+        """
         self.thread: threading.Thread
 
 
 class ThreadRunner:
-    r"""Runs calls on daemon threads, which start as they are needed.
+    r"""Runs calls on daemon threads, which are started on demand.
 
     Parameters
     ----------
     name : str
         The threads are called `name/0`, `name/1`, ...
     slots : int
-        How many calls run at once.
+        The number of calls that run at once.
     clock : callable
-        Gives the seconds that outcomes are stamped with.
+        Returns the time in seconds, for the timestamps of outcomes.
     capture : int
-        How many characters of a task's output are kept; with 0, tasks print as usual.
+        The number of characters of a task's output to keep. With 0, tasks print as usual.
 
     Examples
     --------
@@ -81,7 +84,7 @@ class ThreadRunner:
         self._clock = clock
         self._capture = capture
         self._work: SimpleQueue[int | None] = SimpleQueue()
-        """The keys of calls to run; None ends a thread."""
+        """The keys of the calls to run. None makes a thread exit."""
         self._queued: dict[int, tuple[Call, Done]] = {}
         self._seats: list[_Seat] = []
         self._leaked: list[_Seat] = []
@@ -104,18 +107,22 @@ class ThreadRunner:
         self._queued[key] = (call, done)
         if len(self._seats) < self.slots:
             with self._lock:
-                # Counted in this order, work that a thread claims meanwhile counts twice rather than not at all.
+                # In this order, a call that a thread claims meanwhile is counted twice rather than not at
+                # all.
                 wanted = len(self._queued) + sum(seat.is_working for seat in self._seats)
                 if not self._is_closed and len(self._seats) < min(wanted, self.slots):
                     self._add_seat()
         self._work.put(key)
 
     def abandon(self, key: int) -> bool:
-        """Take back work that no thread has begun."""
+        """Withdraw a call that no thread has started."""
         return self._queued.pop(key, None) is not None
 
     def replace(self, key: int) -> str | None:
-        """Replace the thread that runs `key`, which will end with its work; return that thread's name."""
+        """Start a replacement for the thread that is running `key`, and return that thread's name.
+
+        It exits after the call.
+        """
         with self._lock:
             for seat in self._seats:
                 if seat.key == key:
@@ -131,7 +138,7 @@ class ThreadRunner:
         return None
 
     def close(self, timeout_secs: float = 1.0) -> list[str]:
-        """Drop queued work, wait for the rest, return the names of threads that still run."""
+        """Drop queued calls, wait for running ones, and return the names of the threads still running."""
         with self._lock:
             self._is_closed = True
             seats = self._seats + self._leaked
@@ -142,7 +149,7 @@ class ThreadRunner:
         for seat in seats:
             if seat.thread is not threading.current_thread():
                 seat.thread.join(max(0.0, end - time.monotonic()))
-                if seat.key is None:  # it runs nothing, and is only late: the machine may have stood still
+                if seat.key is None:  # it is idle and merely slow to exit; the machine may have stalled
                     seat.thread.join(LATE_SECS)
         self._is_silent = True
         return [seat.thread.name for seat in seats if seat.thread.is_alive()]
@@ -178,7 +185,7 @@ class ThreadRunner:
                 outcome = perform(claimed[0], self._clock, capture, name)
                 seat.is_working = False
                 self._finish(key, claimed[1], outcome)
-                # A thread that waits for more must not keep the last task's arguments alive.
+                # An idle thread must not keep the last task's arguments alive.
                 del claimed, outcome
             seat.key, seat.is_working = None, False
 
@@ -190,11 +197,14 @@ class ThreadRunner:
         try:
             done(key, outcome)
         except BaseException:
-            log.exception("%s could not report the end of %s", self.name, key)
+            log.exception("%s could not report the outcome of %s", self.name, key)
 
 
 def end_child(outcome: CallOutcome) -> NoReturn:
-    """End a child process that the task forked once it returns from the task, as Python does at a thread's end."""
+    """Exit a child process that a task forked, when it returns from the task.
+
+    Python does the same at the end of a thread.
+    """
     if outcome.error is not None:
         log.error("a forked child of a task raised", exc_info=outcome.error)
     for stream in (sys.stdout, sys.stderr):
@@ -204,6 +214,6 @@ def end_child(outcome: CallOutcome) -> NoReturn:
 
 
 def check_slots(name: str, slots: int) -> None:
-    """Refuse a number of slots with which nothing could ever run."""
+    """Raise `InvalidConfig` unless there is at least one slot."""
     if slots < 1:
         raise InvalidConfig(f"{name} needs at least one slot, not {slots!r}", field="slots")

@@ -1,8 +1,10 @@
-"""One worker process: its main loop, and the handle by which the program talks to it.
+"""A worker process: its main loop, and the program's handle to it.
 
-Law: a process runs one call at a time. It answers with any number of log records and messages, and then one outcome.
+A process runs one call at a time. It replies with any number of log records and messages, followed by one
+outcome.
 
-loky starts the process: without `fork`, with the program's `sys.path`, and without running the program's script again.
+loky starts the process without `fork`, with the program's `sys.path`, and without running the program's
+script again.
 """
 
 from __future__ import annotations
@@ -19,39 +21,43 @@ from typing import Any, Final
 
 from agentflow._util import janitor
 from agentflow._util.forks import Birthplace
-from agentflow.executors.cores import thread_limits
-from agentflow.executors.deaf_starts import listen_again, starting_deaf
 from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import main_of, start_as
 from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, carry_out, pack_outcome
+from agentflow.executors.spawning import listen_again, starting_deaf, thread_limits
 from agentflow.executors.threads import end_child
 
 __all__ = ["ProcessDied", "WorkerProcess", "on_idle", "send_to_program"]
 
 READY, RECORD, MESSAGE, OUTCOME = range(4)
-"""The first byte of what a process sends."""
+"""The kinds of frames that a process sends. Each frame begins with one of these bytes."""
 
 POLL_SECS: Final = 0.25
-"""How often a thread that waits for a process checks that it lives: a child of the task may keep the pipe open."""
+"""How often a waiting thread checks that the process is alive.
+
+A task's child may keep the pipe open after it dies.
+"""
 
 IDLE_SECS: Final = 1.0
-"""After how long without a call a process drops what it has cached."""
+"""How long a process waits without a call before it clears its caches."""
 
 
 class ProcessDied(Exception):
-    """The process has ended; the text says how."""
+    """The process has exited. The message describes how."""
 
 
 class WorkerProcess:
-    """A process that runs calls; it is killed, with all that its calls started, if the program ends without `stop`.
+    """A process that runs calls.
+
+    If the program exits without calling `stop`, it is killed with all its descendants.
 
     Parameters
     ----------
     processes : int
-        How many such processes share the machine's cores.
+        The number of worker processes that share the machine's cores.
     surroundings : object
-        What it was started in, for its owner to compare.
+        The state that it inherited, which its owner compares to find outdated processes.
     """
 
     def __init__(self, processes: int, surroundings: object) -> None:
@@ -76,7 +82,7 @@ class WorkerProcess:
         janitor.register(self._mark)
 
     def await_ready(self) -> bool:
-        """Wait a moment for the process to start; return whether it has, or raise `ProcessDied`."""
+        """Wait briefly for the process to start, and return whether it has. Raise `ProcessDied` if it has exited."""
         if self._is_ready:
             if wait([self._process.sentinel], 0):
                 raise self._death()
@@ -91,9 +97,9 @@ class WorkerProcess:
         receive: Callable[[Any], None] | None,
         setup: Callable[[], None] | None,
     ) -> Packed:
-        """Run `setup` and a pickled call, and return its outcome, or raise `ProcessDied`.
+        """Run `setup` and then a pickled call. Return the outcome, or raise `ProcessDied`.
 
-        Meanwhile its log records go to this program's handlers, and what it passes to `send_to_program` to `receive`.
+        Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to `receive`.
         """
         try:
             self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup)))
@@ -113,24 +119,27 @@ class WorkerProcess:
                 receive(pickle.loads(body))
 
     def kill(self) -> None:
-        """Kill the process and those that it started; the thread that waits for it gets `ProcessDied`."""
+        """Kill the process and its descendants. The thread that is waiting for it gets `ProcessDied`."""
         with self._lock:
             # Until it is joined, its id cannot be another process's.
             if not self._is_stopped and self._process.is_alive():
                 janitor.kill_tree(self.pid)
 
     def stop(self) -> None:
-        """Kill the process, wait for its end and close the pipe; for the thread that uses it."""
+        """Kill the process, wait for it to exit, and close the pipe.
+
+        Only the thread that uses the process may call this.
+        """
         self.kill()
         with self._lock:
             self._is_stopped = True
             self._process.join()
         self._connection.close()
-        janitor.kill_marked({self._mark})  # what has lost its parent is in no tree
+        janitor.kill_marked({self._mark})  # orphaned descendants are no longer in the tree
         janitor.unregister(self._mark)
 
     def _receive(self) -> bytes | None:
-        """Return the next frame; None if none came for a moment."""
+        """Return the next frame, or None if none arrives within `POLL_SECS`."""
         try:
             if self._connection.poll(POLL_SECS):
                 return self._connection.recv_bytes()
@@ -166,12 +175,12 @@ class _Program:
 
 
 def send_to_program(message: Any) -> None:
-    """In a worker process, pass a picklable message to the `receive` of the running call; from any thread."""
+    """Send a picklable message from a worker process to the running call's `receive`. It is thread-safe."""
     _send(MESSAGE, pickle.dumps(message, protocol=5))
 
 
 def on_idle(callback: Callable[[], None]) -> None:
-    """In a worker process, call a function whenever no call has come for `IDLE_SECS`."""
+    """Register a callback that a worker process runs when it has been idle for `IDLE_SECS`."""
     _Program.idle_callbacks.append(callback)
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from agentflow._util.text import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
-from agentflow.execution.log_stamps import STAMP
+from agentflow.execution.current_task import STAMP
 
 __all__ = ["JsonFormatter", "TextFormatter"]
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Any, Final, TextIO
 
 from agentflow.errors import InvalidConfig
-from agentflow.execution.log_stamps import STAMP, stamp_records
+from agentflow.execution.current_task import STAMP, stamp_records
 from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
 from agentflow.monitoring.master_log import MasterLog
 from agentflow.runtime.host import Host

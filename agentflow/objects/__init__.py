@@ -1,34 +1,45 @@
-"""The store of functions, arguments and results, which never enter the Raft log.
+"""Stores for functions, arguments and results, which never enter the Raft log.
 
-Every task gets its own copy of what it takes: it may change it, and no other task sees that. The package makes these
-copies cheap.
+Every task gets a private copy of its inputs, which it may modify. This package calls that *lending* a
+value, and makes
+it cheap.
 
-A result, on its way to the tasks that take it:
+How a result reaches the tasks that depend on it:
 
-1. `MemoryStore.put` stores it under a key. `Result.keep` copies it once, so that later changes by its owner do not
-   show, and notes how each part is copied for a reader. Large arrays to which nothing else refers are not copied.
-2. For each task that takes it, `MemoryStore.kept` finds it, and `Loan.borrow` puts it among the arguments. The last
-   reader of a large result that is not kept gets the value itself, by `MemoryStore.take`.
-3. `Copying.copy_all` copies all arguments together: what two of them share, their copies share too.
+1. `MemoryStore.put` stores it under a key. `Result.keep` copies it once, so that later changes by the
+   task's code have
+   no effect, and records how to copy each part for a reader. A large array with no other references is
+   not copied.
+2. For each dependent task, `MemoryStore.kept` looks the value up, and `Loan.borrow` places it among the
+   arguments. The
+   last reader of a large result that the run does not retain gets the original, through `MemoryStore.take`.
+3. `Copying.copy_all` copies all arguments in one pass, so objects that they share are also shared by the copies.
 
-What step 3 costs depends on the type:
+The cost of step 3 depends on the type:
 
-==============================  ===========================================  ==============================
-value                           a reader gets                                module
-==============================  ===========================================  ==============================
-number, text, function, ...     the value itself                             `immutable`
-list, dict, set, ...            a copy                                       `copy_containers`
-array, DataFrame                a copy; a large one is copied when written   `arrays`, `shared_memory`
-any other object                a copy, or the object if it has none         `copy_objects`
-==============================  ===========================================  ==============================
+=============================  ==================================================  ==========================
+value                          a reader gets                                       module
+=============================  ==================================================  ==========================
+number, string, function, ...  the value itself                                    `copying`
+list, dict, set, ...           a copy                                              `copying`
+array, DataFrame               a copy; copy-on-write if it is large                `arrays`, `shared_memory`
+any other object               a copy, or the object itself if it can't be copied  `copying`
+=============================  ==================================================  ==========================
 
-A task that makes many calls, with `chunksize=`, lends its arguments once more to each: `repeated_loans`.
+With `chunksize=`, one task makes many calls, and `RepeatedLoan` copies its arguments again for each.
 
-Near the `memory_limit`, results become `temporary_values`: files in the cluster's `scratch` folder, as are the large results
-of worker processes. Meanwhile `throttle` lets fewer tasks run at once.
+There are four stores, all of which implement `ObjectStore`:
 
-With `Cluster(objects=url)` results are files: `FileStore` writes them, and `DividedStore` leaves functions, arguments
-and errors in memory. `url_files` waits out outages of the service behind a URL. Where several processes work together, `SharedFiles` has everything in one folder. Read `base` first, then `memory`, `lending` and `copying`.
+* `MemoryStore` serves a cluster in one process. Near the `memory_limit` it spills results to
+  `temporary_values`, which are files in the cluster's `scratch` folder, and `Throttle` reduces the number
+  of running tasks. Worker processes return large results through the same folder.
+* `FileStore` holds the results of `Cluster(objects=url)`; `DividedStore` keeps everything else in memory.
+* `SharedFiles` is a folder used by several processes on one machine, such as a home.
+* `RemoteFiles` is a bucket or mounted folder used by several machines.
+
+`value_files` and `small_values` define the file formats. `url_files` retries operations while the service
+behind a URL
+is unavailable. Read `base` first, then `memory`, `lending` and `copying`.
 """
 
 from agentflow.objects.base import Key, ObjectStore, StoreStats

@@ -1,55 +1,71 @@
-"""How arrays and tables of NumPy, pandas and Arrow are copied.
+"""Copiers for the arrays and tables of NumPy, pandas and Arrow.
 
-Law: a large array is copied at most once when it is stored, and not at all if nothing else refers to it. A reader gets a
-copy, or a private map that is copied page by page when written to; many readers get a read-only view. A DataFrame that
-copies on write (pandas 3) is lent as a shallow copy; an Arrow table cannot change.
+A large array is copied at most once when it is stored, and not at all if it has no other references. A
+reader gets a
+copy or a copy-on-write memory map; if there are many readers, each gets a read-only view. A DataFrame
+with copy-on-write
+(pandas 3) is lent as a shallow copy. Arrow tables are immutable and are shared.
+
+Importing this module registers the copiers with `copying`; it imports none of the three libraries.
 """
 
 from __future__ import annotations
 
 import ctypes
-import enum
 import mmap
 import sys
 import weakref
-from typing import TYPE_CHECKING, Any
+from typing import Any, Final
 
 from agentflow.core.references import other_references
-from agentflow.objects.copy_objects import as_it_is, copy_by_parts, pinned, reduces_as
-from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.copying import (
+    IMMUTABLE,
+    Copying,
+    Notes,
+    Storage,
+    Way,
+    as_it_is,
+    copy_by,
+    copy_by_parts,
+    copy_object,
+    pinned,
+    reduces_as,
+    register_resolver,
+)
 from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
 
-if TYPE_CHECKING:
-    from agentflow.objects.copying import Copying, Notes, Way
+_LIBRARIES: Final = ("numpy", "pandas", "pyarrow", "matplotlib")
 
 
-class Storage(enum.Enum):
-    """How the large arrays of a value are stored."""
+def _resolve(kind: type) -> Way | None:
+    library = kind.__module__.partition(".")[0]
+    if library not in _LIBRARIES:
+        return _way_of_subclass(kind)
+    # Only the types of libraries are cached: caching the user's classes would keep every redefinition alive.
+    way = _way_of_library(kind, library) or copy_object
+    copy_by(way, kind)
+    return way
 
-    PAGES = enum.auto()
-    """Copied to `Pages`, which readers map."""
-    COPY = enum.auto()
-    """Copied in memory. That is four times as fast, but each reader needs a copy too."""
-    VIEW = enum.auto()
-    """Not copied. The caller must check with `are_unshared` that nobody else can change them."""
+
+register_resolver(_resolve)
 
 
-def way_of(kind: type, library: str) -> Way | None:
-    """Find how objects of a library's type are copied; None for the way of any object."""
+def _way_of_library(kind: type, library: str) -> Way | None:
+    """Return the copier for a library's type, or None to use the generic one."""
     if library == "numpy":
         return _numpy(kind)
     if library == "pandas":
         return _pandas(kind)
     if library == "matplotlib":
-        return pinned  # pyplot keeps a list of its figures, and would take a copy for one more
+        return pinned  # pyplot would register a copy as another open figure
     import pyarrow as pa  # type: ignore[import-untyped]
 
     kinds = (pa.Table, pa.RecordBatch, pa.Array, pa.ChunkedArray, pa.Scalar, pa.DataType, pa.Field, pa.Schema)
     return as_it_is if issubclass(kind, kinds) else None
 
 
-def way_of_subclass(kind: type) -> Way | None:
-    """Find how a subclass of an array or a table is copied whose inherited `__deepcopy__` would miss what it adds."""
+def _way_of_subclass(kind: type) -> Way | None:
+    """Return the copier for a subclass of an array or table, whose inherited `__deepcopy__` misses added state."""
     deep = getattr(kind, "__deepcopy__", None)
     if deep is None:
         return None
@@ -95,7 +111,7 @@ def _array(copying: Copying, value: Any) -> Any:
 
 
 def _with_cells(copying: Copying, value: Any) -> Any:
-    """Copy an array and the objects in it."""
+    """Copy an array and the Python objects in it."""
     import numpy as np
 
     made = copying.memo[id(value)] = np.ndarray.copy(value, "K")
@@ -104,7 +120,7 @@ def _with_cells(copying: Copying, value: Any) -> Any:
 
 
 def _copy_cells(copying: Copying, array: Any) -> None:
-    """Replace the objects in an array by their copies."""
+    """Replace the Python objects in an array by copies."""
     for name in array.dtype.names or ():
         _copy_cells(copying, array[name])
     if array.dtype == object and not IMMUTABLE.issuperset(map(type, cells := array.ravel().tolist())):
@@ -125,12 +141,15 @@ def _subclass(copying: Copying, value: Any) -> Any:
 
 
 def _mapped(copying: Copying, value: Any) -> Any:
-    """Share an array in a file of the user's; an array computed from it is one like any other."""
+    """Share a file-backed `memmap`. An array computed from one has the same type, but is copied as usual."""
     return pinned(copying, value) if _is_file(value) else copying.whole(value, _with_cells)
 
 
 def _is_file(value: Any) -> bool:
-    """Whether an array's bytes lie in a file of the user's: they are not read, however many there are."""
+    """Return whether an array is backed by a file that the user mapped.
+
+    Such a file may be huge, so it is never read.
+    """
     return isinstance(_memory_of(value), mmap.mmap)
 
 
@@ -142,7 +161,7 @@ def _memory_of(value: Any) -> Any:
 
 
 def _large(copying: Copying, value: Any) -> Any:
-    """Store a large array as `copying.storage` says, and note how it is lent."""
+    """Store a large array according to `copying.storage`, and record how to lend it."""
     copying.large_bytes += value.nbytes
     placed = _in_pages(value) or (_place(copying, value) if copying.storage is Storage.PAGES else None)
     if placed is not None:
@@ -159,7 +178,7 @@ def _large(copying: Copying, value: Any) -> Any:
 
 
 def _in_pages(value: Any) -> PlacedArray | None:
-    """How an array is lent that was read from a value's file, where it lies already."""
+    """Return the copier for an array that is already mapped from a value's file, or None for any other array."""
     pages = pages_of(_memory_of(value))
     if pages is None:
         return None
@@ -167,7 +186,7 @@ def _in_pages(value: Any) -> PlacedArray | None:
 
 
 def _place(copying: Copying, value: Any) -> PlacedArray | None:
-    """Copy an array to `Pages`; None if there is no room."""
+    """Copy an array into `Pages`. Return None if the file cannot be created or written."""
     pages = copying.pages
     packed = value if value.flags.c_contiguous or value.flags.f_contiguous else value.copy("C")
     try:
@@ -180,7 +199,7 @@ def _place(copying: Copying, value: Any) -> PlacedArray | None:
 
 
 def are_unshared(views: list[Any]) -> bool:
-    """Whether these views are all that refers to their arrays, and keep little else alive."""
+    """Return whether these views hold the only references to their base arrays, and cover at least half of each."""
     by_owner: dict[int, list[Any]] = {}
     for view in views:
         by_owner.setdefault(id(view.base), []).append(view)
@@ -194,7 +213,7 @@ def are_unshared(views: list[Any]) -> bool:
 
 
 def whole_array(view: Any, notes: Notes) -> Any:
-    """Return the array that a stored view shows all of, so that a reader can resize it; else the view."""
+    """Return the base array if a stored view covers all of it, so that a reader can resize it; otherwise the view."""
     owner = view.base
     if owner.__array_interface__ != view.__array_interface__ or owner.dtype is not view.dtype:
         return view
@@ -203,12 +222,12 @@ def whole_array(view: Any, notes: Notes) -> Any:
 
 
 class LargeArray:
-    """How a large array in ordinary memory is lent."""
+    """The copier for a large array in ordinary memory."""
 
     __slots__ = ()
 
     def __call__(self, copying: Copying, value: Any) -> Any:
-        """Return an array that the reader may write to."""
+        """Return a private copy."""
         made = value.copy("K")
         made.flags.writeable = value.flags.writeable
         return made
@@ -218,7 +237,7 @@ _COPIED = LargeArray()
 
 
 class PlacedArray(LargeArray):
-    """How an array in `Pages` is lent."""
+    """The copier for an array in `Pages`."""
 
     __slots__ = ("_at", "_pages", "_strides")
 
@@ -228,7 +247,7 @@ class PlacedArray(LargeArray):
         self._strides = strides
 
     def __call__(self, copying: Copying, value: Any) -> Any:
-        """Return an array that the reader may write to."""
+        """Return a copy-on-write map of the array, or a copy if mapping fails."""
         pages = self._pages
         mapped = copying.maps.get(id(pages))
         if mapped is None:
@@ -242,7 +261,7 @@ class PlacedArray(LargeArray):
         return made
 
     def array(self, value: Any, buffer: Any = None) -> Any:
-        """Return an array that lies in the pages themselves, or at the same place of another map."""
+        """Return an array backed by the pages, or by the same offset in another map of them."""
         import numpy as np
 
         whole = self._pages.buffer if buffer is None else buffer
@@ -250,21 +269,21 @@ class PlacedArray(LargeArray):
 
 
 def for_many(notes: Notes) -> Notes:
-    """Lend large arrays as read-only views."""
+    """Return hints that lend large arrays as read-only views."""
     return {
         at: (part, _read_only if isinstance(way, LargeArray) else way) for at, (part, way) in notes.items()
     }
 
 
 def _read_only(copying: Copying, value: Any) -> Any:
-    """Return a view that cannot be made writable again, as one from `value.view()` could."""
+    """Return a read-only view. Unlike one from `value.view()`, it cannot be made writable again."""
     from numpy.lib.stride_tricks import as_strided
 
     return as_strided(value, writeable=False)
 
 
 def view_to_lend(copying: Copying, value: Any) -> Any:
-    """Store an array that was just lent, and that nobody will change, without a copy; None if that is not the best way."""
+    """Store a view of an array that was just lent and will not be modified. Return None if it should be copied."""
     if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None) or value.dtype.hasobject:
         return None
     memory = _memory_of(value)
@@ -305,7 +324,7 @@ def _frame_again(copying: Copying, value: Any) -> Any:
 
 
 def _has_still_cells(value: Any) -> bool:
-    """Whether no cell can be changed in place, as a list in a column of lists could."""
+    """Return whether all cells are immutable; a column of lists, for example, is not."""
     if value.ndim == 1:
         columns = [value]
     else:

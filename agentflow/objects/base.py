@@ -1,27 +1,44 @@
-"""The interface of a store of values.
+"""The interface of an object store, and the errors and helpers that all stores share.
 
-Law: a store returns what was put in, or raises `ObjectLost`. It never returns None for a value that it does not
-hold: None is a value.
+Invariant: a store returns the value that was put, or raises `ObjectLost`. None is an ordinary value and
+never means
+"missing".
 """
 
 from __future__ import annotations
 
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from urllib.parse import quote
 
 import msgspec
 
 from agentflow.errors import ObjectLost, StorageFailed
 from agentflow.objects.lending import Kept
+from agentflow.objects.value_files import Damaged
 
 Key: TypeAlias = str | tuple[str | int, ...]
 
+_LONGEST_NAME: Final = 200
+
 
 class StoreUnavailable(StorageFailed):
-    """The service or folder that holds the values cannot be reached; they may still be there."""
+    """The service or folder that holds the values is unreachable. The values may still exist."""
+
+
+class Reference:
+    """A placeholder for a value in a pickled call. Unpickling it calls `read(*args)`, which returns the value."""
+
+    def __init__(self, read: Callable[..., Any], *args: Any) -> None:
+        self._reduced = read, args
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced
 
 
 class StoreStats(msgspec.Struct, frozen=True):
-    """What a store holds and has done."""
+    """The contents of a store, and counts of the operations on it."""
 
     count: int = 0
     bytes: int = 0
@@ -29,34 +46,35 @@ class StoreStats(msgspec.Struct, frozen=True):
     gets: int = 0
     deletes: int = 0
     lost: int = 0
-    """How often a value was read that was not there."""
+    """The number of reads that found a value missing or damaged."""
 
 
 @runtime_checkable
 class ObjectStore(Protocol):
-    """A store of values. Any thread may call it."""
+    """A thread-safe store of values."""
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Store a value, replacing any under this key; return its size in bytes, measured or given.
+        """Store a value, replacing any with the same key, and return its size in bytes.
 
-        Of a `Kept`, a `Result` or a `TemporaryValue` its value is stored.
+        A `Kept`, `Result` or `TemporaryValue` is unwrapped. If `size` is given, a store may use it
+        instead of measuring.
         """
         ...
 
     def get(self, key: Key) -> Any:
-        """Return the value, as the caller's own; raise `ObjectLost` if it is not there."""
+        """Return a private copy of a value, or raise `ObjectLost`."""
         ...
 
     def kept(self, key: Key) -> Kept:
-        """Return the stored value itself, which nobody may change; raise `ObjectLost` if it is not there."""
+        """Return the stored value without copying it, or raise `ObjectLost`. The caller must not modify it."""
         ...
 
     def take(self, key: Key) -> Kept:
-        """Return the value as `kept` does, to its last reader: the store may drop it to save a copy."""
+        """Return the stored value to its last reader. The store may remove the value to avoid a copy."""
         ...
 
     def delete(self, key: Key) -> bool:
-        """Forget the value; return whether there was one."""
+        """Remove a value, and return whether it existed."""
         ...
 
     def __contains__(self, key: Key) -> bool: ...
@@ -67,20 +85,39 @@ class ObjectStore(Protocol):
 
 
 def is_irreplaceable(key: Key) -> bool:
-    """Return whether a key names functions and arguments, which unlike results cannot be computed again."""
+    """Return whether a key is for a run's functions and arguments, which unlike results cannot be recomputed."""
     return key[0] == "payload"
 
 
 def is_intact(store: ObjectStore, key: Key) -> bool:
-    """Return whether a store has a value as it was written; a store of files reads all of it to answer."""
+    """Return whether a store holds a value undamaged. A file store reads the whole file to check."""
     return bool(getattr(store, "is_intact", store.__contains__)(key))
 
 
 def lost(key: Key, fact: str = "is not in the store") -> ObjectLost:
-    """Make the error for a value that is not there."""
+    """Return the error for a missing value."""
     name = key if isinstance(key, str) else " ".join(map(str, key))
     if is_irreplaceable(key):
         return ObjectLost(
             f"the run's file of functions and arguments ({name}) {fact}; submit the work again", key=key
         )
     return ObjectLost(f"the value of {name} {fact}; run what made it again", key=key)
+
+
+def unreadable(key: Key, error: FileNotFoundError | Damaged) -> ObjectLost:
+    """Return the error for a value whose file is missing or damaged."""
+    return lost(key, f"is damaged: {error}") if isinstance(error, Damaged) else lost(key)
+
+
+def file_name(key: Key) -> str:
+    """Return a file name for a key, escaped so that it is valid on every file system.
+
+    Examples
+    --------
+    >>> file_name(("value", 7)), file_name("../x")
+    ('value-7', '%2E%2E%2Fx')
+    """
+    name = quote(key if isinstance(key, str) else "-".join(map(str, key)), safe="")
+    if len(name) > _LONGEST_NAME:
+        name = f"{name[:_LONGEST_NAME]}~{blake2b(name.encode(), digest_size=16).hexdigest()}"
+    return name.replace(".", "%2E")

@@ -1,30 +1,63 @@
-"""Values as files, under any URL that fsspec knows: for several machines, or for more than memory holds.
+"""Stores that keep values as files under any URL that fsspec supports.
 
-Law: a reader gets the value that was written, or `ObjectLost`. This process keeps the length and checksum of each
-file: if it is gone, cut short or overwritten, its value counts as lost and is computed again.
+`FileStore` is private to one cluster in one process, and is deleted with it. It keeps an index in memory,
+so `in` and
+`stats` need no request to the service, and it caches no values, so it can hold more than fits in memory.
+`RemoteFiles` is
+shared by several machines and outlives them. It has no index: each file carries its own checksums, and
+reads are cached.
 
-Calls and exceptions never leave this process, and need not be picklable.
+Invariant: a reader gets the value that was written, or `ObjectLost`. A missing or damaged result is recomputed.
 
-The checksum finds damage, not malice: reading a pickle can run code, so use no URL to which untrusted people can write.
+Checksums detect damage, not tampering. Unpickling can run code, so untrusted users must not be able to
+write to the URL.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
+import os
 import pickle
+import shutil
 import threading
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from secrets import token_hex
-from typing import Any
-from urllib.parse import quote
+from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
+from typing import IO, Any
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.portable_files import make_folder
 from agentflow.errors import ObjectLost
-from agentflow.objects.base import Key, ObjectStore, StoreStats, StoreUnavailable, lost
-from agentflow.objects.lending import Kept
+from agentflow.objects.base import (
+    Key,
+    ObjectStore,
+    Reference,
+    StoreStats,
+    StoreUnavailable,
+    file_name,
+    is_irreplaceable,
+    lost,
+    unreadable,
+)
+from agentflow.objects.folder_writes import NO_ROOM, chunks_of, write_failed, write_file
+from agentflow.objects.lending import Kept, keep
+from agentflow.objects.read_cache import REMEMBERED_BYTES, Remembered
+from agentflow.objects.shared_memory import Pages
 from agentflow.objects.temporary_values import plain_value
-from agentflow.objects.url_files import UrlFiles, open_url
+from agentflow.objects.url_files import SHARED_MODE, UrlFiles, open_url
+from agentflow.objects.value_files import (
+    Damaged,
+    Dumps,
+    is_whole,
+    pack_value,
+    pickle_value,
+    plain_dumps,
+    read_value,
+)
 
 _log = logging.getLogger("agentflow")
 
@@ -35,14 +68,14 @@ class FileStore:
     Parameters
     ----------
     url : str
-        Where to make the folder: "file:///scratch", "s3://bucket/results", "memory://", ...
+        Where to create the folder: "file:///scratch", "s3://bucket/results", "memory://", ...
     dumps : callable
         Pickles a value.
 
     Raises
     ------
     InvalidConfig
-        If fsspec does not know this kind of URL, or cannot write there.
+        If fsspec does not support this kind of URL, or cannot write there.
     MissingExtra
         If fsspec is not installed.
 
@@ -57,7 +90,7 @@ class FileStore:
 
     def __init__(self, url: str, *, dumps: Callable[[Any], bytes] = pickle.dumps) -> None:
         name = f"agentflow-{token_hex(6)}"
-        self._files = open_url(url, lambda files: _prepare(files, f"{files.root}/{name}"))
+        self._files = open_url(url, lambda files: _prepare_private(files, f"{files.root}/{name}"))
         self._folder = f"{self._files.root}/{name}"
         self.url = self._files.url
         self._dumps = dumps
@@ -72,7 +105,7 @@ class FileStore:
         return key in self._known
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Write a value; return the length of its file."""
+        """Write a value, and return the size of its file."""
         data = self._dumps(plain_value(value))
         self._files.write(self._path(key), data)
         with self._lock:
@@ -82,9 +115,9 @@ class FileStore:
         return len(data)
 
     def get(self, key: Key) -> Any:
-        """Read a value; raise `ObjectLost` if it is not there as it was written."""
+        """Read a value, or raise `ObjectLost` if its file is missing or has changed."""
         try:
-            value = read(self._files, self._path(key), key, *self._known.get(key, (-1, 0)))
+            value = _read_checked(self._files, self._path(key), key, *self._known.get(key, (-1, 0)))
         except ObjectLost:
             self.forget(key)
             raise
@@ -93,28 +126,28 @@ class FileStore:
         return value
 
     def kept(self, key: Key) -> Kept:
-        """Read a value, as `get` does; no other reader has it."""
+        """Read a value as `get` does. The caller is its only user."""
         return Kept(self.get(key))
 
     take = kept
 
     def forget(self, key: Key) -> None:
-        """Count a value as lost, because a reader did not find its file."""
+        """Mark a value as lost after a reader failed to read its file."""
         with self._lock:
             self._lost += 1
             self._bytes -= self._known.pop(key, (0, 0))[0]
 
     def reference(self, key: Key) -> Reference | None:
-        """Return a reference by which another process reads the value; None if it cannot see these files."""
+        """Return a reference that another process can resolve, or None if the files are in this process's memory."""
         known = self._known.get(key)
         if known is None:
             raise lost(key)
         if self._files.is_in_memory:
             return None
-        return Reference(self._files, self._path(key), key, *known)
+        return Reference(_read_checked, self._files, self._path(key), key, *known)
 
     def delete(self, key: Key) -> bool:
-        """Remove a value; return whether there was one."""
+        """Remove a value, and return whether it existed."""
         with self._lock:
             known = self._known.pop(key, None)
             if known is None:
@@ -125,7 +158,7 @@ class FileStore:
         return True
 
     def size(self, key: Key) -> int:
-        """Return the length of one value's file; raise `ObjectLost` if it is not there."""
+        """Return the size of a value's file, or raise `ObjectLost`."""
         if key not in self._known:
             raise lost(key)
         return self._known[key][0]
@@ -143,7 +176,7 @@ class FileStore:
             )
 
     def close(self) -> None:
-        """Remove the folder with everything in it; if the service is unavailable, log where it stays."""
+        """Remove the folder and its contents. If the service is unavailable, log a warning with the path."""
         with self._lock:
             self._known.clear()
             self._bytes = 0
@@ -156,30 +189,32 @@ class FileStore:
             _log.warning("%s could not be removed (%s); delete it by hand", self._folder, error.reason)
 
     def _path(self, key: Key) -> str:
-        name = key if isinstance(key, str) else "-".join(map(str, key))
-        return f"{self._folder}/{quote(name, safe='')}"
+        return f"{self._folder}/{file_name(key)}"
 
 
-def _prepare(files: UrlFiles, folder: str) -> None:
-    """Make the folder, or check that files can be written where the path begins with the name of a bucket."""
+def _prepare_private(files: UrlFiles, folder: str) -> None:
+    """Create the folder. In a bucket, which has no folders, check that files can be written."""
     if folder.startswith("/") or files.is_local:
         files.fs.makedirs(folder, exist_ok=True)
     else:
         files.probe(folder)
 
 
-class Reference:
-    """Stands for a value in a pickled call; unpickling it reads the value."""
-
-    def __init__(self, files: UrlFiles, path: str, key: Key, size: int, checksum: int) -> None:
-        self._parts = (files, path, key, size, checksum)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return read, self._parts
+def _read_checked(files: UrlFiles, path: str, key: Key, size: int, checksum: int) -> Any:
+    """Read a pickle of known size and checksum, or raise `ObjectLost`."""
+    if size < 0:
+        raise lost(key)
+    try:
+        data = files.retry(files.fs.cat_file, path)
+    except FileNotFoundError:
+        raise lost(key, f"is gone from {path}") from None
+    if len(data) != size or zlib.crc32(data) != checksum:
+        raise lost(key, f"has changed since it was written to {path}")
+    return pickle.loads(data)
 
 
 class DividedStore:
-    """Values in one store, everything else in another.
+    """Keeps results in one store, and calls and exceptions in another, where they need not be picklable.
 
     Parameters
     ----------
@@ -200,38 +235,38 @@ class DividedStore:
         return self.values if key[0] == "value" else self.rest
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Keep a value; return its size in bytes."""
+        """Store a value, and return its size in bytes."""
         return self._of(key).put(key, value, size)
 
     def get(self, key: Key) -> Any:
-        """Return the value; raise `ObjectLost` if it is not there."""
+        """Return a private copy of a value, or raise `ObjectLost`."""
         return self._of(key).get(key)
 
     def kept(self, key: Key) -> Kept:
-        """Return the value to lend from; raise `ObjectLost` if it is not there."""
+        """Return the stored value without copying it, or raise `ObjectLost`."""
         return self._of(key).kept(key)
 
     def take(self, key: Key) -> Kept:
-        """Return the value for its last reader."""
+        """Return the stored value to its last reader."""
         return self._of(key).take(key)
 
     def delete(self, key: Key) -> bool:
-        """Forget the value; return whether there was one."""
+        """Remove a value, and return whether it existed."""
         return self._of(key).delete(key)
 
     def __contains__(self, key: Key) -> bool:
         return key in self._of(key)
 
     def stats(self) -> StoreStats:
-        """Return counts and sizes of the values."""
+        """Return counts and sizes of the results."""
         return self.values.stats()
 
     def reference(self, key: Key) -> Reference | None:
-        """Return a reference by which another process reads the value; None if it cannot."""
+        """Return a reference to a result that another process can resolve, or None."""
         return self.values.reference(key)
 
     def forget(self, key: Key) -> None:
-        """Count a value as lost."""
+        """Mark a result as lost."""
         self.values.forget(key)
 
     def close(self) -> None:
@@ -239,14 +274,224 @@ class DividedStore:
         self.values.close()
 
 
-def read(files: UrlFiles, path: str, key: Key, size: int, checksum: int) -> Any:
-    """Read what was written, or raise `ObjectLost`."""
-    if size < 0:
-        raise lost(key)
+class RemoteFiles:
+    """A store that several machines share: a bucket, or a folder that all of them have mounted.
+
+    A value is visible to every machine as soon as `put` returns. A result is written only once, so each
+    process caches it
+    after the first read. A run's calls are checked for a newer file on every read, because they are
+    stored under the run's
+    idempotency key, which may be reused after the run is released.
+
+    Parameters
+    ----------
+    url : str
+        "s3://bucket/values", "file:///mnt/shared/values", or any other URL that fsspec supports.
+    dumps : callable
+        Pickles a value.
+    waits : bool
+        Whether to wait if the service is unavailable at the start. Use it when the URL is known to be correct. A
+        missing local folder is then waited for instead of created.
+
+    Raises
+    ------
+    InvalidConfig
+        If fsspec does not support this kind of URL, or cannot write there.
+    MissingExtra
+        If fsspec is not installed.
+
+    Examples
+    --------
+    >>> mine, yours = RemoteFiles("memory://values"), RemoteFiles("memory://values")
+    >>> _ = mine.put(("value", 1), [1, 2, 3])
+    >>> yours.get(("value", 1))
+    [1, 2, 3]
+    >>> yours.delete(("value", 1)), ("value", 1) in mine
+    (True, False)
+    """
+
+    def __init__(self, url: str, *, dumps: Dumps = plain_dumps, waits: bool = False) -> None:
+        self._files = open_url(url, functools.partial(_prepare_shared, is_known=waits), waits=waits)
+        self.url = self._files.url
+        self._dumps = dumps
+        self._remembered: Remembered[Key, tuple[Kept, object]] = Remembered(REMEMBERED_BYTES)
+        self._lock = free_in_children(threading.Lock())
+        self._counts = {"puts": 0, "gets": 0, "deletes": 0, "lost": 0}
+
+    def __repr__(self) -> str:
+        return f"<RemoteFiles {self.url}>"
+
+    def __contains__(self, key: Key) -> bool:
+        return self._files.exists(self._path(key))
+
+    def is_intact(self, key: Key) -> bool:
+        """Read a value's whole file, and return whether it exists and is undamaged."""
+        try:
+            with _local_copy(self._files, self._path(key)) as copy:
+                return is_whole(copy)
+        except FileNotFoundError:
+            return False
+
+    def put(self, key: Key, value: Any, size: int | None = None) -> int:
+        """Write a value, and return the size of its file."""
+        data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
+        self._files.write(self._path(key), data, is_durable=is_irreplaceable(key))
+        self._remembered.forget(key)
+        self._count("puts")
+        return len(data)
+
+    def get(self, key: Key) -> Any:
+        """Return a private copy of a value, or raise `ObjectLost` if it is missing or damaged."""
+        return self.kept(key).lend()
+
+    def kept(self, key: Key) -> Kept:
+        """Return the cached value without copying it.
+
+        Raises
+        ------
+        ObjectLost
+            If it is missing or damaged.
+        Unpicklable
+            If this process cannot unpickle it, for example because a module is missing.
+        """
+        version = self._files.info(self._path(key)) if key[0] == "payload" else None
+        known = self._remembered.get(key)
+        if known is None or known[1] != version:
+            value, size = self._read(key)
+            known = (value, version)
+            self._remembered.add(key, known, size)
+        self._count("gets")
+        return known[0]
+
+    def take(self, key: Key) -> Kept:
+        """Return a value to its last reader, and remove it from the cache."""
+        known = self.kept(key)
+        self._remembered.forget(key)
+        return known
+
+    def reference(self, key: Key) -> Reference | None:
+        """Return a reference that another process can resolve, or None if there is no file that it could read."""
+        if self._files.is_in_memory or key not in self:
+            return None
+        return Reference(_read_again, self._files, self._path(key), key)
+
+    def forget(self, key: Key) -> None:
+        """Mark a value as lost after a reader found it missing or damaged."""
+        self._remembered.forget(key)
+        self._count("lost")
+
+    def forget_values(self) -> None:
+        """Remove all results from the cache, because their classes may have been redefined."""
+        self._remembered.forget_where(lambda key, _: key[0] == "value")
+
+    def delete(self, key: Key) -> bool:
+        """Remove a value for all machines, and return whether it existed.
+
+        A bucket does not report that, and yields True.
+        """
+        self._remembered.forget(key)
+        if not self._files.remove(self._path(key)):
+            return False
+        self._count("deletes")
+        return True
+
+    def open_packed(self, key: Key) -> IO[bytes]:
+        """Open a value's raw bytes, in the format of `value_files`, or raise `FileNotFoundError`."""
+        if self._files.is_local:
+            return open(self._path(key), "rb")
+
+        def download() -> IO[bytes]:
+            """Download it completely, since the file may be deleted or the service may fail partway."""
+            with ExitStack() as on_error, self._files.fs.open(self._path(key), "rb") as file:
+                copy = on_error.enter_context(SpooledTemporaryFile(1 << 20))
+                shutil.copyfileobj(file, copy)
+                copy.seek(0)
+                on_error.pop_all()
+            return copy
+
+        return self._files.retry(download)
+
+    def put_packed(self, key: Key, packed: IO[bytes]) -> None:
+        """Write raw bytes from `open_packed`. The store must have no readers yet."""
+
+        def upload() -> None:
+            packed.seek(0)
+            if self._files.is_local:
+                write_file(
+                    self._path(key), chunks_of(packed), is_durable=is_irreplaceable(key), mode=SHARED_MODE
+                )
+                return
+            with self._files.fs.open(self._path(key), "wb") as file:
+                shutil.copyfileobj(packed, file)
+
+        self._files.retry(upload)
+
+    def stats(self) -> StoreStats:
+        """Return the contents of the store, and this process's operation counts."""
+        files = self._files
+        found = files.retry(functools.partial(files.fs.find, files.root, detail=True)).values()
+        with self._lock:
+            return StoreStats(
+                count=len(found), bytes=sum(int(each["size"] or 0) for each in found), **self._counts
+            )
+
+    def close(self) -> None:
+        """Stop waiting for an unavailable service. The values are kept."""
+        self._files.close()
+
+    def _read(self, key: Key) -> tuple[Kept, int]:
+        try:
+            value, size, pages = _fetch(self._files, self._path(key))
+        except (FileNotFoundError, Damaged) as error:
+            self.forget(key)
+            raise unreadable(key, error) from None
+        # `pages` must stay alive until `keep` returns, so that it can reuse the mapped arrays.
+        made = keep(value, size)
+        del pages
+        return made, size
+
+    def _count(self, what: str) -> None:
+        with self._lock:
+            self._counts[what] += 1
+
+    def _path(self, key: Key) -> str:
+        return f"{self._files.root}/{file_name(key)}"
+
+
+def _prepare_shared(files: UrlFiles, *, is_known: bool) -> None:
+    """Create a local folder if the store is new, and check that files can be written."""
+    # If an existing store's folder is missing, that is an outage. Recreating it would make all values look
+    # lost.
+    if files.is_local and not is_known:
+        with suppress(FileExistsError):
+            make_folder(Path(files.root))
+    files.probe(files.root)
+
+
+def _read_again(files: UrlFiles, path: str, key: Key) -> Any:
     try:
-        data = files.retry(files.fs.cat_file, path)
-    except FileNotFoundError:
-        raise lost(key, f"is gone from {path}") from None
-    if len(data) != size or zlib.crc32(data) != checksum:
-        raise lost(key, f"is not as it was written to {path}")
-    return pickle.loads(data)
+        return _fetch(files, path)[0]
+    except (FileNotFoundError, Damaged) as error:
+        raise unreadable(key, error) from None
+
+
+def _fetch(files: UrlFiles, path: str) -> tuple[Any, int, Pages | None]:
+    """Read a value through a local file, so that large arrays are mapped instead of held in memory twice."""
+    with _local_copy(files, path) as copy:
+        value, file, pages = read_value(copy)
+        return value, file.st_size, pages
+
+
+@contextmanager
+def _local_copy(files: UrlFiles, path: str) -> Iterator[str]:
+    """Download a file to a temporary folder, and yield its path."""
+    try:
+        # A folder, because Windows cannot open a `NamedTemporaryFile` a second time.
+        with TemporaryDirectory(prefix="agentflow-value-", ignore_cleanup_errors=True) as folder:
+            copy = os.path.join(folder, "value")
+            files.retry(files.fs.get_file, path, copy)
+            yield copy
+    except OSError as error:
+        if error.errno in NO_ROOM:
+            raise write_failed(gettempdir(), error) from error
+        raise

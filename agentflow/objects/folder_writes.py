@@ -1,6 +1,8 @@
-"""Writing the files of a store into a folder, and the errors of a folder that is full or gone.
+"""Atomic file writes for stores, and the errors for a folder that is full or missing.
 
-Law: a file has its name only when it is complete. After a durable write its contents and its name survive a power cut.
+Invariant: a file gets its final name only when it is complete. After a durable write, both its contents
+and its name
+survive a power failure.
 """
 
 from __future__ import annotations
@@ -24,25 +26,26 @@ from agentflow.objects.base import StoreUnavailable
 __all__ = ["NEW", "NO_ROOM", "check_folder", "chunks_of", "create_small_file", "write_failed", "write_file"]
 
 NEW: Final = ".new-"
-"""How the name of an incomplete file begins; the writer's process id follows."""
+"""The prefix of an incomplete file's name. The writer's process id follows it."""
 
 NO_ROOM: Final = {
     errno.ENOSPC: "is full",
     errno.EDQUOT: "has no room within your quota",
-    errno.EFBIG: "takes no file of this size (see `ulimit -f`)",
+    errno.EFBIG: "does not allow a file of this size (see `ulimit -f`)",
 }
 
 
 def write_file(
     path: str, parts: Iterable[bytes | memoryview], *, is_durable: bool, mode: int = 0o600
 ) -> None:
-    """Write a file under a temporary name and rename it.
+    """Write a file under a temporary name, then rename it.
 
-    A durable write of a new file waits for one sync: those of the file and of its folder run at the same time.
+    For a durable write of a new file, the file and its folder are synced concurrently, which costs one wait.
     """
     folder = os.path.dirname(path)
     new = os.path.join(folder, f"{NEW}{os.getpid()}-{token_hex(6)}")
-    # What a power cut leaves of this write must not replace a durable file. Windows cannot rename an open file.
+    # Sync before renaming if a torn write could otherwise replace a durable file. Windows cannot rename an
+    # open file.
     syncs_first = is_durable and (os.name == "nt" or os.path.exists(path))
     try:
         with open(new, "xb", opener=functools.partial(open_descriptor, mode=mode)) as file:
@@ -67,14 +70,16 @@ def write_file(
 
 
 def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
-    """Read the rest of a file in parts for `write_file`."""
+    """Iterate over the rest of a file in chunks, for `write_file`."""
     return iter(lambda: file.read(1 << 20), b"")
 
 
 def create_small_file(path: str, data: bytes) -> bool:
-    """Write a file of at most one page under its own name; return False if there is one.
+    """Create a file of at most one page directly under its final name. Return False if it already exists.
 
-    Readers see all of it or nothing. That takes a third of the time of `write_file`.
+    Readers see either all of the data or an empty file. This takes about 40% of the CPU time of
+    `write_file`, which matters
+    on Windows, where every small result gets its own file.
     """
     try:
         file = open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
@@ -95,7 +100,7 @@ def create_small_file(path: str, data: bytes) -> bool:
 
 
 def check_folder(folder: str) -> None:
-    """Raise `StoreUnavailable` if a store's folder is not there: then a missing file is not a lost value."""
+    """Raise `StoreUnavailable` if a store's folder is missing, in which case its values must not be treated as lost."""
     if not os.path.isdir(folder):
         raise StoreUnavailable(
             f"the folder of values {folder} is gone: it was deleted or moved, or its disk is not mounted; put it back "
@@ -106,7 +111,7 @@ def check_folder(folder: str) -> None:
 
 
 def write_failed(folder: str, error: OSError) -> StorageFailed:
-    """Make the error for a value that could not be written, with the folder, its disk and the next step."""
+    """Return the error for a failed write. It names the folder and its disk, and suggests a remedy."""
     reason, place = error.strerror or str(error), Path(os.path.realpath(folder))
     disk = next(each for each in (place, *place.parents) if os.path.ismount(each) or each == each.parent)
     if error.errno in NO_ROOM:
@@ -152,6 +157,9 @@ def _syncing_folder(folder: str) -> Iterator[None]:
 
 
 def _stamp(file: int | str) -> None:
-    """Give a file a time of its own: the system's is the same for all that are written within some milliseconds."""
+    """Set a precise modification time.
+
+    The system gives the same one to all files written within a few milliseconds.
+    """
     now = time.time_ns()
     os.utime(file, ns=(now, now))

@@ -1,51 +1,64 @@
-"""Stored values, and the copies of them that readers get.
+"""Stored values, and the private copies of them that are lent to readers.
 
-Law: a reader gets a value as it was when it was stored, and may change its copy. Storing costs one copy, except for large
-arrays to which nothing else refers. Lending costs nothing for an immutable value, little for a DataFrame, and a copy for a
-list or an array; the last reader of a result that is not kept gets the stored value itself.
+Invariant: a reader gets a value as it was when it was stored, and may modify its copy.
+
+Storing costs one copy, except for large arrays with no other references. Lending is free for an immutable
+value, cheap for
+a DataFrame, and one copy for a list or an array. The last reader of a result that the run does not retain
+gets the
+stored value itself.
 """
 
 from __future__ import annotations
 
+import dataclasses
+import functools
 import gc
+import sys
+import types
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, Final
 
 from agentflow.core.references import other_references
-from agentflow.objects.arrays import LargeArray, PlacedArray, Storage, are_unshared, for_many, whole_array
-from agentflow.objects.copy_objects import as_it_is
-from agentflow.objects.copying import LARGE, Copying, Notes
-from agentflow.objects.immutable import IMMUTABLE, is_flat
+from agentflow.objects.arrays import (
+    LargeArray,
+    PlacedArray,
+    are_unshared,
+    for_many,
+    view_to_lend,
+    whole_array,
+)
+from agentflow.objects.copying import IMMUTABLE, LARGE, Copying, Notes, Storage, as_it_is, is_flat
 from agentflow.objects.sizes import size_bytes
 
 SMALL_PART: Final = 1 << 16
-"""From how many bytes on an array of a large value counts as large."""
+"""The size in bytes from which an array within a large value counts as large."""
 
 MANY_TAKERS: Final = 4
 MUCH: Final = 1 << 25
-"""If more tasks than `MANY_TAKERS` take arrays of so many bytes together, they get them read-only."""
+"""Arrays of this total size in bytes are lent read-only if they have more than `MANY_TAKERS` readers."""
 
 HUGE: Final = 1 << 26
-"""From how many bytes on a copy for each of several readers would take too much memory."""
+"""The size in bytes from which a copy for each of several readers would use too much memory."""
 
 
 class Kept:
-    """A stored value.
+    """A stored value, with hints for copying it.
 
     Attributes
     ----------
     value : Any
-        The value itself, which nobody may change.
+        The value. It must not be modified.
     notes : dict or None
-        How its parts are copied; None if readers can share the value.
+        Hints for copying its parts; None if readers can share the value.
     is_large : bool
-        Whether its arrays are so large that many readers get them read-only.
+        Whether its arrays are large enough to be lent read-only when there are many readers.
     pinned : dict
-        Objects in it that all readers share although they may change, by `id`.
+        The mutable objects in it that all readers share, by `id`.
     parts : sequence of Kept
-        The stored values with which it shares memory. While it refers to them, `take` leaves them alone.
+        The stored values that it shares memory with. These references stop `take` from giving them away.
 
     Examples
     --------
@@ -75,11 +88,11 @@ class Kept:
         self._for_many: Notes | None = None
 
     def lend(self) -> Any:
-        """Return a copy that the caller may change."""
+        """Return a copy that the caller may modify."""
         return self.value if self.notes is None else Copying((self.notes,)).copy_all(self.value)
 
     def notes_for_many(self) -> Notes | None:
-        """How its parts are copied for one of many readers: large arrays are read-only."""
+        """Return the hints for one of many readers, which make large arrays read-only."""
         if self.is_large and self._for_many is None:
             self._for_many = for_many(self.notes or {})
         return self._for_many if self.is_large else self.notes
@@ -92,7 +105,7 @@ class Kept:
 
 
 def take(box: list[Kept]) -> Kept | None:
-    """Give the last reader of a stored value the value itself; None if anybody but the list still uses it.
+    """Give a stored value to its last reader without a copy. Return None if anything but `box` still refers to it.
 
     Examples
     --------
@@ -109,14 +122,14 @@ def take(box: list[Kept]) -> Kept | None:
 
 
 class Result:
-    """What a task returned, on its way to the store. Whoever makes one keeps no reference to the value.
+    """A task's return value before it is stored. The creator must keep no other reference to the value.
 
     Parameters
     ----------
     value : Any
-        The result.
+        The return value.
     count_readers : callable
-        Returns how many tasks take it; called only for a large value.
+        Returns the number of tasks that depend on it. Called only for a large value.
     """
 
     __slots__ = ("count_readers", "value")
@@ -126,14 +139,15 @@ class Result:
         self.count_readers = count_readers
 
     def keep(self, size: int) -> Kept:
-        """Store the value, without copying large arrays to which nothing else refers; `value` is None afterwards."""
+        """Store the value and reset `value` to None. Large arrays with no other references are not copied."""
         if size < 16 * SMALL_PART:
             return _keep(self._pop(), LARGE, Storage.COPY)[0]
         readers = self.count_readers() if size >= LARGE else 0
         # Writing to a file costs about as much as four copies, and saves each reader's copy.
         if size < MUCH if readers > MANY_TAKERS else readers > 1 and size >= HUGE:
             return keep(self._pop(), size)
-        # The value is taken apart first, and dropped. Arrays that anybody else can reach still have references then.
+        # Copy everything except the large arrays, and drop the original. An array that still has other
+        # references after that is reachable by other code, and must be copied too.
         kept, views = _keep(self._pop(), SMALL_PART, Storage.VIEW)
         if not are_unshared(views):
             return _keep(kept.value, SMALL_PART, Storage.COPY)[0]
@@ -148,25 +162,25 @@ class Result:
 
 
 def keep(value: Any, size: int = 0) -> Kept:
-    """Store a value as it is now, for any number of readers.
+    """Store a snapshot of a value, for any number of readers.
 
     Parameters
     ----------
     value : Any
-        The value; its owner may change it afterwards.
+        The value. The caller may modify it afterwards.
     size : int
-        About how many bytes it holds, if that is known.
+        Its approximate size in bytes, if known.
 
     Raises
     ------
     Unpicklable
-        If it can be read only once, as a generator: a second reader would get nothing.
+        If it is a one-shot iterator such as a generator, from which a second reader would get nothing.
     """
     return _keep(value, large_from(size), Storage.PAGES)[0]
 
 
 def _keep(value: Any, large_from: int, storage: Storage) -> tuple[Kept, list[Any]]:
-    """Store a value; also return the views of its arrays that were not copied."""
+    """Store a value, and also return the views of the arrays that were not copied."""
     if type(value) in IMMUTABLE:
         return Kept(value), []
     notes: Notes = {}
@@ -180,12 +194,12 @@ def _keep(value: Any, large_from: int, storage: Storage) -> tuple[Kept, list[Any
 
 
 def large_from(size: int) -> int:
-    """From how many bytes on an array of a value of this size counts as large."""
+    """Return the size from which an array counts as large, within a value of `size` bytes."""
     return SMALL_PART if size >= LARGE else LARGE
 
 
 def together(parts: Iterable[Kept], join: Callable[[list[Any]], Any]) -> Kept:
-    """Join stored values into one, without a copy."""
+    """Combine stored values into one without copying them."""
     parts = list(parts)
     notes: Notes = {}
     pinned: dict[int, Any] = {}
@@ -198,11 +212,11 @@ def together(parts: Iterable[Kept], join: Callable[[list[Any]], Any]) -> Kept:
 
 
 class Loan(Copying):
-    """One copy of several stored values: a call's arguments, and the results of other tasks."""
+    """One copy operation over several stored values: a call's arguments and the results of its dependencies."""
 
     def borrow(self, kept: Kept, *, is_for_many: bool = False) -> Any:
-        """Return a stored value to put among the arguments, which `copy_all` then copies."""
-        value = self.keep_alive(kept).value  # `take` must see that it is being copied
+        """Return a stored value to place among the arguments, which `copy_all` then copies."""
+        value = self.keep_alive(kept).value  # the reference stops `take` while the copy is in progress
         notes = kept.notes_for_many() if is_for_many else kept.notes
         if notes is not None:
             self.known.append(notes)
@@ -212,12 +226,12 @@ class Loan(Copying):
 
 
 class ValueKeeper:
-    """Stores several values together: a part that they share is stored once.
+    """Stores several values together, so that an object that they share is stored once.
 
     Attributes
     ----------
     notes : dict
-        How their parts are copied; complete after `done`.
+        Hints for copying their parts. They are complete after `done`.
     """
 
     def __init__(self) -> None:
@@ -226,29 +240,29 @@ class ValueKeeper:
         self._copying.once = []
 
     def keep(self, value: Any) -> Any:
-        """Copy a value; return an immutable one itself."""
+        """Return a copy of a value, or the value itself if it is immutable."""
         copying = self._copying
         if id(value) not in copying.memo and not is_flat(value):
             copying.large_from = large_from(size_bytes(value))
         return copying.copy_all(value)
 
     def share(self, value: Any) -> None:
-        """Share an object with all readers, wherever it stands."""
+        """Share an object with all readers, wherever it occurs."""
         self._copying.own(value)
         self._copying.note(value, as_it_is)
 
     def take_once(self) -> list[Any]:
-        """Return the values that can be read only once, of those stored since the last call."""
+        """Return the one-shot iterators that were found since the last call."""
         once, self._copying.once = self._copying.once or [], []
         return once
 
     def done(self, takers: Iterable[Iterable[Any]]) -> None:
-        """Complete the notes.
+        """Complete the hints.
 
         Parameters
         ----------
         takers : iterable
-            The values that each reader takes: large arrays with many readers are lent read-only.
+            For each reader, the values that it receives. Large arrays with many readers are lent read-only.
         """
         self._copying.finish()
         if self._copying.large_bytes < MUCH:
@@ -258,7 +272,7 @@ class ValueKeeper:
         self.notes.update(for_many(many))
 
     def _placed_in(self, values: Iterable[Any]) -> set[int]:
-        """Find the large arrays in some of the values."""
+        """Return the ids of the large arrays that are reachable from these values."""
         found, seen, waiting = set(), set(), list(values)
         while waiting:
             each = waiting.pop()
@@ -271,3 +285,79 @@ class ValueKeeper:
             elif isinstance(noted[1], LargeArray):
                 found.add(id(each))
         return found
+
+
+MAPPED_FROM: Final = 1 << 18
+"""The size in bytes from which mapping an array for each call is cheaper than copying it."""
+
+
+class RepeatedLoan(Copying):
+    """Stores a task's unmodified arguments, to lend them to each of the calls that the task makes.
+
+    No call sees another's changes. Besides immutable values, these are shared instead of copied:
+    read-only arrays, and named
+    tuples, frozen dataclasses, mapping proxies and partials that hold nothing mutable.
+
+    Examples
+    --------
+    >>> loan = RepeatedLoan()
+    >>> kept = loan.keep_common({"base": ["id"]})
+    >>> loan.lend(kept)["base"].append("age")
+    >>> loan.lend(kept)
+    {'base': ['id']}
+    """
+
+    def __init__(self) -> None:
+        super().__init__(notes={})
+
+    def keep_common(self, value: Any) -> Any:
+        """Store the arguments that all calls receive. Return the value itself if it is immutable.
+
+        Raises
+        ------
+        Unpicklable
+            If it contains a one-shot iterator.
+        """
+        self.large_from, self.once = MAPPED_FROM, None
+        return self.copy_all(value)
+
+    def keep_item(self, value: Any) -> Any:
+        """Store the item of one call, which may share parts with other items."""
+        self.large_from, self.once = sys.maxsize, []
+        return self.copy_all(value)
+
+    def lend(self, kept: Any) -> Any:
+        """Return a copy of stored values for one call. Call `finish` first, after storing the last value."""
+        copying = Copying((self.notes,))
+        copying.once = []
+        return copying.copy_all(kept)
+
+    def share(self, value: Any) -> Any:
+        """Share an object with all calls."""
+        self.note(value, as_it_is)
+        return self.own(value)
+
+    def copy(self, value: Any) -> Any:
+        """Store a part of a value."""
+        if id(value) not in self.memo:
+            if (view := view_to_lend(self, value)) is not None:
+                return view
+            parts = _parts_if_frozen(value)
+            if parts is not None and all(self.copy(part) is part for part in parts):
+                return self.share(value)
+        return super().copy(value)
+
+
+def _parts_if_frozen(value: Any) -> Iterable[Any] | None:
+    """Return the contents of an object whose fields cannot be reassigned, or None for any other object."""
+    kind = type(value)
+    if kind is types.MappingProxyType:
+        return [*value, *value.values()]
+    if kind is functools.partial:
+        return [value.func, *value.args, *value.keywords.values(), *vars(value).values()]
+    if kind is not tuple and issubclass(kind, tuple):
+        return None if hasattr(value, "__dict__") else list(value)
+    if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
+        fields = [getattr(value, field.name, None) for field in dataclasses.fields(value)]
+        return [*fields, *getattr(value, "__dict__", {}).values()]
+    return None

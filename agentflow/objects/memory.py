@@ -1,10 +1,14 @@
-"""Values of a cluster in this process: in memory, or in its temporary folder.
+"""The store of a cluster that runs in this process.
 
-Law: every reader gets the value as it was stored, and may change it: no other reader sees that. See
-`agentflow.objects.lending`. Nothing needs to be picklable: what is not stays in memory.
+Every reader gets a private copy of the value as it was stored; see `lending`. Values need not be
+picklable: those that are
+not always stay in memory.
 
-A value lies in a file if another process made it, or if it was spilled. Above the memory limit, the thread that stores a
-value first spills those that were used longest ago. In a run's order these are needed last, or not at all.
+A value is in a temporary file if a worker process produced it or if it was spilled. Above the memory
+limit, the thread
+that stores a value spills the least recently used results. Given the order in which a run's tasks are
+scheduled, these
+are needed last or not at all.
 """
 
 from __future__ import annotations
@@ -16,38 +20,37 @@ from typing import Any, Final, TypeVar
 from agentflow._util.forks import free_in_children
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import Key, StoreStats, lost
-from agentflow.objects.immutable import IMMUTABLE
+from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.lending import Kept, Result, keep, take
-from agentflow.objects.memory_limit import MemoryLimit
+from agentflow.objects.memory_limit import MemoryLimit, Throttle
 from agentflow.objects.scratch import Scratch, temporary_root
 from agentflow.objects.sizes import size_bytes
 from agentflow.objects.temporary_values import TemporaryValue, spill
-from agentflow.objects.throttle import Throttle
 from agentflow.objects.value_files import Damaged
 
 _T = TypeVar("_T")
 
 SPILLED_FROM: Final = 1 << 14
-"""A smaller value is not worth a file."""
+"""The size in bytes below which a value is never spilled."""
 
 CHECK_EVERY: Final = 1 << 22
-"""The memory in use is measured whenever so many more bytes were stored."""
+"""Memory usage is measured each time this many more bytes have been stored."""
 
 
 class MemoryStore:
-    """A store that lasts as long as this object.
+    """A store in memory that can spill results to disk.
 
     Parameters
     ----------
     limit : MemoryLimit, optional
-        When results are spilled to disk; by default never.
+        The limit near which results are spilled. By default they never are.
 
     Attributes
     ----------
     scratch : Scratch
-        Where its files are.
+        The folder for its temporary files.
     throttle : Throttle
-        Holds back tasks of this process while results are spilled.
+        Limits the running tasks of this process while results are spilled.
 
     Examples
     --------
@@ -68,7 +71,7 @@ class MemoryStore:
         self._deriving = free_in_children(threading.Lock())
         self._values: dict[Key, tuple[Any, int]] = {}
         self._spillable: dict[Key, int] = {}
-        """The sizes of the results in memory that are worth a file; the one that was used last is at the end."""
+        """The sizes of the in-memory results that can be spilled, least recently used first."""
         self._derived: dict[Key, Any] = {}
         self._spillable_bytes = self._unchecked_bytes = 0
         self._bytes = self._puts = self._gets = self._deletes = self._lost = 0
@@ -83,21 +86,22 @@ class MemoryStore:
         return key in self._values
 
     def copy(self) -> MemoryStore:
-        """Return a store of its own that holds the same values."""
+        """Return an independent store with the same values."""
         twin = MemoryStore()
         with self._lock:
-            # Entries of its own, so that `take` sees that two stores refer to a value.
+            # New entries add a reference to each value, which stops `take` in either store from giving it
+            # away.
             twin._values = {key: (value, size) for key, (value, size) in self._values.items()}
             twin._bytes = self._bytes
         return twin
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Keep a value; return its size in bytes, estimated unless given.
+        """Store a value, and return its size in bytes, which is estimated unless given.
 
         Raises
         ------
         StorageFailed
-            If memory is short and the disk takes no more; the value is not stored then.
+            If memory is low and spilling fails. The value is not stored.
         """
         kind = type(value)
         if kind is TemporaryValue:
@@ -118,7 +122,7 @@ class MemoryStore:
                 self._spillable[key] = size
                 self._spillable_bytes += size
                 self._unchecked_bytes += size
-        del before  # outside the lock: its end may run any code
+        del before  # outside the lock, because finalizers may run arbitrary code
         if is_spillable and self._unchecked_bytes >= CHECK_EVERY:
             del value
             try:
@@ -129,21 +133,21 @@ class MemoryStore:
         return size
 
     def get(self, key: Key) -> Any:
-        """Return the value, as the caller's own."""
+        """Return a private copy of a value."""
         value = self.stored(key)
         if type(value) is Kept:
             return value.lend()
         return self._read(key, value) if type(value) is TemporaryValue else value
 
     def kept(self, key: Key) -> Kept:
-        """Return the stored value itself, which nobody may change."""
+        """Return the stored value without copying it. The caller must not modify it."""
         value = self.stored(key)
         if type(value) is Kept:
             return value
         return self._read(key, value, is_kept=True) if type(value) is TemporaryValue else Kept(value)
 
     def take(self, key: Key) -> Kept:
-        """Return the value for its last reader; if that saves a copy, the value leaves the store."""
+        """Return a value to its last reader, and remove it from the store if that avoids a copy."""
         box = [self.stored(key)]
         if type(box[0]) is TemporaryValue:
             return Kept(self._read(key, box[0]))
@@ -162,7 +166,7 @@ class MemoryStore:
         return found
 
     def stored(self, key: Key) -> Any:
-        """Return the value in the form in which it is stored: a `Kept`, a `TemporaryValue`, or itself if it is immutable."""
+        """Return a value in its internal form: a `Kept`, a `TemporaryValue`, or the value itself if it is immutable."""
         with self._lock:
             found = self._values.get(key)
             if found is None:
@@ -174,7 +178,7 @@ class MemoryStore:
         return found[0]
 
     def derived(self, key: Key, make: Callable[[Any], _T]) -> _T:
-        """Return `make(value)`, which is computed once and kept as long as the value; it must not change the value."""
+        """Return `make(value)`, cached for as long as the value is stored. `make` must not modify the value."""
         with self._deriving:
             made: _T | None = self._derived.get(key)
             if made is None:
@@ -186,20 +190,20 @@ class MemoryStore:
             return made
 
     def delete(self, key: Key) -> bool:
-        """Forget the value; return whether there was one."""
+        """Remove a value, and return whether it existed."""
         with self._lock:
             before = self._pop(key)
             self._deletes += before is not None
         return before is not None
 
     def forget(self, key: Key) -> None:
-        """Count a value as lost, because a reader did not find its file."""
+        """Mark a value as lost after a reader failed to read its file."""
         with self._lock:
             before = self._pop(key)
             self._lost += before is not None
 
     def size(self, key: Key) -> int:
-        """Return the size of one value; raise `ObjectLost` if it is not there."""
+        """Return the size of a value, or raise `ObjectLost`."""
         found = self._values.get(key)
         if found is None:
             raise lost(key)
@@ -218,7 +222,7 @@ class MemoryStore:
             )
 
     def close(self) -> None:
-        """Delete the temporary folder. The values that were in it can still be read."""
+        """Delete the temporary folder. The values that were in it remain readable."""
         with self._spilling:
             self._limit = None
             for key, (value, _) in list(self._values.items()):
@@ -230,7 +234,7 @@ class MemoryStore:
             self.scratch.close()
 
     def _pop(self, key: Key) -> object:
-        """Remove an entry and return it; None if there is none. The caller holds the lock."""
+        """Remove and return an entry, or None. The caller must hold the lock."""
         entry = self._values.pop(key, None)
         if entry is not None:
             self._bytes -= entry[1]

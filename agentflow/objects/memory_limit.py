@@ -1,6 +1,6 @@
-"""How much memory a cluster's process may use, and whether it uses too much.
+"""The memory limit of a cluster's process, and the throttle that holds back tasks near the limit.
 
-Law: the default is the least of what the machine has, what the process's control groups allow, and its resource limits.
+The default limit is the smallest of the machine's memory, the process's cgroup limits and its resource limits.
 """
 
 from __future__ import annotations
@@ -10,17 +10,21 @@ import ctypes
 import functools
 import re
 import sys
+import threading
+import weakref
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
+from agentflow._util.forks import free_in_children
 from agentflow._util.numeric import number
 from agentflow.errors import InvalidConfig
+from agentflow.objects.temporary_values import TemporaryValue
 
-__all__ = ["MemoryLimit", "allowed_bytes"]
+__all__ = ["MemoryLimit", "Throttle", "allowed_bytes"]
 
 SPILL_AT: Final = 0.5
-"""The share of the limit above which values are spilled. The rest is for running tasks, whose memory cannot be."""
+"""The fraction of the limit above which results are spilled. The rest is reserved for running tasks."""
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -30,7 +34,7 @@ _SIZE: Final = re.compile(r"\s*(\d+(?:\.\d*)?)\s*(?:([kmgt])(i)?b?|b)?\s*", re.I
 
 
 class MemoryLimit:
-    """The argument `memory_limit=` of a cluster.
+    """The `memory_limit=` argument of a cluster.
 
     Parameters
     ----------
@@ -54,18 +58,18 @@ class MemoryLimit:
 
     @property
     def bytes(self) -> int | None:
-        """The limit; None if there is none."""
+        """The limit in bytes, or None if there is none."""
         if self._is_automatic and self._bytes is None:
             self._bytes = allowed_bytes()
         return self._bytes
 
     @property
     def working_bytes(self) -> int:
-        """What is left for running tasks when results are spilled."""
+        """The memory that is reserved for running tasks."""
         return int((1 - SPILL_AT) * (self.bytes or 0))
 
     def excess(self, stored_bytes: int) -> int:
-        """Return how many bytes should be spilled while the store holds so many in memory."""
+        """Return how many bytes should be spilled, given the bytes that the store holds in memory."""
         if self.bytes is None:
             return 0
         excess = max(stored_bytes, _used_bytes()) - int(SPILL_AT * self.bytes)
@@ -76,9 +80,9 @@ class MemoryLimit:
 
 @functools.cache
 def _return_freed_memory() -> None:
-    """Make glibc give freed blocks back to the operating system from now on, as Dask's workers do.
+    """Configure glibc to return freed memory to the operating system, as Dask's workers do.
 
-    By default it keeps up to 64 MiB for each thread, and spilling a value would free nothing.
+    By default it retains up to 64 MiB per thread, so spilling a value might free nothing.
     """
     if sys.platform == "linux" and hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
         libc.mallopt(_M_MMAP_THRESHOLD, 1 << 20)
@@ -100,7 +104,7 @@ def _parse(limit: Any) -> int:
 
 
 def _used_bytes() -> int:
-    """Return the memory of this process, without mapped files: the operating system can drop their pages."""
+    """Return this process's resident memory, excluding mapped files, whose pages the system can evict."""
     import psutil
 
     used = psutil.Process().memory_info()
@@ -108,7 +112,7 @@ def _used_bytes() -> int:
 
 
 def allowed_bytes() -> int:
-    """Return how much memory this process can have."""
+    """Return the most memory that this process can use."""
     import psutil
 
     limits = [psutil.virtual_memory().total, *_cgroup_limits()]
@@ -139,9 +143,54 @@ def _cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
             mount, names = "sys/fs/cgroup/memory", ("memory.limit_in_bytes", "memory.soft_limit_in_bytes")
         else:
             continue
-        # In a container the mount is the group itself, and the path leads nowhere.
+        # In a container the mount point is the group itself, and the full path does not exist.
         group = PurePosixPath(path.lstrip("/"))
         for folder in (group, *group.parents):
             for name in names:
                 with contextlib.suppress(OSError, ValueError):  # there is no such file, or it says "max"
                     yield int((root / mount / folder / name).read_text())
+
+
+VALUES_PER_TASK: Final = 4
+"""A task is assumed to need this multiple of the largest spilled value, for its inputs, temporaries and result."""
+
+PATIENCE_SECS: Final = 10.0
+"""If no task has started for this long, one more is admitted."""
+
+
+class Throttle:
+    """Limits the number of running tasks while results are spilled, since a task's memory cannot be spilled.
+
+    Nothing waits unless a spilled value exists. No task waits forever, because the running tasks may
+    depend on it.
+    """
+
+    def __init__(self, patience_secs: float = PATIENCE_SECS) -> None:
+        self._patience_secs = patience_secs
+        self._changed = threading.Condition(free_in_children(threading.Lock()))
+        self._spilled: weakref.WeakSet[TemporaryValue] = weakref.WeakSet()
+        self._working: set[int] = set()
+        self._most = self._entered = 0
+
+    def note_spill(self, value: TemporaryValue, room_bytes: int) -> None:
+        """Record a spilled value, and lower the limit to the number of tasks that fit in `room_bytes`."""
+        most = max(room_bytes // (VALUES_PER_TASK * value.size), 1)
+        with self._changed:
+            self._most = min(most, self._most) if self._spilled else most
+            self._spilled.add(value)
+
+    def enter(self, key: int) -> None:
+        """Block until a slot may start its work."""
+        with self._changed:
+            while self._spilled and len(self._working) >= self._most:
+                entered = self._entered
+                if not self._changed.wait(self._patience_secs) and self._entered == entered:
+                    break
+            self._working.add(key)
+            self._entered += 1
+
+    def leave(self, key: int) -> None:
+        """Release a slot whose work has finished or is waiting for other tasks."""
+        with self._changed:
+            self._working.discard(key)
+            self._changed.notify_all()

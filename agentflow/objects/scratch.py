@@ -1,6 +1,6 @@
-"""A cluster's temporary folder, for values that were spilled or that pass between processes.
+"""A cluster's temporary folder, for values that are spilled or passed between processes.
 
-Law: the folder is made when it is first needed, only its owner can read it, and it does not outlive the program.
+The folder is created on first use, is readable only by its owner, and does not outlive the program.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ __all__ = ["Scratch", "temporary_root"]
 PREFIX: Final = "agentflow-values-"
 
 STALE_SECS: Final = 60.0
-"""A younger folder may be unlocked only because its program is about to lock it."""
+"""The age from which an unlocked folder is deleted. A younger one may be about to be locked."""
 
 
 class Scratch:
-    """Hands out names of files in a temporary folder; any thread may use it.
+    """Allocates file names in a temporary folder. It is thread-safe.
 
     Examples
     --------
@@ -50,12 +50,12 @@ class Scratch:
         self._is_closed = False
 
     def new_path(self) -> str:
-        """Return a path at which there is no file yet; names that extend it by a dot and a suffix are free too.
+        """Return an unused path. The names formed by appending a dot and a suffix to it are unused too.
 
         Raises
         ------
         OSError
-            If the folder cannot be made, or was closed.
+            If the folder cannot be created, or has been closed.
         """
         with self._lock:
             if self._is_closed:
@@ -70,7 +70,7 @@ class Scratch:
         return os.path.join(self._folder, str(next(self._numbers)))
 
     def close(self) -> None:
-        """Delete the folder with everything in it."""
+        """Delete the folder and its contents."""
         with self._lock:
             self._is_closed = True
         if self._remove is not None:
@@ -78,7 +78,7 @@ class Scratch:
 
 
 def temporary_root() -> str:
-    """Return where temporary files go: Python's usual folder, unless that is in memory and nobody asked for it."""
+    """Return the folder for temporary files. Use /var/tmp if /tmp is in memory and TMPDIR is not set."""
     usual = tempfile.gettempdir()
     if usual == "/tmp" and not os.environ.get("TMPDIR") and _is_tmp_in_memory():
         return "/var/tmp"
@@ -87,7 +87,7 @@ def temporary_root() -> str:
 
 @functools.cache
 def _is_tmp_in_memory() -> bool:
-    """Whether /tmp is a tmpfs, as on many Linux desktops, while /var/tmp is on a disk."""
+    """Return whether /tmp is a tmpfs, as on many Linux desktops, while /var/tmp is on disk."""
     if sys.platform != "linux" or not os.path.exists("/proc/mounts"):
         return False
     with open("/proc/mounts", encoding="utf-8", errors="replace") as mounts:
@@ -98,7 +98,7 @@ def _is_tmp_in_memory() -> bool:
 
 
 def _lock(folder: str) -> int | None:
-    """Lock a folder for as long as the returned descriptor is open; None if it is locked, or there are no such locks."""
+    """Lock a folder until the returned descriptor is closed. Return None if it is locked already, or on Windows."""
     if sys.platform == "win32":
         return None
     import fcntl
@@ -121,9 +121,9 @@ def _remove(folder: str, lock: int | None, birthplace: Birthplace) -> None:
 
 
 def _remove_stale(root: str) -> None:
-    """Delete the folders of programs that were killed together with their janitors, as by a power cut."""
+    """Delete the folders of programs that died together with their janitors, as in a power failure."""
     for folder in Path(root).glob(f"{PREFIX}*"):
-        with contextlib.suppress(OSError):  # it is another user's, or went just now
+        with contextlib.suppress(OSError):  # it belongs to another user, or was just deleted
             if folder.stat().st_mtime < time.time() - STALE_SECS and (lock := _lock(str(folder))) is not None:
                 shutil.rmtree(folder, ignore_errors=True)
                 os.close(lock)

@@ -1,12 +1,17 @@
-"""Values in one folder, which several processes use at once.
+"""A store in one folder that several processes use concurrently.
 
-Law: a value is there as soon as `put` has returned, for every process, and is read as it was written: a file that is
-damaged or gone counts as lost. A task gets its own copy, as from `MemoryStore`; for that a process reads a value once,
-and remembers it as long as its file stays the same. Small results of tasks are many in one file: see `small_values`.
+A value is visible to every process as soon as `put` returns. A missing or damaged file counts as a lost
+value. Each
+process reads a value once, caches it while its file is unchanged, and lends copies as `MemoryStore` does.
+Small results
+share files; see `small_values`.
 
-Law: functions and arguments are synced before `put` returns. Results are not: one that a power cut loses is computed again.
+Functions and arguments are synced to disk before `put` returns. Results are not: those lost in a power
+failure are
+recomputed.
 
-The checksums find damage, not malice: reading a pickle can run code, so the folder must be the cluster's alone.
+Checksums detect damage, not tampering. Unpickling can run code, so only the cluster may have write access
+to the folder.
 """
 
 from __future__ import annotations
@@ -16,16 +21,22 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from hashlib import blake2b
 from itertools import chain
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
-from urllib.parse import quote
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.portable_files import make_folder, retry_in_use
-from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.objects.base import Key, StoreStats, StoreUnavailable, is_irreplaceable, lost
+from agentflow.errors import InvalidConfig
+from agentflow.objects.base import (
+    Key,
+    Reference,
+    StoreStats,
+    StoreUnavailable,
+    file_name,
+    is_irreplaceable,
+    unreadable,
+)
 from agentflow.objects.folder_writes import (
     NEW,
     check_folder,
@@ -35,7 +46,7 @@ from agentflow.objects.folder_writes import (
     write_file,
 )
 from agentflow.objects.lending import Kept, keep
-from agentflow.objects.remembered import Remembered
+from agentflow.objects.read_cache import REMEMBERED_BYTES, Remembered
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.small_values import SMALL_BYTES, SmallValues
 from agentflow.objects.temporary_values import plain_value
@@ -51,19 +62,15 @@ from agentflow.objects.value_files import (
     unpickle,
 )
 
-__all__ = ["REMEMBERED_BYTES", "SharedFiles"]
-
-REMEMBERED_BYTES: Final = 1 << 28
-"""How many bytes of values a process remembers, unless it is told otherwise."""
+__all__ = ["SharedFiles"]
 
 _SMALL: Final = ".small-1"
-"""The folder of the small values. Another format of them will have another number."""
+"""The subfolder for small results. The number is the version of their format."""
 
-_LONGEST_NAME: Final = 200
 _NUMBERED: Final = ("value", "error")
 _ONE_PAGE: Final = 4096
 _WORTH_A_LOOK: Final = 1 << 20
-"""A remembered value of so many bytes is forgotten when its file is deleted, and not only to make room."""
+"""Cached values of at least this size are evicted when their files are deleted, and not only to make room."""
 
 
 class _Remembered(NamedTuple):
@@ -77,15 +84,15 @@ class SharedFiles:
     Parameters
     ----------
     folder : str or Path
-        Where.
+        The folder.
     dumps : callable
         Pickles a value.
     remembered_bytes : int
-        How many bytes of values this process remembers. The one that was read last always is.
+        The size of this process's cache. The most recently read value is cached even if it is larger.
     is_replaced : callable
-        Tells whether the folder's path leads to the values of another cluster, which has the same keys.
+        Returns whether the path has come to refer to the folder of another cluster, which uses the same keys.
     is_known : bool
-        Whether a folder that is missing counts as away. By default it is made, readable by its owner only.
+        Whether a missing folder counts as an outage. By default it is created, readable only by its owner.
 
     Raises
     ------
@@ -134,19 +141,21 @@ class SharedFiles:
         return self._small_value(key) is not None or self._has_file(key)
 
     def is_intact(self, key: Key) -> bool:
-        """Return whether a value is there as it was written; this reads all of it."""
+        """Read a whole value, and return whether it exists and is undamaged."""
         if self._small_value(key) is not None or is_whole(self._path(key)):
             return True
         check_folder(str(self.folder))
         return False
 
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
-        """Write a value; return how many bytes that took. Functions and arguments are synced, results are not.
+        """Write a value, and return the number of bytes written.
+
+        Functions and arguments are synced; results are not.
 
         Raises
         ------
         StorageFailed
-            The disk is full or fails, or the folder is gone.
+            If the disk is full or fails, or the folder is missing.
         """
         pickled, buffers = pickle_value(plain_value(value), self._dumps)
         self._check_owner()
@@ -161,25 +170,25 @@ class SharedFiles:
         return length
 
     def get(self, key: Key) -> Any:
-        """Return the value, as the caller's own; raise `ObjectLost` if it is not there as it was written."""
+        """Return a private copy of a value, or raise `ObjectLost` if it is missing or damaged."""
         self._check_owner()
         small = self._small_value(key)
         return self.kept(key).lend() if small is None else self._read_small(small)
 
     def kept(self, key: Key) -> Kept:
-        """Return the value to lend from.
+        """Return the cached value without copying it.
 
         Raises
         ------
         ObjectLost
-            It is not there as it was written.
+            If it is missing or damaged.
         Unpicklable
-            It is there, but this process lacks something that it is made of, as a module.
+            If this process cannot unpickle it, for example because a module is missing.
         """
         return self._kept(key, remember=True)
 
     def take(self, key: Key) -> Kept:
-        """Return the value for its last reader, and remember it no longer; errors are those of `kept`."""
+        """Return a value to its last reader, and remove it from the cache. Raises the same errors as `kept`."""
         return self._kept(key, remember=False)
 
     def _kept(self, key: Key, *, remember: bool) -> Kept:
@@ -202,39 +211,39 @@ class SharedFiles:
         except (FileNotFoundError, Damaged) as error:
             check_folder(str(self.folder))
             self.forget(key)
-            raise _lost(key, error) from None
+            raise unreadable(key, error) from None
         if not remember:
             return Kept(value)
-        # The pages are named until here: `keep` finds in them what need not be copied.
+        # `pages` must stay alive until `keep` returns, so that it can reuse the mapped arrays.
         made = keep(value, file.st_size)
         del pages
         self._known.add(key, _Remembered(made, version_of(file)), file.st_size)
         return made
 
     def forget_deleted(self) -> None:
-        """Forget the large values that another process has deleted: their maps hold memory and disk space."""
+        """Evict the large values that another process has deleted, since their maps hold memory and disk space."""
         self._known.forget_where(lambda key, size: size >= _WORTH_A_LOOK and not self._has_file(key))
 
     def reference(self, key: Key) -> Reference | None:
-        """Return what is pickled in the value's place for a process that reads it itself; None if it has no file."""
-        return Reference(self._path(key), key) if self._has_file(key) else None
+        """Return a reference that another process can resolve, or None if the value has no file of its own."""
+        return Reference(_read, self._path(key), key) if self._has_file(key) else None
 
     def forget(self, key: Key) -> None:
-        """Count a value as lost, because another process did not find it as it was written."""
+        """Mark a value as lost after a reader found it missing or damaged."""
         with self._lock:
             self._lost += 1
         self._known.forget(key)
 
     def forget_calls(self) -> None:
-        """Read the calls of every run again when they are needed: their functions may have another definition."""
+        """Remove the calls of all runs from the cache, because their functions may have been redefined."""
         self._known.forget_where(lambda key, _: key[0] == "payload")
 
     def forget_values(self) -> None:
-        """Read every value anew when it is wanted next: the classes of some may have another definition now."""
+        """Remove all results from the cache, because their classes may have been redefined."""
         self._known.forget_where(lambda key, _: key[0] == "value")
 
     def delete(self, key: Key) -> bool:
-        """Remove a value, for every process; return whether there was one."""
+        """Remove a value for all processes, and return whether it existed."""
         self._known.forget(key)
         if self._is_replaced():
             return False
@@ -249,12 +258,12 @@ class SharedFiles:
         return True
 
     def open_packed(self, key: Key) -> IO[bytes]:
-        """Open a value's bytes, in the format of `value_files`; raise `FileNotFoundError` if there is none."""
+        """Open a value's raw bytes, in the format of `value_files`, or raise `FileNotFoundError`."""
         small = self._small_value(key)
         return open(self._path(key), "rb") if small is None else io.BytesIO(b"".join(pack_value(small, [])))
 
     def put_packed(self, key: Key, packed: IO[bytes]) -> None:
-        """Write a value from `open_packed`, into a store that nobody reads yet."""
+        """Write raw bytes from `open_packed`. The store must have no readers yet."""
         head, pickled = packed.read(HEAD_BYTES), packed.read(SMALL_BYTES + 1)
         if len(pickled) <= SMALL_BYTES and pack_value(pickled, [])[0] == head:
             self._write(key, pickled, [])  # a small result shares a file with others
@@ -264,7 +273,7 @@ class SharedFiles:
             )
 
     def stats(self) -> StoreStats:
-        """Return what the folder holds, and what this process has done."""
+        """Return the contents of the folder, and this process's operation counts."""
         sizes = self._small.sizes()
         with os.scandir(self.folder) as files:
             for each in files:
@@ -281,8 +290,6 @@ class SharedFiles:
                 lost=self._lost,
             )
 
-    # --- how ----------------------------------------------------------------------------------------------
-
     def _check_owner(self) -> None:
         if self._is_replaced():
             raise StoreUnavailable(
@@ -293,7 +300,7 @@ class SharedFiles:
             )
 
     def _small_value(self, key: Key) -> bytes | None:
-        """Return the pickle of a small result; None if there is none, or the value has a file."""
+        """Return the pickle of a small result, or None if the key has none."""
         attempt = _attempt_of(key)
         return None if attempt is None or key in self._known else self._small.get(attempt)
 
@@ -324,7 +331,7 @@ class SharedFiles:
         return self._root + file_name(key)
 
     def _remove_remains(self) -> None:
-        """Remove what processes of this machine had begun to write when they died."""
+        """Delete the incomplete files that dead processes left behind."""
         for path in self.folder.glob(f"{NEW}*"):
             from psutil import pid_exists
 
@@ -334,34 +341,9 @@ class SharedFiles:
 
 
 def _attempt_of(key: Key) -> int | None:
-    """Return the attempt whose result has this key."""
+    """Return the attempt that produced the result with this key, or None if the key is not for a result."""
     is_result = type(key) is tuple and key[0] == "value" and type(key[1]) is int and key[1] >= 0
     return key[1] if is_result else None  # type: ignore[return-value]
-
-
-def file_name(key: Key) -> str:
-    """Name the file of a value: safe in every folder, and of no other key.
-
-    Examples
-    --------
-    >>> file_name(("value", 7)), file_name("../x")
-    ('value-7', '%2E%2E%2Fx')
-    """
-    name = quote(key if isinstance(key, str) else "-".join(map(str, key)), safe="")
-    if len(name) > _LONGEST_NAME:
-        name = f"{name[:_LONGEST_NAME]}~{blake2b(name.encode(), digest_size=16).hexdigest()}"
-    return name.replace(".", "%2E")
-
-
-class Reference:
-    """Stands for a value in a pickled call; unpickling it reads the value."""
-
-    def __init__(self, path: str, key: Key) -> None:
-        self._path = path
-        self._key = key
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _read, (self._path, self._key)
 
 
 def _read(path: str, key: Key) -> Any:
@@ -369,8 +351,4 @@ def _read(path: str, key: Key) -> Any:
         return read_value(path)[0]
     except (FileNotFoundError, Damaged) as error:
         check_folder(os.path.dirname(path))
-        raise _lost(key, error) from None
-
-
-def _lost(key: Key, error: Exception) -> ObjectLost:
-    return lost(key, f"is damaged: {error}" if isinstance(error, Damaged) else "is not in the store")
+        raise unreadable(key, error) from None

@@ -1,11 +1,12 @@
-"""Memory that many readers share until they write to it: large arrays are lent without a copy.
+"""Copy-on-write memory, for lending large arrays without copying them.
 
-Law: no reader sees what another writes, and writing costs only the memory pages that it touches. The operating system
-provides this: the bytes lie in a file, and each reader maps it privately.
+The bytes are in a file, which each reader maps privately. No reader sees another's writes, and a write
+costs only the
+memory pages that it touches.
 
-The files are ordinary temporary files, not `/dev/shm` or `memfd_create`: those are small or missing on many machines, and
-the operating system cannot page them out without swap. On Windows a mapped file cannot be deleted, so nothing is mapped
-there and readers get copies.
+These are ordinary temporary files. `/dev/shm` and `memfd_create` are small or missing on many machines,
+and cannot be
+paged out without swap. Windows cannot delete a mapped file, so there nothing is mapped and readers get copies.
 """
 
 from __future__ import annotations
@@ -26,27 +27,28 @@ MIN_CAPACITY: Final = 1 << 24
 """The size of a value's first file. It is sparse, so unused room costs nothing."""
 
 ALIGNED: Final = 64
-"""Arrays begin at a multiple of so many bytes."""
+"""The alignment of arrays in a file, in bytes."""
 
 MAX_OPEN_FILES: Final = 64
-"""So many files stay open to be mapped again; up to as many more if they are large."""
+"""The number of files that are kept open for mapping again. Large files may use up to twice this limit."""
 
 _AT_ONCE: Final = 1 << 30
-"""macOS refuses a write of 2 GiB or more."""
+"""The size of the largest single write; macOS rejects one of 2 GiB or more."""
 
 _open: weakref.WeakSet[Pages] = weakref.WeakSet()
 
 
 def can_map() -> bool:
-    """Whether files are mapped on this platform."""
+    """Return whether files are mapped on this platform."""
     return sys.platform not in ("win32", "emscripten")
 
 
 def map_file(descriptor: int, size: int, *, shared: bool = False) -> Any:
-    """Map the first `size` bytes of a file and return them as a writable buffer; it needs no open file afterwards.
+    """Map the first `size` bytes of a file as a writable buffer. The file may be closed afterwards.
 
-    Writes go to the file only if the map is `shared`. `mmap.mmap` is not used because it keeps a descriptor open before
-    Python 3.13, and a task may take more values than a process may open files.
+    Writes reach the file only if the map is `shared`. This avoids `mmap.mmap`, which keeps a descriptor
+    open before Python
+    3.13: a task may have more inputs than a process may have open files.
 
     Raises
     ------
@@ -77,32 +79,32 @@ def _libc() -> ctypes.CDLL:
 
 
 def pages_of(buffer: Any) -> Pages | None:
-    """Return the `Pages` whose `buffer` this is, if they are still in use."""
+    """Return the `Pages` that own this buffer, or None if there are none or they have been freed."""
     reference = getattr(buffer, "pages", None) if isinstance(buffer, ctypes.Array) else None
     return None if reference is None else reference()
 
 
 class Pages:
-    """A file that holds arrays, and a map of it to which nobody writes any more once an array is in place.
+    """A file that holds arrays, with a master map. An array is never modified once it has been added.
 
     Parameters
     ----------
     descriptor : int
-        The file. It is held open, or opened again by its path if too many are open already.
+        The open file. It is kept open, or reopened by `path` if too many files are open already.
     capacity : int
-        Its size in bytes.
+        The file's size in bytes.
     path : str
-        Its name; empty for a file that has none, to which arrays are still to be added.
+        The file's name; empty for an anonymous file, to which arrays can be added.
 
     Attributes
     ----------
     owner : object
-        Whatever must stay alive for the file to keep its name.
+        An object to keep alive, because the file is deleted with it.
 
     Raises
     ------
     OSError
-        If it cannot be mapped, or too many files without a name are open: the caller then copies.
+        If the file cannot be mapped, or too many anonymous files are open. The caller should copy instead.
 
     Examples
     --------
@@ -132,7 +134,7 @@ class Pages:
 
     @classmethod
     def temporary(cls, capacity: int) -> Pages:
-        """Make empty pages in a file without a name, which goes with its last map, even if the process is killed."""
+        """Create empty pages in an anonymous file, which is freed with its last map even if the process is killed."""
         if not can_map():
             raise OSError(f"files are not mapped on {sys.platform}")
         with tempfile.TemporaryFile(buffering=0, dir=temporary_root()) as file:
@@ -140,13 +142,14 @@ class Pages:
             return cls(file.fileno(), capacity)
 
     def has_room(self, size: int) -> bool:
-        """Whether so many bytes can be added."""
+        """Return whether `size` more bytes fit."""
         return self._end + size <= self.capacity
 
     def add(self, data: memoryview) -> int:
-        """Append bytes, for which there is room; return where they begin.
+        """Append bytes, which must fit, and return their offset.
 
-        They are written to the file and not to the map: on a full disk that is an `OSError`, and not the end of the process.
+        They are written to the file and not through the map, so a full disk raises `OSError` instead of
+        killing the process.
         """
         begin, written = self._end, 0
         while written < len(data):
@@ -155,7 +158,7 @@ class Pages:
         return begin
 
     def private(self) -> Any:
-        """Map everything once more, for a reader who may write into it; raise `OSError` if that is not possible."""
+        """Return a new copy-on-write map of the contents, or raise `OSError`."""
         if self._descriptor >= 0:
             return map_file(self._descriptor, min(self._end, self.capacity) or 1)
         with open(self._path, "rb", buffering=0) as file:
@@ -165,5 +168,5 @@ class Pages:
 
 
 def version_of(file: os.stat_result) -> tuple[int, int, int]:
-    """Return what distinguishes a file from one that has replaced it."""
+    """Return a tuple that changes when a file is replaced."""
     return file.st_ino, file.st_mtime_ns, file.st_size

@@ -1,7 +1,8 @@
-"""How large a value is, roughly and quickly.
+"""Fast estimates of the size of values.
 
-Law: the estimate takes microseconds for any value, never raises, and runs no slow code of the value's class. Large
-containers are estimated from a sample of their items; what several values share is counted for each.
+An estimate takes microseconds for any value, never raises, and avoids slow methods of the value's class.
+Large containers
+are estimated from a sample of their items. An object that several values share is counted for each.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ def size_bytes(value: Any) -> int:
 
 
 def is_pandas(value: Any) -> bool:
-    """Tell whether a value is a DataFrame or a Series, without importing pandas for it."""
+    """Return whether a value is a DataFrame or a Series, without importing pandas."""
     if type(value) in _ATOMS:
         return False
-    # Another thread may be in the middle of importing it: then no such value can exist yet.
+    # The classes are missing while another thread is still importing pandas; no instance can exist yet.
     pandas = sys.modules.get("pandas")
     kinds: Any = (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None))
     return None not in kinds and isinstance(value, kinds)
@@ -53,7 +54,7 @@ def _size(value: Any, depth: int) -> int:
         return sys.getsizeof(value) + keys + _sampled(value.values(), len(value), depth)
     if is_pandas(value):
         return _pandas_size(value)
-    # NumPy, Arrow, Polars (a method there) and memoryview know how much they hold.
+    # NumPy arrays, Arrow tables and memoryviews report their own size.
     held = getattr(value, "nbytes", None)
     if isinstance(held, int) and not isinstance(held, bool) and held >= 0:
         return max(held, _shallow(value))
@@ -66,13 +67,13 @@ def _size(value: Any, depth: int) -> int:
 def _sampled(items: Any, count: int, depth: int) -> int:
     if not count or not depth:
         return 0
-    # Fewer the deeper it goes, so that nested containers stay cheap.
+    # The sample shrinks with depth, so that nested containers stay cheap.
     sample = list(islice(items, _SAMPLE >> (_DEPTH - depth) or 1))
     return sum(_size(item, depth - 1) for item in sample) * count // len(sample)
 
 
 def _pandas_size(value: Any) -> int:
-    """Add up columns of fixed width by type, and estimate the others from a few; `memory_usage` reads all."""
+    """Compute fixed-width columns from their dtypes and sample the others; `memory_usage` would read everything."""
     total = int(value.index.nbytes)
     if len(value.shape) == 1:
         return total + _column_size(value)

@@ -1,12 +1,16 @@
-"""Small values of attempts: many in one file, because making a file takes longer than most brief tasks.
+"""Stores many small results in one file, because creating a file takes longer than running most short tasks.
 
-Law: a value is there for every process as soon as `put` has returned, and is read as it was written or not at all. The
-value of an attempt is written once.
+A value is visible to every process as soon as `put` returns, and is read either intact or not at all. The
+result of an
+attempt is written only once.
 
-Each process appends to a file of its own and begins another when that is full. It holds a lock on the file as long as it
-may add to it, so the others know which files they need not look at again. A reader notes where each value lies. To delete
-one is to strike out its checksum in its place, which every process sees; a file without values is removed. After bytes
-that a power cut has zeroed, a reader searches for the next record by its checksum.
+Each process appends records to its own file, and starts another when that is full. It holds a lock on the
+file for as long
+as it may append, so readers know which files they need not scan again. Each reader keeps an index of the
+records. A value
+is deleted by zeroing its checksum in place, and a file is removed when it has no values left. If a power
+failure has
+zeroed part of a file, a reader finds the next record by searching for a valid checksum.
 """
 
 from __future__ import annotations
@@ -30,50 +34,49 @@ __all__ = ["SMALL_BYTES", "SmallValues"]
 _LONGEST: Final = 4096
 
 SMALL_BYTES: Final = 0 if sys.platform == "win32" else _LONGEST
-"""A longer pickle gets a file of its own. On Windows each does: a file that is open cannot be renamed or removed."""
+"""The size limit for a pickle in a shared file. It is zero on Windows, which cannot rename or remove an open file."""
 
 OPEN_AT_MOST: Final = 32
-"""So many files that nobody adds to stay open, those that were read last; there may be thousands."""
+"""The number of complete files that are kept open, the most recently read. There may be thousands in all."""
 
 _FULL: Final = 1 << 22
 _AT_ONCE: Final = 1 << 18
 
 _HEAD: Final = struct.Struct("<4sIQ")
-"""Checksum, or zeros once it is deleted; length of the pickle that follows, attempt."""
+"""A record's header: the checksum (zero once deleted), the length of the pickle that follows, and the attempt."""
 
 _LENGTH: Final = re.compile(rb"(?=(?:[^\x00][\x00-\x0f]|\x00[\x01-\x10])\x00\x00)")
-"""Finds what may be the length in a head: 1 to `_LONGEST`."""
+"""Matches bytes that could be the length field of a header: 1 to `_LONGEST`."""
 
 _STRUCK_OUT: Final = bytes(4)
 _NEW: Final = ".new-"
 
 
 class _File:
-    """One of the files."""
+    """One file of records."""
 
     __slots__ = ("descriptor", "end", "is_complete", "is_torn", "left", "path")
 
     def __init__(self, path: str, descriptor: int = -1) -> None:
         self.path = path
         self.descriptor = descriptor
-        """-1 while it is not open."""
+        """The descriptor, or -1 while the file is closed."""
         self.end = 0
-        """Up to where it was read, or written."""
+        """The offset up to which the file has been scanned or written."""
         self.left = 0
-        """How many values it holds."""
+        """The number of values that have not been deleted."""
         self.is_complete = False
-        """Whether nobody adds to it any more."""
+        """Whether the writer has finished with the file."""
         self.is_torn = False
-        """Whether `end` lies in damaged bytes, so that the next record must be searched for."""
+        """Whether `end` is inside damaged bytes, so that the next record must be searched for."""
 
     def open(self) -> int:
-        """Return its descriptor."""
+        """Open the file if necessary, and return its descriptor."""
         if self.descriptor < 0:
             self.descriptor = open_descriptor(self.path, os.O_RDWR)
         return self.descriptor
 
     def close(self) -> None:
-        """Keep it open no more."""
         descriptor, self.descriptor = self.descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
@@ -84,12 +87,12 @@ class _File:
 
 
 class SmallValues:
-    """The small values in a folder, which several processes use at once; any thread may call it.
+    """The small results in a folder. It is safe to use from several threads and processes.
 
     Parameters
     ----------
     folder : str
-        Where; it is made with the first value.
+        The folder. It is created when the first value is written.
 
     Examples
     --------
@@ -108,16 +111,16 @@ class SmallValues:
         self._mine: _File | None = None
         self._files: dict[str, _File] = {}
         self._recent: dict[_File, None] = {}
-        """Those that are open though nobody adds to them, the one that was read last at the end."""
+        """The complete files that are open, least recently read first."""
         self._places: dict[int, tuple[_File, int, int]] = {}
-        """Where the value of an attempt lies: its file, the position there, and its length."""
+        """For each attempt, the file, offset and length of its record."""
 
     def put(self, attempt: int, pickled: bytes) -> int:
-        """Write the value of an attempt; return how many bytes that took."""
+        """Append the result of an attempt, and return the number of bytes written."""
         record = _HEAD.pack(_checksum(attempt, pickled), len(pickled), attempt) + pickled
         with self._lock:
             mine = self._mine
-            if mine is None or not os.fstat(mine.descriptor).st_nlink:  # nobody finds a deleted file
+            if mine is None or not os.fstat(mine.descriptor).st_nlink:  # readers cannot see a deleted file
                 mine = self._begin()
             written = os.write(mine.descriptor, record)
             mine.end += written
@@ -128,7 +131,7 @@ class SmallValues:
         return written
 
     def get(self, attempt: int) -> bytes | None:
-        """Return the value of an attempt; None if it is not here as it was written."""
+        """Return the result of an attempt, or None if it is missing or damaged."""
         with self._lock:
             place = self._find(attempt)
             if place is None:
@@ -136,13 +139,13 @@ class SmallValues:
             file, at, length = place
             try:
                 record = read_at(self._opened(file), _HEAD.size + length, at)
-            except FileNotFoundError:  # somebody has deleted all that was in it
+            except FileNotFoundError:  # another process deleted the file's last value
                 return None
         pickled = record[_HEAD.size :]
         return pickled if record.startswith(_checksum(attempt, pickled)) else None
 
     def delete(self, attempt: int) -> bool:
-        """Remove the value of an attempt; return whether there was one."""
+        """Remove the result of an attempt, and return whether it existed."""
         with self._lock:
             place = self._find(attempt)
             if place is None:
@@ -161,22 +164,20 @@ class SmallValues:
         return was_there
 
     def sizes(self) -> list[int]:
-        """Return the lengths of all values, whoever wrote or deleted them."""
+        """Return the sizes of all values. It rescans the folder, to account for deletions by other processes."""
         now = SmallValues(self._folder)
         now._look()
         return [length for _, _, length in now._places.values()]
 
-    # --- how ----------------------------------------------------------------------------------------------
-
     def _begin(self) -> _File:
-        """Begin a file, which gets its name once its lock is held."""
+        """Start a new file. It is locked before it gets its final name, so that no reader takes it for complete."""
         with suppress(FileExistsError):
             os.mkdir(self._folder, 0o700)  # not its parents: the store may be on a disk that is not mounted
         descriptor, path = mkstemp(prefix=_NEW, dir=self._folder)
         mine = _File(os.path.join(self._folder, os.path.basename(path).removeprefix(_NEW)), descriptor)
         lock(descriptor)
         os.rename(path, mine.path)
-        self._mine = mine  # not before: without its name nobody finds what is in it
+        self._mine = mine  # only after the rename, since readers skip temporary names
         return mine
 
     def _opened(self, file: _File) -> int:
@@ -197,7 +198,7 @@ class SmallValues:
         return self._places.get(attempt)
 
     def _look(self) -> None:
-        """Note what was added since the last look."""
+        """Index the records that were added since the last scan."""
         try:
             names = {name for name in os.listdir(self._folder) if not name.startswith(_NEW)}
         except FileNotFoundError:
@@ -215,10 +216,11 @@ class SmallValues:
         self._drop_empty()
 
     def _read_on(self, file: _File) -> None:
-        """Note where the values lie that were added to a file."""
+        """Index the records that were appended to one file."""
         places, size, descriptor = self._places, _HEAD.size, file.open()
         while True:
-            # Nobody adds to a file whose lock is free. Asked first: what is added later is then seen later.
+            # A file whose lock is free is complete. Check this before reading, or records appended in between
+            # would be missed.
             file.is_complete = try_lock(descriptor, shared=True)
             data = read_at(descriptor, _AT_ONCE, file.end)
             at, end = 0, len(data) - size
@@ -244,7 +246,7 @@ class SmallValues:
                 return
 
     def _drop_empty(self) -> None:
-        """Remove the files that hold no value and get none."""
+        """Remove the complete files that have no values left."""
         for name in [name for name, file in self._files.items() if file.is_complete and file.left <= 0]:
             with suppress(FileNotFoundError):
                 os.unlink(os.path.join(self._folder, name))
@@ -252,7 +254,7 @@ class SmallValues:
 
 
 def _next_record(data: bytes, start: int) -> int | None:
-    """Return where the first whole record with a right checksum begins, from `start` on."""
+    """Return the offset of the first complete record with a valid checksum at or after `start`, or None."""
     for match in _LENGTH.finditer(data, start + len(_STRUCK_OUT)):
         at = match.start() - len(_STRUCK_OUT)
         body = at + _HEAD.size

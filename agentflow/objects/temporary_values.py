@@ -1,6 +1,7 @@
-"""Values in a cluster's temporary folder: spilled from memory, or on their way between processes.
+"""Values in a cluster's temporary folder, either spilled from memory or in transit between processes.
 
-Law: a file is deleted when the last reference to its `TemporaryValue` goes, so whoever holds one can read it.
+A file is deleted when its `TemporaryValue` is garbage collected, so it is readable for as long as a
+reference is held.
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ class TemporaryValue:
         weakref.finalize(self, _delete, path, Birthplace("", "")).atexit = False
 
     def read(self) -> Any:
-        """Return the value, as the caller's own; errors are those of `read_value`."""
+        """Return a private copy of the value. Raises the same errors as `read_value`."""
         return self._read()[0]
 
     def kept(self) -> Kept:
-        """Return the value for one reader; large arrays stay in the file, however often that reader lends them on."""
+        """Return the value for one reader. Large arrays stay mapped from the file, even when they are lent again."""
         value, pages = self._read()
         if pages is None:
             return Kept(value)
@@ -67,7 +68,10 @@ class TemporaryValue:
         return keep(value, LARGE)
 
     def detach(self) -> None:
-        """Stay readable when the folder is deleted. A map holds the disk space until this object goes."""
+        """Keep the value readable after the folder is deleted.
+
+        A map holds its disk space until this object is freed.
+        """
         with open(self.path, "rb") as file:
             self._contents = contents_of(file, self.size)
 
@@ -83,7 +87,7 @@ class TemporaryValue:
 
 
 def plain_value(value: Any) -> Any:
-    """Return the value itself, in whichever form it was given to a store, for a store that pickles it at once."""
+    """Unwrap a value that was passed to `put`, for a store that pickles it immediately."""
     kind = type(value)
     if kind is Kept or kind is Result:
         return value.value
@@ -91,7 +95,7 @@ def plain_value(value: Any) -> Any:
 
 
 def write_value(path: str, pickled: bytes, buffers: list[memoryview]) -> int:
-    """Write what `pickle_value` returned to a new temporary file; return its length, or raise `OSError` and leave none."""
+    """Write the output of `pickle_value` to a new file, and return its size. On an error, remove the file."""
     try:
         with open(path, "xb") as file:
             return sum([file.write(part) for part in pack_value(pickled, buffers, checked=False)])
@@ -102,10 +106,9 @@ def write_value(path: str, pickled: bytes, buffers: list[memoryview]) -> int:
 
 
 def spill(kept: Kept, new_path: Callable[[], str]) -> TemporaryValue | None:
-    """Write a stored value to a file; None if it cannot be pickled, or would stay in memory all the same.
+    """Write a stored value to a file. Return None if it cannot be pickled, or if spilling it would free no memory.
 
-    Classes, functions and the objects that readers share stay in memory and keep their identity, as if the value had not
-    been spilled.
+    Classes, functions and the objects that readers share stay in memory and keep their identity.
 
     Raises
     ------
@@ -146,5 +149,5 @@ def _find_pinned(index: int) -> Any:
 
 def _delete(path: str, birthplace: Birthplace) -> None:
     if birthplace.is_here:  # a forked child leaves the file to its parent
-        with contextlib.suppress(FileNotFoundError):  # it went with its folder
+        with contextlib.suppress(FileNotFoundError):  # it was deleted with its folder
             os.unlink(path)

@@ -1,9 +1,10 @@
-"""Files under a URL that fsspec knows, on a service that may be unavailable for a while.
+"""File operations under an fsspec URL, retried while the service is unavailable.
 
-A local folder that is gone, or whose disk is unmounted, counts as an outage.
-
-Law: an outage shorter than `OUTAGE_SECS_MAX` only delays a call; a longer one raises `StoreUnavailable`. Removing a file
-never waits for an outage, because event loops do it. Every operation is idempotent, so it is safe to repeat.
+An outage shorter than `OUTAGE_SECS_MAX` only delays a call; a longer one raises `StoreUnavailable`. A
+local folder that is
+missing, or whose disk is unmounted, counts as an outage. Every operation is idempotent, so it is safe to
+retry. Removing a
+file never waits for an outage to end, because it is called from event loops.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _log = logging.getLogger("agentflow")
 _T = TypeVar("_T")
 
 OUTAGE_SECS_MAX: Final = 300.0
-"""For how long one operation is retried. A try that is under way is not cut short."""
+"""How long one operation is retried. A request in progress is not interrupted."""
 
 PAUSE_SECS_MIN: Final = 0.1
 PAUSE_SECS_MAX: Final = 5.0
@@ -44,7 +45,10 @@ REMOVAL_SECS_MAX: Final = 1.0
 """How long a caller waits for a removal, which then continues in the background."""
 
 SHARED_MODE: Final = 0o666
-"""Machines may use a folder as different users, so its permissions and the umask decide who reads a file."""
+"""The mode of new files.
+
+Machines may access a folder as different users, so its permissions and the umask control access.
+"""
 
 _NETWORK_ERRORS: Final = frozenset(
     {
@@ -52,7 +56,7 @@ _NETWORK_ERRORS: Final = frozenset(
         *("ClientConnectionError", "ClientPayloadError"),  # aiohttp
     }
 )
-"""Classes of clients' errors that are no `OSError`. They are named because these packages are optional."""
+"""Network errors that do not derive from `OSError`. They are matched by name because the packages are optional."""
 
 _DEFINITE_ERRORS: Final = (
     FileNotFoundError,
@@ -72,23 +76,23 @@ _ENVIRONMENT_AT_IMPORT: Final = dict(os.environ)
 
 
 def open_url(url: str, prepare: Callable[[UrlFiles], None], *, waits: bool = False) -> UrlFiles:
-    """Open a URL with a new client, which uses the credentials that the environment has at this moment.
+    """Open a URL with a new client, using the credentials that are currently in the environment.
 
     Parameters
     ----------
     url : str
         The value of `objects=`.
     prepare : callable
-        Makes the store's folder, or checks that files can be written.
+        Creates the store's folder, or checks that files can be written.
     waits : bool
-        Whether to wait for a service that does not answer. By default that is taken for a wrong address.
+        Whether to wait for a service that does not respond. By default the address is assumed to be wrong.
 
     Raises
     ------
     InvalidConfig, MissingExtra
         If the URL cannot be used, or fsspec is not installed.
     StoreUnavailable
-        If it `waits`, and the service does not come back.
+        If `waits` is true and the service does not recover.
     """
     try:
         from fsspec.core import url_to_fs
@@ -114,13 +118,13 @@ def open_url(url: str, prepare: Callable[[UrlFiles], None], *, waits: bool = Fal
 
 
 def missing_folder(url: str) -> Path | None:
-    """Return the local folder that a URL names, if it does not exist. Nothing is created."""
+    """Return the local folder that a URL refers to if it does not exist, otherwise None. Nothing is created."""
     files = open_url(url, lambda _: None)
     return Path(files.root) if files.is_local and not os.path.lexists(files.root or "/") else None
 
 
 def _check_chain(url: str) -> None:
-    """Refuse "::" inside a path: fsspec reads it as a chain of file systems, and would use another folder."""
+    """Reject "::" inside a path: fsspec would read it as a chain of file systems and use a different folder."""
     first, *rest = url.split("::")
     protocol, mark, _ = first.partition("://")
     is_local = protocol in ("file", "local") if mark else os.path.basename(first) != first
@@ -133,7 +137,7 @@ def _check_chain(url: str) -> None:
 
 
 def _changed_options(url: str) -> dict[str, Any]:
-    """Return the options of `FSSPEC_*` variables that were changed: fsspec reads them only when it is imported."""
+    """Return the options from `FSSPEC_*` variables that have changed, since fsspec reads them only on import."""
     from fsspec.config import set_conf_env
     from fsspec.utils import get_protocol
 
@@ -143,7 +147,7 @@ def _changed_options(url: str) -> dict[str, Any]:
 
 
 class UrlFiles:
-    """The files under a URL; any thread may use them. Another process gets a client of its own by pickle.
+    """The files under a URL. It is thread-safe, and creates a new client when unpickled in another process.
 
     Parameters
     ----------
@@ -152,7 +156,7 @@ class UrlFiles:
     url : str
         The URL, for messages.
     root : str
-        The same place as a path of `fs`.
+        The same location as a path in `fs`.
     """
 
     def __init__(self, fs: Any, url: str, root: str) -> None:
@@ -171,7 +175,7 @@ class UrlFiles:
         """Paths to remove, oldest first."""
         self._is_removing = False
         self._is_behind = False
-        """Whether a removal was slow, and others still wait behind it."""
+        """Whether a removal was slow and others are still queued behind it."""
         self._is_unavailable = False
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -179,18 +183,19 @@ class UrlFiles:
         return _reopen, (self._id, client, self.url, self.root)
 
     def probe(self, folder: str) -> None:
-        """Write and remove a file, once, to check a place that has no folders.
+        """Check that a location is writable by creating and removing a file, without retries.
 
-        Making a folder there (S3, Google, Azure) would create the bucket, even if its name is misspelt.
+        On S3, Google Cloud and Azure, creating a folder instead would create the bucket, even if its name
+        is misspelled.
         """
         path = f"{folder}/.probe-{self._id}"
         self.fs.pipe_file(path, b"")
         self.fs.rm_file(path)
 
     def write(self, path: str, data: bytes, *, is_durable: bool = False) -> None:
-        """Write a file; an earlier removal of it that is still pending does not affect it.
+        """Write a file, cancelling or awaiting any pending removal of it.
 
-        A local file is synced if it `is_durable`; a bucket answers only when the file is durable.
+        A local file is synced if `is_durable` is true. A bucket acknowledges a write only once it is durable.
         """
         if self.is_local:
             try:
@@ -204,7 +209,7 @@ class UrlFiles:
         self.retry(self.fs.pipe_file, path, data)
 
     def exists(self, path: str) -> bool:
-        """Return whether there is such a file; one that is waiting for its removal does not count."""
+        """Return whether a file exists and is not waiting to be removed."""
         return self.info(path) is not None  # `fs.exists` may answer False for any error
 
     def info(self, path: str) -> dict[str, Any] | None:
@@ -235,12 +240,12 @@ class UrlFiles:
         return removal.cancelled() or removal.result()
 
     def retry(self, operation: Callable[..., _T], *args: Any) -> _T:
-        """Call an operation until the service answers; errors that waiting does not cure are raised at once.
+        """Call an operation, and retry it after transient errors. Other errors are raised immediately.
 
         Raises
         ------
         StoreUnavailable
-            If the service did not answer for `OUTAGE_SECS_MAX`, or these files were closed meanwhile.
+            If the service did not respond for `OUTAGE_SECS_MAX`, or `close` was called in the meantime.
         """
         began, pause_secs = time.monotonic(), PAUSE_SECS_MIN
         while True:
@@ -320,9 +325,10 @@ class UrlFiles:
 
 
 def is_transient(error: Exception) -> bool:
-    """Return whether an error of a file system may go away by waiting.
+    """Return whether retrying may resolve a file system error.
 
-    An unknown `OSError` counts as transient: a wrong "yes" delays an error, but a wrong "no" loses finished work.
+    An unknown `OSError` counts as transient: a needless retry only delays the error, but giving up loses
+    finished work.
 
     Examples
     --------
@@ -336,7 +342,10 @@ def is_transient(error: Exception) -> bool:
 
 @functools.lru_cache(maxsize=8)
 def _reopen(opening_id: str, client: bytes, url: str, root: str) -> UrlFiles:
-    """Make one client per process for each time that a URL was opened, so that a new cluster has new credentials."""
+    """Return this process's client for one opening of a URL.
+
+    A new cluster gets a new client, with current credentials.
+    """
     kind, args, options = pickle.loads(client)
     return UrlFiles(kind(*args, **{**options, "skip_instance_cache": True}), url, root)
 

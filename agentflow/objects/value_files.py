@@ -1,10 +1,12 @@
-"""One value as bytes that any process can read and check.
+"""The self-checking file format of a stored value.
 
-Law: what is read is what was written, or `Damaged` is raised. Lengths and checksums stand in front, so a reader needs to
-know nothing of the writer.
+A reader gets exactly what was written, or `Damaged` is raised. The header holds the lengths and
+checksums, so a reader
+needs no other information from the writer.
 
-Large buffers, as those of arrays, are not copied into the pickle: they follow it, and a reader maps them. Temporary files
-leave out the checksums of these buffers, because checking them would read every page of the map.
+Large buffers, such as the data of arrays, follow the pickle out of band, and readers map them. Temporary
+files omit the
+checksums of these buffers, because verifying them would read every page of the map.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ _MAGIC_WITH_BUFFERS: Final = b"agentfl2"
 """Format 2 differs from format 1 only in the checksums of buffers, so only files with buffers have it."""
 
 _HEAD: Final = struct.Struct("<8sIIQ")
-"""Magic, checksum of what follows to the end of the pickle, number of buffers, length of the pickle."""
+"""The magic bytes, the checksum of the buffer table and the pickle, the number of buffers, and the pickle's length."""
 
 HEAD_BYTES: Final = _HEAD.size
 
@@ -50,31 +52,31 @@ _BUFFER: Final = struct.Struct("<QQ")
 """Length and checksum of a buffer."""
 
 _BLOCK_WORDS: Final = 256
-"""Half a page, so that every page of the disk contains a whole block, wherever the buffer begins."""
+"""Half a page, so that every disk page contains a whole block, whatever the buffer's offset."""
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Damaged(Exception):
-    """A file is not as it was written."""
+    """A file is truncated or fails its checksum."""
 
 
 class Dumps(Protocol):
-    """Pickles a value by protocol 5, as `pickle.dumps` does."""
+    """A function that pickles a value with protocol 5, like `pickle.dumps`."""
 
     def __call__(self, value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
-        """Return the pickle; buffers for which the callback returns False are not in it."""
+        """Return the pickle, without the buffers for which the callback returns False."""
         ...
 
 
 def plain_dumps(value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
-    """Pickle what Python's own pickle can."""
+    """Pickle a value with the standard pickler."""
     return pickle.dumps(value, protocol=5, buffer_callback=buffer_callback)
 
 
 def pickle_value(value: Any, dumps: Dumps) -> tuple[bytes, list[memoryview]]:
-    """Return the pickle of a value, and the large buffers that are not in it: they are the value's own memory."""
-    if type(value) in _PLAIN:  # most results are: a pickler that knows functions too takes ten times as long
+    """Return a value's pickle and its out-of-band buffers. The buffers are views of the value's memory."""
+    if type(value) in _PLAIN:  # the common case; cloudpickle takes ten times as long
         return pickle.dumps(value, protocol=5), []
     buffers: list[memoryview] = []
 
@@ -90,7 +92,7 @@ def pickle_value(value: Any, dumps: Dumps) -> tuple[bytes, list[memoryview]]:
 def pack_value(
     pickled: bytes, buffers: list[memoryview], *, checked: bool = True
 ) -> list[bytes | memoryview]:
-    """Return the parts of a value's file, in their order; its buffers have checksums if it is `checked`."""
+    """Return the parts of a value's file in order. The buffers get checksums only if `checked` is true."""
     table = b"".join([_BUFFER.pack(each.nbytes, _checksum(each) if checked else 0) for each in buffers])
     checksum = zlib.crc32(pickled, zlib.crc32(table))
     parts: list[bytes | memoryview] = [
@@ -106,19 +108,20 @@ def pack_value(
 
 
 def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result, Pages | None]:
-    """Read a value's file; give also which file it was, and the pages in which its large arrays lie.
+    """Read a value's file. Return the value, the file's status, and the pages that back its large arrays, if any.
 
-    Arrays can be written to: that does not change the file. While the caller holds the pages, `lending.keep` stores these
-    arrays without a copy.
+    Writing to the arrays does not change the file. As long as the caller holds the pages, `lending.keep`
+    stores these arrays
+    without copying them.
 
     Raises
     ------
     FileNotFoundError
-        There is none.
+        If the file is missing.
     Damaged
-        It is not as it was written.
+        If it is truncated or fails a checksum.
     Unpicklable
-        It is, but this process lacks something that the value is made of.
+        If this process cannot unpickle it, for example because a module is missing.
     """
     with open(path, "rb") as file:
         known, pages = os.fstat(file.fileno()), None
@@ -132,7 +135,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
 
 
 def contents_of(file: io.BufferedReader, size: int) -> Any:
-    """Return the bytes of a file as a writable buffer of the caller's own: a private map if that is possible."""
+    """Return a file's contents as a private writable buffer, which is a memory map if possible."""
     if size >= SMALL_PART:
         with suppress(OSError):  # then it is read
             return map_file(file.fileno(), size)
@@ -142,18 +145,21 @@ def contents_of(file: io.BufferedReader, size: int) -> Any:
 
 
 def seek_pickle(file: IO[bytes]) -> None:
-    """Move from the start of a value's file to its pickle, or to its end if it is cut short; nothing is checked."""
+    """Advance from the start of a value's file to its pickle, or to the end if it is truncated.
+
+    Nothing is verified.
+    """
     if len(head := file.read(_HEAD.size)) == _HEAD.size:
         file.seek(_HEAD.unpack(head)[2] * _BUFFER.size, os.SEEK_CUR)
 
 
 def unpack_value(data: Any, *, checked: bool = True) -> Any:
-    """Rebuild a value from the bytes of its file, in which its large arrays then lie; errors are those of `read_value`."""
+    """Rebuild a value from the contents of its file, which then back its large arrays. Raises like `read_value`."""
     return unpickle(*_parts(data, checked))
 
 
 def is_whole(path: str) -> bool:
-    """Return whether there is a value's file and all its checksums are right; nothing is unpickled."""
+    """Return whether a value's file exists and passes all checksums, without unpickling it."""
     try:
         with open(path, "rb") as file:
             _parts(contents_of(file, os.fstat(file.fileno()).st_size), checked=True)
@@ -169,19 +175,19 @@ def _parts(data: Any, checked: bool) -> tuple[memoryview, list[memoryview]]:
         raise Damaged("it is cut short")
     magic, checksum, count, length = _HEAD.unpack_from(whole)
     if magic not in (_MAGIC, _MAGIC_WITH_BUFFERS):
-        raise Damaged("it does not begin as a value does")
+        raise Damaged("it has no valid header")
     end = _HEAD.size + count * _BUFFER.size + length
     if end > len(whole) or (not count and end != len(whole)):
         raise Damaged("it is cut short")
     body = whole[_HEAD.size : end]
     if zlib.crc32(body) != checksum:
-        raise Damaged("its checksum is another")
+        raise Damaged("its checksum does not match")
     table = list(_BUFFER.iter_unpack(body[: count * _BUFFER.size]))
     return body[count * _BUFFER.size :], list(_buffers(whole, end, table, checked, magic))
 
 
 def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) -> Any:
-    """Rebuild a value, or raise `Unpicklable` with what this process lacks for it."""
+    """Unpickle a value, or raise `Unpicklable` with an explanation of what this process lacks."""
     try:
         return pickle.loads(pickled, buffers=buffers)
     except (Damaged, MemoryError, Unpicklable):
@@ -210,15 +216,16 @@ def _buffers(
         if part.nbytes != length:
             raise Damaged("it is cut short")
         if checked and (_sum_of_words if magic == _MAGIC else _checksum)(part) != checksum:
-            raise Damaged("the checksum of an array is another")
+            raise Damaged("the checksum of an array does not match")
         yield part
 
 
 def _checksum(data: memoryview) -> int:
-    """Return a CRC of the sums of a large buffer's blocks; a CRC of all its bytes would take four times as long.
+    """Return a CRC of the sums of a large buffer's blocks. A CRC of all its bytes would take four times as long.
 
-    A sum does not notice that its words were zeroed if it was 0 before, as for four times the float 2.0. So from the first
-    such block to the last, the words that are not zero are counted too.
+    A block whose sum is already 0, such as four times the float 2.0, keeps that sum when it is zeroed. To
+    detect this, the
+    checksum also counts the nonzero words from the first such block to the last.
     """
     import numpy as np
 

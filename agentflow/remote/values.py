@@ -24,9 +24,9 @@ from agentflow.execution.shared_values import remote_values, shared_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key, StoreStats
 from agentflow.objects.base import is_intact
+from agentflow.objects.files import RemoteFiles
 from agentflow.objects.folder_writes import write_failed
 from agentflow.objects.lending import Kept
-from agentflow.objects.remote_files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.url_files import missing_folder

@@ -16,8 +16,8 @@ from agentflow._util.user_code import is_installed
 from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.launcher import Activity
+from agentflow.execution.process_batch import forget_shipped
 from agentflow.execution.run_code import RunCode, Source, code_in, unpack_code
-from agentflow.execution.shipped_batch import forget_shipped
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home

@@ -24,7 +24,7 @@ from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.execution.locks import ClusterLocks
 from agentflow.ids import NodeId
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.operations import ClusterInfo
 from agentflow.remote.values import ADDRESS, OBJECTS, checked_url, mark_place, open_place

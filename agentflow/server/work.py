@@ -24,7 +24,7 @@ from agentflow.executors.nested_processes import hand_on
 from agentflow.executors.own_modules import EditedModules
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.remote.values import home_values

@@ -15,7 +15,7 @@ from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.remote.operations import NodeReport, StatusRequest, WorkerReport

@@ -16,8 +16,8 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from types import ModuleType
 from typing import Any, TypeVar
 
-from agentflow.executors.deaf_starts import starting_deaf
 from agentflow.executors.pickling import dumps, unpack
+from agentflow.executors.spawning import starting_deaf
 
 __all__ = ["in_processes"]
 

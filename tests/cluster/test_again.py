@@ -7,8 +7,7 @@ import pytest
 import agentflow as af
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Progress
-from agentflow.execution.incomparable import ComputedAgain
-from agentflow.execution.unchanged import unchanged
+from agentflow.execution.unchanged import ComputedAgain, unchanged
 
 SOON = 60.0
 

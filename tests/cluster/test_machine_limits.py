@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 import agentflow as af
-from agentflow.executors.cores import THREAD_VARIABLES, core_count
+from agentflow.executors.spawning import THREAD_VARIABLES, core_count
 from agentflow.objects import shared_memory
 
 SOON = 60.0

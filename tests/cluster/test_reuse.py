@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 import agentflow as af
-from agentflow.execution.incomparable import ComputedAgain
+from agentflow.execution.unchanged import ComputedAgain
 
 SOON = 60.0
 

@@ -5,8 +5,7 @@ import itertools
 
 import pytest
 
-from agentflow.execution.batches import InBatches
-from agentflow.execution.lookup_tables import lookup_tables
+from agentflow.execution.batches import InBatches, lookup_tables
 
 READS = [
     "table[key]",

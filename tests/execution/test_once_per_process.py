@@ -12,7 +12,8 @@ import pytest
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
-from agentflow.executors.pickling import pack, unpack
+from agentflow.executors.packing import pack
+from agentflow.executors.pickling import unpack
 
 MODEL = """
 import agentflow as af

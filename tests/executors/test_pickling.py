@@ -10,7 +10,8 @@ from functools import partial
 import pytest
 
 from agentflow.errors import Unpicklable
-from agentflow.executors.pickling import find_culprit, pack, unpack
+from agentflow.executors.packing import find_culprit, pack
+from agentflow.executors.pickling import unpack
 
 LOCK = threading.Lock()
 

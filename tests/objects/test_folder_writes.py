@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from agentflow.errors import ObjectLost, StorageFailed
 from agentflow.objects import SharedFiles, url_files, value_files
 from agentflow.objects.base import StoreUnavailable
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 
 CALLS, RESULT = ("payload", "me/1"), ("value", 7)
 PATIENCE = 60

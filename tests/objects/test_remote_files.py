@@ -7,7 +7,7 @@ import pytest
 
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.objects import ObjectStore
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 
 KEY = ("value", 7)
 

@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
+from agentflow.objects.memory_limit import VALUES_PER_TASK, Throttle
 from agentflow.objects.temporary_values import TemporaryValue
-from agentflow.objects.throttle import VALUES_PER_TASK, Throttle
 
 
 @pytest.fixture

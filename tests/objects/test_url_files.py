@@ -25,7 +25,7 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import compile_flow
 from agentflow.executors.base import CallOutcome
 from agentflow.objects import FileStore, url_files
-from agentflow.objects.remote_files import RemoteFiles
+from agentflow.objects.files import RemoteFiles
 from agentflow.remote.values import AnnouncedValues
 
 KEY = ("value", 7)

@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.backup.taking import back_up_home
 from agentflow.execution.compile import compile_flow
-from agentflow.objects.shared_files import file_name
+from agentflow.objects.base import file_name
 from agentflow.remote.home_cluster import Onlooker
 
 SOON = 120

@@ -28,7 +28,7 @@ import msgspec
 import agentflow
 from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Note, Send
-from agentflow.executors.pickling import pack
+from agentflow.executors.packing import pack
 from agentflow.labs.exercises.pickling import contains_opaque, dumps_in_grader, loads_in_grader
 from agentflow.simulation.node_states import NodesGone
 

@@ -14,7 +14,7 @@ def spans_here() -> Any:
     """Give the module `spans` beside this one, or None if this process does not use OpenTelemetry."""
     if "opentelemetry.trace" not in sys.modules:
         return None
-    return importlib.import_module("agentflow.execution.tracing.spans")
+    return importlib.import_module("agentflow.execution.spans")
 
 
 class InContext:

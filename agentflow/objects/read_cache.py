@@ -1,28 +1,31 @@
-"""A process's cache of values that lie elsewhere, so that it reads each once."""
+"""A per-process cache of values that were read from files."""
 
 from __future__ import annotations
 
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.sent_classes import Classes, classes_in_use
 
-__all__ = ["Remembered"]
+__all__ = ["REMEMBERED_BYTES", "Remembered"]
+
+REMEMBERED_BYTES: Final = 1 << 28
+"""The default size of a process's cache."""
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 
 class Remembered(Generic[_K, _V]):
-    """The values that were read last, up to so many bytes; any thread may use it.
+    """A thread-safe LRU cache that is limited by the total size of its values.
 
     Parameters
     ----------
     bytes_at_most : int
-        Their sizes together. The one that was read last stays, however large it is.
+        The size limit. The most recently used value is kept even if it is larger.
     """
 
     def __init__(self, bytes_at_most: int) -> None:
@@ -35,7 +38,10 @@ class Remembered(Generic[_K, _V]):
         return key in self._known
 
     def get(self, key: _K) -> _V | None:
-        """Return the value; None if it is not remembered, or was read for a call with other classes of the notebook."""
+        """Return a cached value.
+
+        Return None if it is missing, or was unpickled with other versions of the user's classes.
+        """
         wanted = classes_in_use()
         with self._lock:
             if key not in self._known:
@@ -45,7 +51,7 @@ class Remembered(Generic[_K, _V]):
         return value if wanted.items() <= classes.items() else None
 
     def add(self, key: _K, value: _V, size: int) -> None:
-        """Remember a value."""
+        """Add a value, evicting others if necessary."""
         with self._lock:
             self._drop(key)
             self._known[key] = value, size, classes_in_use()
@@ -54,13 +60,13 @@ class Remembered(Generic[_K, _V]):
                 self._drop(next(iter(self._known)))
 
     def forget(self, key: _K) -> None:
-        """Remember it no more."""
+        """Remove a value if it is cached."""
         if key in self._known:
             with self._lock:
                 self._drop(key)
 
     def forget_where(self, is_outdated: Callable[[_K, int], bool]) -> None:
-        """Forget the values for whose key and size a function returns true."""
+        """Remove the values for which `is_outdated(key, size)` is true."""
         with self._lock:
             for key in [key for key, (_, size, _) in self._known.items() if is_outdated(key, size)]:
                 self._drop(key)

@@ -1,0 +1,70 @@
+"""Prepares new processes: their share of the CPU cores, and protection from the program's interrupts."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["core_count", "listen_again", "starting_deaf", "thread_limits"]
+
+THREAD_VARIABLES: Final = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+)
+"""The variables that size the thread pools of numerical libraries. joblib limits the same ones."""
+
+
+def core_count() -> int:
+    """Return the number of cores that this process may use, given its affinity and a container's CPU quota."""
+    import loky
+
+    return int(loky.cpu_count())
+
+
+def thread_limits(processes: int) -> dict[str, str]:
+    """Return environment variables that limit `processes` processes to one thread per core in total.
+
+    Libraries read them on import, so they also apply to libraries that a task imports later. Variables
+    that are already set
+    are not overridden.
+    """
+    threads = str(max(core_count() // processes, 1))
+    return {name: threads for name in THREAD_VARIABLES if name not in os.environ}
+
+
+@contextlib.contextmanager
+def starting_deaf() -> Iterator[None]:
+    """Block SIGINT in this thread, and therefore in the processes that it starts.
+
+    A terminal and Jupyter send interrupts to the whole process group. A new Python process takes a moment
+    to start, and until
+    it runs our code only its inherited signal mask can protect it. It calls `listen_again` once it has
+    set a handler.
+    """
+    if sys.platform == "win32":
+        yield
+        return
+    from multiprocessing import resource_tracker
+
+    # Start the tracker first: before Python 3.14, starting it unblocks SIGINT in the calling thread.
+    resource_tracker.ensure_running()
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def listen_again() -> None:
+    """Unblock SIGINT in a process that was started under `starting_deaf`."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
