@@ -3,14 +3,14 @@
 An `Order` is the leader's assignment of one attempt of a task to a worker. It goes through these steps:
 
 1. The worker's state machine emits `Execute`, and the host calls `RunnerLauncher.launch`.
-2. `WorkerRunner.start` passes the order, or a batch of orders, to the worker's runner: threads, processes
-   or the user's executor. If the task declares locks, `LockedWork` acquires them first. In agentflow's
-   own threads and processes, `BatchRun` executes a batch sequentially and passes large values directly
-   from one task to the next.
-3. `CallRunner.perform` looks up the function and its arguments, replaces task handles by results, and
-   makes the call. For an external executor, `CallRunner.call_of` builds the complete call instead.
-4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to
-   the masters.
+2. `WorkerRunner.start` passes the order, or a batch of orders, to the worker's runner: threads, processes or
+   the user's executor. If the task declares locks, `LockedWork` acquires them first. In agentflow's own
+   threads and processes, `BatchRun` executes a batch sequentially and passes large values directly from one
+   task to the next.
+3. `CallRunner.perform` looks up the function and its arguments, replaces task handles by results, and makes
+   the call. For an external executor, `CallRunner.call_of` builds the complete call instead.
+4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
+   masters.
 
 Submitting:
 
@@ -18,22 +18,23 @@ Submitting:
   `arguments` snapshots the arguments, and `caller_settings` the settings of libraries such as NumPy and
   pandas.
 - `batches` implements `chunksize=`. `copied_generators` warns if tasks would draw the same random numbers.
-- `stored_flow`, `shared_values` and `run_code` store a run for other processes, with the source of the
-  user's modules.
+- `stored_flow`, `shared_values` and `run_code` store a run for other processes, with the source of the user's
+  modules.
 
 Running:
 
 - `launcher`, `worker_runner`, `batch_run` and `call_runner` are the steps above. `failures` converts
   exceptions to reports.
 - `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
-- `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
+- `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it
+  waits.
 - `current_task`, `once_per_process` and `shell` are for use in tasks. `tracing` and `spans` support
   OpenTelemetry.
 
 Reusing results with `reuse=`:
 
-- `unchanged` finds the tasks that are the same as in an earlier run, and `files` checks the files that
-  they read or wrote.
+- `unchanged` finds the tasks that are the same as in an earlier run, and `files` checks the files that they
+  read or wrote.
 - `fingerprint` computes the digest of a call. It uses `value_hash` and `value_parts` for data, and
   `code_hash`, `code_reading` and `code_origin` for code.
 """

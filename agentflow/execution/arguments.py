@@ -1,7 +1,7 @@
-"""Functions and arguments as they were when a workflow was submitted.
+"""Snapshots of a workflow's functions and arguments, taken at submission.
 
-Law: what is done to an argument afterwards, in a later cell or by a task, no attempt sees. What several tasks take is
-kept once.
+No attempt sees later changes to an argument, whether they are made in a later cell or by another task. An
+object that several tasks receive is stored once.
 """
 
 from __future__ import annotations
@@ -34,28 +34,29 @@ def keep_calls(
     again: Collection[int] = (),
     late: Collection[TaskId] = (),
 ) -> tuple[list[Call | None], dict[int, Notes]]:
-    """Keep the calls of a workflow as they are now.
+    """Take a snapshot of a workflow's calls.
 
     Parameters
     ----------
     calls : list
-        A `Call`, or None for a task without a function.
+        A `Call` for each task, or None for a task without a function.
     tasks : list of str
-        Their ids, in the same order.
+        The task ids, in the same order.
     again : collection of int
-        The positions of tasks that may be tried again.
+        The positions of the tasks that may be retried.
     late : collection of str
-        Maps over what is not there yet: their calls are made for each item.
+        The maps over another task's result, whose call is made once for each item.
 
     Returns
     -------
     list, dict
-        The calls, which nobody may change; and how those are copied that a task could change, by position.
+        The stored calls, which must not be modified; and, by position, the hints for copying those with
+        mutable parts.
 
     Raises
     ------
     InvalidConfig
-        An argument can be read only once, as a generator, and may be asked for again.
+        If an argument is a one-shot iterator, such as a generator, and might be needed more than once.
     """
     keeper, kept = ValueKeeper(), list(calls)
     lent: dict[int, Notes] = {}
@@ -85,9 +86,9 @@ def keep_calls(
 def keep_again(
     calls: list[Call | None], changeable: Collection[int], *, is_writable: bool = False
 ) -> dict[int, Notes]:
-    """Keep calls that were read from a file, in their places; return how those are copied that a task could change.
+    """Replace unpickled calls by stored copies, in place. Return the hints for copying those at `changeable`.
 
-    Large arrays that many of them take are lent read-only, unless every argument `is_writable`.
+    Large arrays with many readers are lent read-only, unless `is_writable` is true.
     """
     keeper = ValueKeeper()
     for at in changeable:
@@ -108,7 +109,7 @@ def _is_still(call: Call) -> bool:
 
 
 def _keep(keeper: ValueKeeper, call: Call) -> Call:
-    """Keep the parts of a call; one in which nothing can change is returned itself."""
+    """Store the parts of a call. Return the call itself if it is immutable."""
     if (callee := shared_part(call.fn)) is not None:
         keeper.share(callee)
     old = [call.fn, *call.args, *call.kwargs.values()]
@@ -121,7 +122,7 @@ def _keep(keeper: ValueKeeper, call: Call) -> Call:
 
 
 class _Once:
-    """Hands on what can be read only once, and only once: a second attempt is told why it gets nothing."""
+    """A copier that passes a one-shot iterator to its first reader, and raises an explanation for any other."""
 
     __slots__ = ("is_taken",)
 
@@ -139,7 +140,10 @@ _DATA: Final = ("numpy", "pandas")
 
 
 class Wrapper:
-    """A callable that calls `fn`, and has its name and parameters."""
+    """A base class for callables that wrap the user's function `fn` and have its name and signature.
+
+    Wrapping does not change which parts of the function are copied for a call and which are shared.
+    """
 
     def __init__(self, fn: Callable[..., Any]) -> None:
         self.fn = fn
@@ -161,10 +165,11 @@ def _copy_wrapper(copying: Copying, wrapper: Wrapper) -> Wrapper:
 
 
 def shared_part(fn: Any) -> Any:
-    """Return the object that all calls of a function share although it may change; None if there is none.
+    """Return the mutable object that all calls of a function share, or None if there is none.
 
-    A function has its globals, and an object of the user's its own state. The arguments in a partial are copied like
-    others, and so is a table whose method is called: `df.describe`.
+    A callable object or a bound method keeps its state between calls, just as a function keeps its globals.
+    The arguments of a partial are copied like any others, and so is an array or table whose method is the
+    task, as in `df.describe`.
     """
     while type(fn) is functools.partial or isinstance(fn, Wrapper):
         fn = fn.fn if isinstance(fn, Wrapper) else fn.func

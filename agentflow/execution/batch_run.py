@@ -1,10 +1,10 @@
-"""Executes the orders of one slot one after another: a single order, or a batch.
+"""Runs a batch of orders sequentially in one slot. A single order is a batch of one.
 
-Law: each order ends once and has its own arguments. Ends are reported in the order of the batch, and a task whose
-dependency in the batch has no value is returned, not run.
+Each order gets its own arguments and is reported exactly once, in batch order. If a dependency within the
+batch produced no value, the dependent order is returned to the leader without running.
 
-Law: a large value is held here, and never stored, only if its last reader is in the batch and has started. Whenever
-the batch ends early or a task fails, all that is held is stored.
+A large result is held in the batch, and never stored, only if its last reader is in the same batch and has
+started. If the batch ends early or a task fails, all held results are stored.
 
 The same code runs in a worker's thread, in a worker process and in a simulation.
 """
@@ -33,17 +33,20 @@ from agentflow.objects.sizes import size_bytes
 __all__ = ["BatchRun", "patience_secs"]
 
 GRACE_SECS: Final = 0.1
-"""A batch is cut short when it has taken this long and twice as long as expected."""
+"""A batch is cut short when it has run for this long plus twice its expected duration."""
 
 REPORT_CHARS: Final = 1 << 22
 ERROR_CHARS: Final = 40_000
-"""A batch is also cut short when its output and errors could make a report too long; an error counts as the longest."""
+"""A batch is also cut short when its output could exceed `REPORT_CHARS`.
+
+Each error counts as this many characters.
+"""
 
 _End = TypeVar("_End")
 
 
 def patience_secs(orders: Sequence[Order]) -> float:
-    """Return after how long a batch is cut short."""
+    """Return the time after which a batch is cut short."""
     return GRACE_SECS + 2 * orders[0].expected_secs
 
 
@@ -55,20 +58,21 @@ class _Held(NamedTuple):
 
 
 class BatchRun(Generic[_End]):
-    """One execution of the orders of a slot.
+    """One execution of a batch.
 
     Parameters
     ----------
     orders : sequence of Order
-        In the order in which to run them.
+        The orders, in execution order.
     perform : callable
-        `perform(order, given)` calls a task and returns its outcome; see `CallRunner.perform`.
+        `perform(order, given)` runs a task and returns its outcome; see `CallRunner.perform`.
     finish : callable
-        `finish(order, outcome)` stores a value. It returns the attempt's end, and whether later tasks can read the value.
+        `finish(order, outcome)` stores the result. It returns the attempt's report, and whether later tasks
+        can read the result.
     report : callable
-        Takes the ends so far when the batch is cut short; called on the thread that cuts.
+        Receives the reports so far when the batch is cut short, on the thread that calls `cut`.
     max_bytes : int, optional
-        A larger value is not held, so that `finish` can refuse it.
+        A larger result is not held, so that `finish` can reject it.
     """
 
     def __init__(
@@ -88,7 +92,7 @@ class BatchRun(Generic[_End]):
         self._waiting = deque(orders)
         self._running: Order | None = None
         self._ends: dict[AttemptId, _End | None] = {}
-        """In the order of the batch; None for a held value, whose end is not known yet."""
+        """The reports, in batch order. None marks a held result, whose report is not known yet."""
         self._consumed_later = {attempt for order in orders for attempt in order.last}
         self._held: dict[AttemptId, _Held] = {}
         self._without_value: set[AttemptId] = set()
@@ -96,7 +100,10 @@ class BatchRun(Generic[_End]):
         self._is_cancelled = False
 
     def run(self, *, timed: bool = True) -> list[_End]:
-        """Run the orders and return the ends that were not reported; if `timed`, a timer cuts a slow batch short."""
+        """Run the orders, and return the reports that were not sent yet.
+
+        If `timed`, a timer cuts a slow batch short.
+        """
         timer = None
         if timed and len(self._orders) > 1:
             timer = threading.Timer(patience_secs(self._orders), self.cut)
@@ -111,7 +118,7 @@ class BatchRun(Generic[_End]):
             return self._take_ends()
 
     def cut(self) -> None:
-        """Return the orders that have not started, and report what has ended; from any thread."""
+        """Return the unstarted orders to the leader, and report the finished ones. It is thread-safe."""
         with self._lock:
             while self._waiting:
                 self._give_back(self._waiting.popleft())
@@ -119,9 +126,9 @@ class BatchRun(Generic[_End]):
                 self._report(ends)
 
     def cancel(self) -> AttemptId | None:
-        """Start no more orders and drop the ends so far; return the attempt that is running."""
+        """Start no more orders, and discard the pending reports. Return the running attempt, if any."""
         with self._lock:
-            if not self._is_cancelled:  # the end of the attempt that was running then is still reported
+            if not self._is_cancelled:  # a second call must not discard the running attempt's report
                 self._is_cancelled = True
                 self._waiting.clear()
                 self._consumed_later.clear()
@@ -156,7 +163,7 @@ class BatchRun(Generic[_End]):
             if order.attempt in self._consumed_later and self._hold(order, outcome):
                 continue
             end, has_value = finish(order, outcome)
-            del outcome, given  # the next task must not wait for their memory
+            del outcome, given  # free their memory before the next task starts
             with lock:
                 ends[order.attempt], self._running = end, None
                 if not has_value:
@@ -166,7 +173,10 @@ class BatchRun(Generic[_End]):
                 self.cut()
 
     def _prepare(self, order: Order) -> tuple[Order, Given]:
-        """Return the held values that an order takes, and the order without what it may no longer consume."""
+        """Return the order and the held results that it reads.
+
+        After `_store_held`, the order may consume no input.
+        """
         if not self._consumed_later:
             return msgspec.structs.replace(order, last=()), {}
         given: Given = {}
@@ -182,7 +192,7 @@ class BatchRun(Generic[_End]):
         return order, given
 
     def _hold(self, order: Order, outcome: CallOutcome) -> bool:
-        """Keep a large result here instead of storing it; return whether that was done."""
+        """Hold a large result in the batch instead of storing it. Return False if it must be stored."""
         if outcome.error is not None or isinstance(outcome.value, Workflow):
             return False
         size = size_bytes(outcome.value)
@@ -207,14 +217,14 @@ class BatchRun(Generic[_End]):
         self._without_value.add(order.attempt)
 
     def _store_held(self) -> None:
-        """Store all held values and consume none from now on: a task that runs again may need any of them."""
+        """Store all held results and stop consuming inputs, since a task that runs again may need any of them."""
         self._consumed_later.clear()
         for attempt in list(self._held):
             held = self._held.pop(attempt)
             end, has_value = self._finish(held.order, msgspec.structs.replace(held.outcome, value=held.kept))
             if has_value:
                 self._ends[attempt] = end
-            else:  # Readers have used it already, so its task has not failed. It runs again if it is needed.
+            else:  # Readers have already used the value, so the task did not fail. It is recomputed if needed.
                 self._end_unstored(held)
 
     def _end_unstored(self, held: _Held) -> None:

@@ -1,7 +1,7 @@
-"""A function called with many items in one task: `cluster.map(f, items, chunksize=100)`.
+"""Implements `cluster.map(f, items, chunksize=100)`, where each task calls the function on a chunk of items.
 
-Law: the results are those of one task for each item, in the order of the items. Each call has its own copy of its
-arguments, and its result is what it was when the call returned.
+The results are the same as with one task per item, and in the same order. Each call gets its own copy of the
+arguments, and its result is captured when the call returns.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SHOWN_CHARS = 200
 
 
 class InBatches(Wrapper):
-    """Calls a function with each item of a list."""
+    """Calls a function on each item of a list. Stored runs refer to this class by name."""
 
     def __init__(self, fn: Callable[..., Any]) -> None:
         if inspect.iscoroutinefunction(fn.fn if isinstance(fn, Wrapper) else fn):
@@ -41,7 +41,7 @@ class InBatches(Wrapper):
         super().__init__(fn)
 
     def __call__(self, items: list[Any], /, **kwargs: Any) -> list[Any]:
-        """Call the function; an exception says with which item."""
+        """Return the results for all items. An exception gets a note that identifies the item."""
         call, own = _separate(self.fn, items, kwargs)
         found: list[Any] = []
         done = 0
@@ -72,7 +72,7 @@ def _copy_result(result: Any) -> Any:
 def _separate(
     fn: Callable[..., Any], items: list[Any], kwargs: dict[str, Any]
 ) -> tuple[Callable[[Any], Any], Iterable[Any]]:
-    """Return a function and what to call it with, such that each call has arguments of its own."""
+    """Return a function and its inputs, such that no call can see another call's changes to its arguments."""
     if len(items) == 1:
         return functools.partial(fn, **kwargs), items
     shared = []
@@ -101,7 +101,10 @@ def _separate(
 
 
 def lookup_tables(fn: Any, kwargs: Mapping[str, Any]) -> list[Any]:
-    """Return the containers among the arguments of `fn(item, **kwargs)` that the call cannot change or hand on.
+    """Return the arguments of `fn(item, **kwargs)` that the calls of a chunk can share without copying.
+
+    An argument qualifies only if it is a built-in container of immutable values, and every use of its
+    parameter in the function's bytecode is recognized as a read.
 
     Examples
     --------
@@ -130,9 +133,9 @@ def lookup_tables(fn: Any, kwargs: Mapping[str, Any]) -> list[Any]:
 
 
 def as_yielded(items: Iterator[Any], *, is_lazy: bool) -> Iterator[Any]:
-    """Return items for calls that run later: each stays as it was yielded, whatever the iterator does next.
+    """Return the items as they were when yielded, even if the iterator later modifies or reuses them.
 
-    All are read at once, unless it `is_lazy`; then each is copied.
+    If `is_lazy` is true, each item is copied when it is read. Otherwise all items are read immediately.
     """
     if is_stored(items):
         return items
@@ -146,14 +149,14 @@ def _copy(item: Any) -> Any:
 
 
 def joined(batches: Iterable[Iterable[Any]]) -> list[Any]:
-    """Put the results of batches into one list."""
+    """Concatenate the results of the chunks."""
     return list(itertools.chain.from_iterable(batches))
 
 
 def map_in_batches(
     flow: Workflow, fn: Callable[..., Any], items: Any, size: Any, options: dict[str, Any]
 ) -> None:
-    """Add a task for each so many items, and one that puts their results together."""
+    """Add a task for each chunk of `size` items, and a final task that concatenates their results."""
     count = whole(size)
     if count is None or count < 1:
         raise InvalidConfig(

@@ -1,7 +1,7 @@
-"""From an order back to a call, and from what came of it to a report.
+"""Turns an order into a call, and the call's outcome into a completion for the masters.
 
-Law: an attempt whose inputs are not there fails for that reason alone, and names them; nothing stands in
-for a value that is gone.
+If inputs are missing from the store, the attempt fails with a list of them, so that they can be recomputed. A
+lost value is never replaced by a placeholder.
 """
 
 from __future__ import annotations
@@ -42,29 +42,35 @@ from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, tog
 from agentflow.objects.temporary_values import TemporaryValue
 
 CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
-"""By name, an enumeration's member costs more than the call of an empty function."""
+"""Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
 _STORED_AS_IT_IS: Final = IMMUTABLE | {Kept, TemporaryValue}
 
 READ_ONLY = (
-    f"Arrays of {MUCH >> 20} MiB and more that over {MANY_TAKERS} tasks take are lent to them to read only; to change "
+    f"Arrays of {MUCH >> 20} MiB or more are read-only if more than {MANY_TAKERS} tasks receive them; to modify "
     "one, take a copy first: x = x.copy()"
 )
-"""What is added to the error of a task that writes to a read-only array."""
+"""The hint that is appended to the error of a task that writes to a read-only array."""
 
 Refer: TypeAlias = Callable[[Key], Any]
-"""Gives what a value can be read by elsewhere, or None."""
+"""Returns a reference by which another process can read a value, or None."""
 
 Given: TypeAlias = dict[AttemptId, Kept]
-"""Inputs that a task gets from its batch and not from the store, by the attempts that made them."""
+"""Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """Stands in an argument's place for a task that has no value: it failed, was cancelled or skipped.
+    """A placeholder for the result of a dependency that failed, was cancelled or was skipped.
 
-    Only tasks whose trigger rule lets them run all the same (`when="all_done"`, ...) ever see one. It is
-    false, so that `[part for part in parts if part]` leaves it out. Tables and arrays are neither true nor false:
-    of them take those for which `not isinstance(part, Missing)`.
+    Only a task whose trigger rule lets it run anyway (`when="all_done"`, ...) can receive one. It is falsy,
+    so `[part for part in parts if part]` filters it out. Tables and arrays have no truth value; filter those
+    with `not isinstance(part, Missing)`.
+
+    Examples
+    --------
+    >>> parts = [3, Missing("load-2", "FAILED"), 4]
+    >>> [part for part in parts if not isinstance(part, Missing)]
+    [3, 4]
     """
 
     task: TaskId
@@ -75,7 +81,10 @@ class Missing(msgspec.Struct, frozen=True):
 
 
 class InputsLost(Exception):
-    """Values that an attempt takes are not in the store; `tasks` are the positions of those who made them."""
+    """Inputs of an attempt are missing from the store.
+
+    `tasks` holds the positions of the tasks that produced them.
+    """
 
     def __init__(self, tasks: tuple[int, ...]) -> None:
         super().__init__(tasks)
@@ -83,48 +92,49 @@ class InputsLost(Exception):
 
 
 BELIEVED_SECS: Final = 0.01
-"""How long the calls of a run count as there once they were seen: many tasks begin within that time."""
+"""How long a run's calls are used from the cache without checking the store. Many tasks start within this time."""
 
 OUTAGE_PAUSE_SECS: Final = 2.0
 """How long a task waits before its next attempt if the store was unavailable."""
 
 
 class GivenBack(Exception):
-    """The worker returns an order of a batch that it has not begun."""
+    """The worker is returning an order of a batch to the leader without having started it."""
 
 
 class BatchLost(Exception):
-    """The outcome of a task went with its batch; the text says how."""
+    """A task's outcome was lost because its whole batch failed. The message gives the cause."""
 
     @classmethod
     def of(cls, orders: Sequence[Order], cause: str) -> BatchLost:
-        """Make the error for each task of a batch that failed as a whole."""
+        """Return the error for each task of a batch that failed as a whole."""
         return cls(f"its batch of {len(orders)} tasks failed ({cause}); each runs again alone")
 
 
 class Unstored(NamedTuple):
-    """In place of a result that a later task of the batch has consumed."""
+    """A placeholder for a result that was never stored, because a later task of the batch consumed it."""
 
     size: int
 
 
 class CallRunner:
-    """Turns orders into calls, and what comes of them into completions.
+    """Turns orders into calls, and outcomes into completions.
 
     Parameters
     ----------
     objects : ObjectStore
-        Where payloads, values and exceptions are kept.
+        The store for calls, results and exceptions.
     max_result_bytes : int, optional
-        A task whose value is larger fails.
+        A task with a larger result fails.
     clock : callable
-        Gives the seconds of the cluster.
+        Returns the cluster's time in seconds.
     prepare : callable
-        Called before the calls of a run are read.
+        Called before a run's calls are read from the store.
     speed : callable
-        Gives the cluster's seconds per real second.
+        Returns cluster seconds per real second.
     is_store_shared : bool
-        Whether the store is that of a cluster of processes. A task then waits while it is unavailable, and does not fail.
+        Whether several processes share the store. If so, a task is postponed while the store is unavailable,
+        instead of failing.
     """
 
     def __init__(
@@ -144,12 +154,13 @@ class CallRunner:
         self.max_result_bytes = max_result_bytes
         self._prepare = prepare
         self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
-        """A payload, its run, its table, and until when that is believed without a look at the store."""
+        """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
 
     def perform(self, order: Order, given: Given | None = None) -> Any:
-        """Do what an order says, on the thread that calls; `given` is emptied.
+        """Execute an order on the calling thread, and return its result. `given` is cleared.
 
-        What is put together of other tasks' values comes as it is to be kept: see `here`.
+        A result that is assembled from other results is returned as a `Kept`; `here` returns a private copy
+        instead.
         """
         kind, table = order.kind, self.table(order)
         if kind is not CALL and kind not in CALLS:
@@ -157,7 +168,7 @@ class CallRunner:
                 return self._combine(order)
         fn, args, kwargs = self._resolve(order, table, given=given)
         if given:
-            given.clear()  # a task may return its input, which is then stored without a copy only if nothing refers to it
+            given.clear()  # a task may return its input, which is stored without a copy only if it has no other references
         if fn is None:
             return None
         call, spans = functools.partial(fn, *args, **kwargs), spans_here()
@@ -171,17 +182,18 @@ class CallRunner:
             raise
 
     def call_of(self, order: Order, *, pickled: bool = False) -> Callable[[], Any]:
-        """Give the user's call with every argument in its place, fit to be carried out elsewhere.
+        """Return the user's call with all arguments resolved, to be run by an executor.
 
-        Where it will be pickled, values that lie in files need not pass through here: they are read there.
+        If it will be `pickled`, inputs that are stored in files are replaced by references, which the
+        receiver resolves.
         """
         refer = getattr(self.objects, "reference", None) if pickled else None
         fn, args, kwargs = self._resolve(order, self.table(order), refer, lends=not pickled)
-        assert fn is not None, "only calls of the user's are carried out elsewhere"
+        assert fn is not None, "only the user's functions are sent to executors"
         return functools.partial(fn, *args, **kwargs)
 
     def here(self, order: Order) -> Callable[[], Any]:
-        """Give what an order does, for somebody who wants its value for himself."""
+        """Return a function that executes an order and returns a result that the caller may modify."""
         if self.is_users(order):
             return functools.partial(self.table(order).settings.call, self.call_of(order))
 
@@ -192,15 +204,15 @@ class CallRunner:
         return perform
 
     def is_users(self, order: Order) -> bool:
-        """Whether the order is a call of a function of the user's."""
+        """Return whether an order calls one of the user's functions."""
         return order.kind in CALLS and self.table(order).calls[order.call] is not None
 
     def sleeps(self, order: Order) -> float | None:
-        """How many seconds the order's call sleeps, if that is all it does; else None."""
+        """Return the duration in seconds if an order's call does nothing but sleep, otherwise None."""
         if not self.is_kept(order) or not self.is_users(order):
             return None
         call = self.table(order).calls[order.call]
-        assert call is not None, "a call of the user's"
+        assert call is not None, "checked by is_users"
         if call.fn is not time.sleep:
             return None
         try:
@@ -209,19 +221,19 @@ class CallRunner:
             return None
         seconds = args[0] if len(args) == 1 and not kwargs else None
         if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
-            return None  # it raises, and is to do so
+            return None  # the call must run, so that it raises its error
         return float(seconds)
 
     def is_kept(self, order: Order) -> bool:
-        """Whether the calls of the order's run are still there."""
+        """Return whether the calls of an order's run are still in the store."""
         return ("payload", order.payload) in self.objects
 
     def traceparent(self, order: Order) -> str:
-        """Name the span of the order's run; empty if nobody traces it."""
+        """Return the trace context of an order's run, or an empty string if the run is not traced."""
         return self.table(order).traceparent
 
     def table(self, order: Order) -> CallTable:
-        """Return the calls of the workflow that an order's task came with."""
+        """Return the call table of the workflow that an order's task belongs to."""
         payload, run, table, until = self._latest
         # The payload of a run never changes, but a later run may have the same key. Asking the store can cost a system call.
         is_other = payload != order.payload or run != order.run
@@ -247,9 +259,9 @@ class CallRunner:
         lends: bool = True,
         given: Given | None = None,
     ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
-        """The function of an order, and its arguments with values in the handles' places.
+        """Return an order's function and arguments, with handles replaced by results.
 
-        They are the attempt's own, unless nobody `lends` them: then they are only looked at, or pickled.
+        If `lends` is true, they are private copies. Otherwise the caller may only read or pickle them.
         """
         call = table.calls[order.call]
         if call is None:
@@ -272,7 +284,7 @@ class CallRunner:
             first = inputs.borrow(*order.inputs[0], is_shared=False)
             args = (first[order.item] if order.kind is ITEM else first, *substitute(args[1:], inputs.lookup))
         parts = (call.fn, args, substitute(call.kwargs, inputs.lookup) if call.kwargs else {})
-        if not lends or (notes is None and not loan.known):  # nothing in it is stored and changeable
+        if not lends or (notes is None and not loan.known):  # no part is both stored and mutable
             return parts
         if notes is None:
             loan.own(call.fn)
@@ -280,7 +292,7 @@ class CallRunner:
         return lent
 
     def _combine(self, order: Order) -> Any:
-        """Do what is no call of the user's: list the items of a map, or put values together."""
+        """Execute an internal order, which lists the items of a map or combines results."""
         match order.kind:
             case TaskKind.EXPAND:
                 return self._expand(order)
@@ -314,7 +326,7 @@ class CallRunner:
         return together([self._value(order, task, found[task]) for task in sorted(found)], list)
 
     def _join(self, order: Order) -> Kept:
-        """The value of the workflow that a task returned: that of its only end, or of each by name."""
+        """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
         made_by, table = dict(order.inputs), self.table(order)
 
         def value_of(name: TaskId) -> Kept:
@@ -336,11 +348,11 @@ class CallRunner:
             raise _inputs_lost(self.objects, order, task) from None
 
     def complete(self, order: Order, outcome: CallOutcome, *, keep: bool = True) -> Completion:
-        """Keep what an attempt made, and say in the log's words how it ended. The value is taken out of `outcome`."""
+        """Store an attempt's result or exception, and return its completion. The value is removed from `outcome`."""
         try:
             return self._completion(order, outcome, keep)
         except Exception as error:
-            # Whatever it is that cannot even be reported, its worker must not wait for it for ever.
+            # Every attempt needs a completion, or its worker would wait forever. Report this error instead.
             failed = CallOutcome(None, error, outcome.started, outcome.finished, outcome.cpu_s)
             return self._completion(order, failed, keep and isinstance(error, AgentflowError))
 
@@ -372,7 +384,7 @@ class CallRunner:
         report = report_of(error, retry=self._worth_retrying(order, error))
         if keep and not isinstance(error, StoreUnavailable):
             with contextlib.suppress(StorageFailed):  # the report has its type, text and traceback
-                # Kept as it is: an exception is raised, and not changed.
+                # Stored without a copy, since readers only raise it.
                 self.objects.put(("error", order.attempt), Kept(without_frames(error)))
         return Completion(
             order.attempt,
@@ -386,7 +398,10 @@ class CallRunner:
         )
 
     def _without_inputs(self, order: Order, outcome: CallOutcome, lost: tuple[int, ...]) -> Completion:
-        """Report lost inputs. A power cut damages many files, so a shared store is searched for all of them at once."""
+        """Report lost inputs.
+
+        A power failure damages many files, so in a shared store all inputs are checked at once.
+        """
         values: dict[int, AttemptId] = {}
         if self._is_store_shared:
             noticed, first_of_batch = set(lost), order.batch or order.attempt
@@ -400,15 +415,13 @@ class CallRunner:
             Settlement.FAILED,
             outcome.started,
             outcome.finished,
-            error=ErrorReport(
-                "ObjectLost", "values that it takes were no longer in the store; they are computed again"
-            ),
+            error=ErrorReport("ObjectLost", "its inputs were missing from the store, and are recomputed"),
             lost=tuple(values) or lost,
             lost_values=tuple(values.values()),
         )
 
     def _store(self, order: Order, outcome: CallOutcome, stdout: str, keep: bool) -> Completion:
-        """Store the value of an attempt that returned, or the workflow that it returned in place of one."""
+        """Store an attempt's return value. If that is a workflow, compile it and store its calls."""
         value, outcome.value = outcome.value, None
         kind, grown, size = type(value), None, 0
         items = len(value.value) if order.kind is EXPAND else -1
@@ -444,11 +457,14 @@ class CallRunner:
         )
 
     def _count_readers(self, order: Order) -> int:
-        """Count the tasks that take an order's result among their arguments; those of an item are not known here."""
+        """Count the tasks that receive an order's result as an argument.
+
+        For an item of a map this is unknown, and 0.
+        """
         return self.table(order).takers_of(order.call) if order.kind is CALL else 0
 
     def _lost_elsewhere(self, order: Order, error: ObjectLost) -> Exception:
-        """Whether who carried out the call did not find an input of it: then that is made again."""
+        """Convert the error to `InputsLost` if another process failed to read an input, so that it is recomputed."""
         lost = tuple(task + order.base for task, maker in order.inputs if error.key == ("value", maker))
         if not lost or not hasattr(self.objects, "forget"):
             return error
@@ -461,27 +477,27 @@ class CallRunner:
         try:
             wanted = self.table(order).retry_on.get(order.call)
         except (ObjectLost, Unpicklable):
-            return False  # the run was released, or its functions cannot be read here: another try ends no better
+            return False  # the run was released or its calls cannot be unpickled; a retry would fail too
         except StoreUnavailable:
             return True
         return is_worth_retrying(wanted, error)
 
 
 class _Inputs:
-    """The results of other tasks among the arguments of one attempt; each is looked up once.
+    """Resolves the handles in one attempt's arguments, reading each result once.
 
     Parameters
     ----------
     objects, order, table
-        Where values are, whose inputs these are, and its run's calls.
+        The store, the attempt's order, and the calls of its run.
     loan : Loan
-        Copies them afterwards.
+        Copies the results afterwards.
     given : dict, optional
-        Values that are not in the store.
+        Results that the batch holds instead of the store.
     refer : callable, optional
-        Gives references to put in the values' places.
+        Returns references to use in place of results.
     consumes : bool
-        Whether the attempt may have a value itself that it is the last to read.
+        Whether the attempt may take a result without a copy if it is the last reader.
     """
 
     __slots__ = ("_found", "_given", "_last", "_loan", "_made_by", "_objects", "_order", "_refer", "_table")
@@ -508,7 +524,7 @@ class _Inputs:
         self._found: dict[AttemptId, Any] = {}
 
     def lookup(self, handle: TaskHandle | MapHandle) -> Any:
-        """Return what takes the place of a handle."""
+        """Return the value that replaces a handle."""
         if type(handle) is MapHandle and handle.static:
             return [self.lookup(each) for each in handle]
         at = self._table.position[handle.id]
@@ -520,7 +536,7 @@ class _Inputs:
         return self.borrow(at, attempt)
 
     def borrow(self, task: int, attempt: AttemptId, *, is_shared: bool = True) -> Any:
-        """Return the value that an attempt made; it may be read-only if it `is_shared` with many other tasks."""
+        """Return an attempt's result. If `is_shared` is true and it has many readers, large arrays are read-only."""
         if attempt in self._found:
             return self._found[attempt]
         kept = self._given.get(attempt) if self._given else None
@@ -548,13 +564,13 @@ def _missing(order: Order, name: TaskId, at: int) -> Missing:
 def _inputs_lost(
     objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
 ) -> InputsLost:
-    """Name all inputs of an order that are gone, of which `task` is the first that was noticed."""
+    """Return an error that lists all missing inputs of an order. `task` is the one that was noticed first."""
     lost = [each for each, maker in order.inputs if maker not in given and ("value", maker) not in objects]
     return InputsLost(tuple(each + order.base for each in lost or [task]))
 
 
 def _told_by_task(order: Order, outcome: CallOutcome, error: NotYet | TaskSkipped, stdout: str) -> Completion:
-    """Report that a task asks to be called later, or to be skipped."""
+    """Return the completion for a task that raised `NotYet` or `TaskSkipped`."""
     return Completion(
         order.attempt,
         Settlement.POSTPONED if isinstance(error, NotYet) else Settlement.SKIPPED,

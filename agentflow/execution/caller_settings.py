@@ -1,8 +1,11 @@
-"""The settings of libraries that were in force where work was submitted.
+"""Captures the settings of libraries such as decimal, NumPy and pandas at submission, and applies them in tasks.
 
-Law: a task computes with them, on any thread and in any process, and leaves the settings of that thread as they were.
+A task runs with the caller's settings on any thread and in any process, and restores the previous ones
+afterwards. Only non-default settings of libraries that are already imported are captured.
 
-Only what differs from a library's defaults is recorded, and only of libraries that were imported.
+pandas options are global to a process. An option that a running task has set is therefore never changed for
+another task, which gets a warning instead. pandas has no public API to list its options, or to set a
+deprecated one without a warning, so this module uses its private one.
 """
 
 from __future__ import annotations
@@ -28,14 +31,14 @@ Values = dict[str, Any]
 
 
 class CallerSettings(NamedTuple):
-    """What a caller has changed.
+    """The library settings that the submitting code has changed.
 
     Attributes
     ----------
     values : dict
-        The changed settings by their kind, as "decimal context".
+        The changed settings by kind, such as "decimal context".
     process : object
-        Names the caller's process.
+        The id of the caller's process.
 
     Examples
     --------
@@ -51,13 +54,13 @@ class CallerSettings(NamedTuple):
 
     @classmethod
     def capture(cls) -> CallerSettings:
-        """Record the settings of this thread."""
+        """Capture the current thread's settings."""
         found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
         changed = {name: values for name, values in found.items() if values}
         return cls(changed, here()) if changed else cls()
 
     def call(self, fn: Callable[[], Any]) -> Any:
-        """Call a function with these settings; if it returns a coroutine, that runs with them too."""
+        """Call a function with these settings. If it returns a coroutine, they apply to that too."""
         if not self.values and not has_pandas_overrides():
             return fn()
         with self._applied():
@@ -89,7 +92,7 @@ class CallerSettings(NamedTuple):
 
 
 def _picklable(kind: str, values: Values) -> Values:
-    """Leave out, with a warning, a handler or formatter that cannot be pickled: most tasks never use it."""
+    """Drop handlers and formatters that cannot be pickled, with a warning. Most tasks never use them."""
     kept = {key: value for key, value in values.items() if not callable(value) or can_travel(value)}
     for key in values.keys() - kept.keys():
         warnings.warn(
@@ -169,7 +172,7 @@ def _apply_errors(values: Values) -> AbstractContextManager[Any]:
 
 @functools.cache
 def _is_printing_per_thread() -> bool:
-    """Before NumPy 2.1 these options belong to the process, so a task that set them would change the notebook's."""
+    """Return whether print options are thread-local. Before NumPy 2.1, a task would change the notebook's."""
     import numpy as np
 
     return np.lib.NumpyVersion(np.__version__) >= "2.1.0"
@@ -214,7 +217,7 @@ _COSMETIC: Final = ("display.", "styler.")
 
 @dataclass
 class _Override:
-    """An option that running tasks have set, and what it was before."""
+    """An option that running tasks have set: its previous value, and the number of those tasks."""
 
     replaced: Any
     tasks: int = 0
@@ -225,7 +228,7 @@ _overrides: Final[dict[str, _Override]] = {}
 
 
 def _read_pandas() -> dict[str, Any]:
-    """Return the options of this process that differ from their defaults."""
+    """Return this process's pandas options that differ from their defaults."""
     return {
         key: value
         for key, values, name, default in _option_locations(len(_pandas_config()._registered_options))
@@ -235,19 +238,19 @@ def _read_pandas() -> dict[str, Any]:
 
 @functools.cache
 def _option_locations(count: int) -> list[tuple[str, dict[str, Any], str, Any]]:
-    """Find where each of the first `count` options is stored, with its default; an executor reads them for every call."""
+    """Return the location and default of the first `count` options. Cached, since they are read for every call."""
     options = list(_pandas_config()._registered_options.items())[:count]
     return [(key, *_pandas_config()._get_root(key), option.defval) for key, option in options]
 
 
 def has_pandas_overrides() -> bool:
-    """Whether a task of this process runs with the options of another process."""
+    """Return whether a task in this process is running with pandas options from another process."""
     return bool(_overrides)
 
 
 @contextlib.contextmanager
 def pandas_overrides(options: Mapping[str, Any]) -> Iterator[None]:
-    """Set options until the last task that uses them has ended."""
+    """Set pandas options, and restore each when the last task that uses it has finished."""
     options = {key: value for key, value in options.items() if key in _pandas_config()._registered_options}
     with _lock:
         for key, value in options.items():
@@ -273,7 +276,7 @@ def _check_pandas(
     options: Mapping[str, Any],
     why: str = "threads share the notebook's options; keep it until the run has ended",
 ) -> None:
-    """Warn of each option that changes results and is not as it was at submission."""
+    """Warn about each option that affects results and differs from its value at submission."""
     for key, value in options.items():
         if not key.startswith(_COSMETIC) and _get_option(key) != value:
             warnings.warn(
@@ -304,7 +307,7 @@ class _Kind(NamedTuple):
     module: str
     read: Callable[[], Values]
     apply: Callable[[Values], AbstractContextManager[Any]] | None
-    """Sets them for one thread; None if they belong to the process."""
+    """Applies the settings to the current thread; None if they are global to the process."""
 
 
 _PANDAS: Final = "pandas options"

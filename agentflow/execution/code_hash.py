@@ -1,7 +1,8 @@
-"""A digest of code and of everything that it can reach.
+"""Hashes code together with everything that it can reach.
 
-Law: the user's own functions, classes and modules count by their content: helpers, globals, closures, defaults and
-decorators are followed. Installed ones count by name and version. Code that can look up any variable has no digest.
+The user's functions, classes and modules are hashed by content, following helpers, globals, closures,
+defaults and decorators. Installed code is hashed by name and version. Code that can look up arbitrary
+variables has no digest.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _LOOKUPS: Final = {
     "runpy": {"run_module", "run_path"},
     "sys": {"_getframe", "modules"},
 }
-"""By module, what gives access to variables that the code does not name."""
+"""The functions and attributes that give access to variables that the code does not name, by module."""
 
 _LOOKUP_NAMES: Final = frozenset({"__globals__", "__subclasses__", "f_globals", "f_locals", "get_ipython"})
 
@@ -92,7 +93,7 @@ _DISPATCHER: Final = functools.singledispatch(repr).__code__  # type: ignore[att
 
 
 class Scope(NamedTuple):
-    """The globals of a function that evaluates strings, and how such a string names one."""
+    """The globals of a function that evaluates strings, and the pattern of a variable's name in such a string."""
 
     variables: dict[str, Any]
     pattern: re.Pattern[str]
@@ -100,7 +101,7 @@ class Scope(NamedTuple):
 
 
 def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tuple[str, str], Any]:
-    """Return the globals that these strings may name, by variable and function."""
+    """Return the globals that these strings may refer to, keyed by variable name and function name."""
     text = "\n".join(strings)
     return {
         (name, scope.function): scope.variables[name]
@@ -110,12 +111,12 @@ def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tup
 
 
 class CodeHash(ValueHash):
-    """Hashes a value with all the code in it.
+    """Hashes a value, including all the code in it.
 
     Attributes
     ----------
     scopes : list of Scope
-        Of the functions found that evaluate strings, as `table.query(condition)` does.
+        The scopes of the functions found so far that evaluate strings, as `table.query(condition)` does.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -126,7 +127,7 @@ class CodeHash(ValueHash):
         self._is_unconditional = True
 
     def digest_of(self, value: Any) -> bytes:
-        """Hash a value, and the globals that any string in it can name in a query."""
+        """Hash a value, and the globals that any string in it could refer to in a query."""
         digest = super().digest_of(value)
         done: set[tuple[str, str]] = set()
         while self.scopes:
@@ -158,9 +159,8 @@ class CodeHash(ValueHash):
                 self._add_function(value) if kind is types.FunctionType else self._add_class(value)
         elif kind is types.CodeType:
             self._write(b"code", reading_of(value).digest)
-        elif (
-            kind is TaskHandle
-        ):  # `@flow.task` leaves a handle under the function's name, and it can be called
+        elif kind is TaskHandle:
+            # `@flow.task` binds the function's name to a handle, which can be called.
             self.add(("handle", value.id, getattr(value.flow.calls.get(value.id), "fn", None)))
         elif issubclass(kind, enum.Enum):
             if self._is_new(value):
@@ -172,7 +172,7 @@ class CodeHash(ValueHash):
             self._add_object(value)
 
     def _add_library_function(self, value: Any) -> bool:
-        """Add a function or class that its name identifies; False if it is not one."""
+        """Hash an installed function or class by its name. Return False if the value is not one."""
         if self._add_generator(value):
             self._write(b"random", value.__name__.encode())
             return True
@@ -185,7 +185,7 @@ class CodeHash(ValueHash):
         return bool(name)
 
     def _add_generator(self, function: Any) -> bool:
-        """Add the state of the global random generator that a function belongs to; False if it belongs to none.
+        """Hash the state of the global random generator that a function belongs to. Return False if there is none.
 
         The state does not count if the code's first use of the generator is to seed it, unconditionally.
         """
@@ -244,7 +244,10 @@ class CodeHash(ValueHash):
             self._add_generator(sys.modules["numpy.random"].random)
 
     def _add_use(self, use: Use, value: Any, fn: types.FunctionType, done: set[object]) -> None:
-        """Add what a function can read through one use of a variable; `done` has the variables added so far."""
+        """Hash everything that a function can read through one use of a variable.
+
+        `done` holds the variables already hashed.
+        """
         path = use.path
         while path and type(value) is types.ModuleType and is_local(value.__name__):
             space = vars(value)
@@ -284,7 +287,7 @@ class CodeHash(ValueHash):
         self._is_unconditional = was_unconditional
 
     def _add_module(self, module: types.ModuleType) -> None:
-        """Add a module of which any attribute may be read."""
+        """Hash a whole module, for code that may read any of its attributes."""
         name, space = module.__name__, vars(module)
         if not is_local(name):
             if name in _LOOKUPS:
@@ -303,7 +306,7 @@ class CodeHash(ValueHash):
             self.add(("module", type(module), unloaded_edit(space), inside))
 
     def _add_library_state(self, module: Any, path: tuple[str, ...], *, is_imported: bool) -> None:
-        """Add what an attribute of an installed module has besides the package's version.
+        """Hash the state of an installed module's attribute that the package's version does not determine.
 
         For most attributes this adds nothing, so it does not matter whether a lazy submodule is loaded yet.
         """
@@ -330,7 +333,7 @@ class CodeHash(ValueHash):
 
 
 class _NotImported(NamedTuple):
-    """An installed module that a task may be the first to import."""
+    """An installed module that has not been imported yet; the task may be the first to import it."""
 
     name: str
 
@@ -351,7 +354,8 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
             raise _not_imported(name)
         _refuse_lookup(name, use.path[0] if use.path else "")
         return _NotImported(name)
-    # The modules of a Git commit have their own `__import__`, which finds others than `sys.modules` has by that name.
+    # Modules loaded from a Git commit have their own `__import__`, which does not use the entries of
+    # `sys.modules` under these names.
     is_redirected = built_in.get("__import__") is not builtins.__import__ and name == use.name
     if is_redirected and is_local(name):
         raise _not_imported(name)

@@ -1,6 +1,6 @@
-"""Where code comes from: an installed package, or the user's own files and cells.
+"""Identifies where code comes from: an installed package, or the user's own files and cells.
 
-Law: an installed package has the same version whether it was imported or not.
+An installed package has the same version string whether or not it has been imported.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _IMMUTABLE_TYPE: Final = 1 << 8
 
 
 def is_local(module: str | None) -> bool:
-    """Whether a module is the user's own: a script, a notebook, a file beside it; not an installed package."""
+    """Return whether a module is the user's own, such as a script, a notebook or a file next to them."""
     if module is None or module == "__main__":
         return True
     return not _is_installed(module, getattr(sys.modules.get(module), "__file__", None))
@@ -57,7 +57,7 @@ def installed_name(thing: Any) -> str:
 
 
 def is_installed_unseen(module: str) -> bool:
-    """Whether a module that was not imported belongs to an installed package.
+    """Return whether a module belongs to an installed package, without importing it.
 
     Examples
     --------
@@ -92,13 +92,13 @@ def _file_of(top: str) -> str | None:
 
 
 _loaded: dict[str, tuple[object, Stamp]] = {}
-"""By file: the spec of a module, which a reload replaces, and the file's stamp when that spec was first seen."""
+"""For each file, its module's spec, which a reload replaces, and the file's stamp when that spec was first seen."""
 
 
 def unloaded_edit(namespace: dict[str, Any]) -> Stamp:
-    """Return the stamp of a module's file if the file was edited and not reloaded, else None.
+    """Return the stamp of a module's file if it was edited but not reloaded, otherwise None.
 
-    Worker processes import the file, so they can run other code than this process has.
+    Worker processes import the edited file, so they may run different code from this process.
     """
     file, spec = namespace.get("__file__"), namespace.get("__spec__")
     if not isinstance(file, str) or spec is None or namespace.get("__name__") == "__main__":

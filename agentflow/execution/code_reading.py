@@ -1,7 +1,7 @@
-"""What a code object does and which outside variables it uses, read from its bytecode.
+"""Bytecode analysis: which outside variables a code object uses, and which parameters it only reads.
 
-Law: a use that is not recognised counts as reading the whole variable. New opcodes can therefore cause a needless
-recomputation, but no variable is missed.
+Both analyses are conservative. An unrecognized use counts as reading the whole variable, or as modifying the
+parameter, so a new opcode can cause a needless recomputation or copy but never a wrong result.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ class Use(NamedTuple):
 
     scope: Literal["global", "closure", "import"]
     name: str
-    """The variable; for an import the module, with the leading dots of a relative one."""
+    """The variable's name. For an import, the module's name, with leading dots if it is relative."""
     path: tuple[str, ...] | None
-    """The attributes that follow, as `("linalg", "norm")`. None for the import statement itself."""
+    """The attributes that are accessed on it, such as `("linalg", "norm")`. None for the import statement itself."""
     is_store: bool = False
-    """Whether the code only stores into it: `seen[key] = 1`, `calls += 1`."""
+    """Whether the code only writes to it, as in `seen[key] = 1` or `calls += 1`."""
     is_unconditional: bool = False
     """Whether it comes before the first branch or loop."""
 
 
 class Reading(NamedTuple):
-    """What is known of a code object, its inner functions included."""
+    """The analysis of a code object, including its inner functions."""
 
     digest: bytes
-    """Of its instructions and constants; the file and the line numbers do not count."""
+    """The digest of its instructions and constants. The file name and line numbers are ignored."""
     uses: tuple[Use, ...]
     names: frozenset[str]
     """All global, attribute and module names in it."""
@@ -62,7 +62,7 @@ _readings: dict[int, tuple[types.CodeType, Reading]] = {}
 
 
 def reading_of(code: types.CodeType) -> Reading:
-    """Analyse a code object, once.
+    """Analyze a code object. The result is cached.
 
     Examples
     --------
@@ -135,7 +135,7 @@ def _variables(step: dis.Instruction) -> tuple[str, ...]:
 
 
 def _imports(steps: Sequence[dis.Instruction]) -> Iterator[tuple[dis.Instruction, Use]]:
-    """Yield each instruction that stores something imported, with what it stores."""
+    """Yield each instruction that stores an imported object, with the corresponding use."""
     for at, step in enumerate(steps):
         if step.opname != "IMPORT_NAME":
             continue
@@ -157,7 +157,7 @@ def _uses(
     code: types.CodeType,
     imported: dict[str, list[Use]],
 ) -> Iterator[Use]:
-    """Yield the uses in the instructions of `part`, which is `code` or lies inside it."""
+    """Yield the uses in the instructions of `part`, which is `code` or is nested in it."""
     is_unconditional, cells = part is code, {*part.co_cellvars, *part.co_freevars}
     for at, step in enumerate(steps):
         is_unconditional &= step.opcode not in _JUMPS
@@ -171,7 +171,7 @@ def _uses(
         if is_global or (step.opname in _CELL_LOADS and name in code.co_freevars):
             is_store = _is_store(name, after)
             yield Use("global" if is_global else "closure", name, path, is_store, is_unconditional)
-        # Other loads of a cell hand it to an inner function, whose own uses count.
+        # Any other load of a cell passes it to an inner function, whose uses are found separately.
         is_handed_on = name in cells and step.opname not in _CELL_LOADS
         for use in () if is_handed_on else imported.get(name, ()):
             yield use._replace(path=(*(use.path or ()), *path), is_unconditional=is_unconditional)
@@ -180,7 +180,7 @@ def _uses(
 
 
 def _is_store(name: str, after: Sequence[dis.Instruction]) -> bool:
-    """Whether the instructions after the load of a variable only store into it."""
+    """Return whether the instructions after the load of a variable only write to it."""
     kinds = tuple(
         "SIMPLE" if step.opname in _SIMPLE_LOADS else "BINARY" if "BINARY" in step.opname else step.opname
         for step in after
@@ -199,7 +199,7 @@ _PLAIN_LOADS: Final = ("LOAD_FAST", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL
 
 @functools.lru_cache(maxsize=256)
 def read_only_parameters(code: types.CodeType) -> frozenset[str]:
-    """Name the parameters that code only indexes, searches or iterates over."""
+    """Return the names of the parameters that code only indexes, searches or iterates over."""
     names = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
     for part in nested_code(code):
         if not _FRAME_READERS.isdisjoint(part.co_names):
@@ -212,7 +212,7 @@ def read_only_parameters(code: types.CodeType) -> frozenset[str]:
             loaded = _variables(step)
             loaded = loaded[1:] if step.opname.startswith("STORE") else loaded
             for above, name in enumerate(reversed(loaded)):
-                # Such a load hands the cell to an inner function, whose own uses are among the parts.
+                # Such a load passes the cell to an inner function, whose uses are checked separately.
                 is_cell = name in cells and "DEREF" not in step.opname
                 if not is_cell and not _is_reading(steps[at + 1 :], above):
                     names.discard(name)
@@ -220,7 +220,7 @@ def read_only_parameters(code: types.CodeType) -> frozenset[str]:
 
 
 def _is_reading(steps: Sequence[dis.Instruction], above: int) -> bool:
-    """Whether these instructions only read a value that lies under so many others on the stack."""
+    """Return whether these instructions only read the stack value that has `above` other values on top of it."""
     if not above:
         first = steps[0]
         if first.opname in ("LOAD_ATTR", "LOAD_METHOD"):

@@ -1,7 +1,11 @@
-"""From a workflow to what the masters are told of it, and to the table of calls that stays here.
+"""Compiles a workflow into a submission for the masters and a table of calls for the object store.
 
-Law: functions and arguments never enter the log. They stay in the object store under the run's payload;
-the submission carries positions, options and that reference.
+Functions and arguments never enter the Raft log. They are stored as the run's *payload*, and the submission
+holds only the graph, the task options and the payload's key. Both identify a task by its *position*, its
+index in the list of tasks.
+
+Stored payloads refer to `_read_table` and `_read_table_with_code` by name, so these must not be renamed or
+moved.
 """
 
 from __future__ import annotations
@@ -34,13 +38,13 @@ from agentflow.objects.lending import MANY_TAKERS
 ITEMS_SUFFIX = "/items"
 
 KEPT_BYTES = 1 << 30
-"""Of the values that no task needs any more, a run keeps this many bytes, unless `keep=` says otherwise."""
+"""How many bytes of intermediate results a run retains after no task needs them, unless `keep=` is given."""
 
 Keep = bool | None | str | TaskHandle | MapHandle | Iterable[Any]
 
 
 def task_id_of(task: Any) -> TaskId:
-    """Give the id that a handle or a string names."""
+    """Return the task id for a handle or a string."""
     if isinstance(task, TaskHandle | MapHandle):
         return task.id
     if isinstance(task, str):
@@ -49,33 +53,33 @@ def task_id_of(task: Any) -> TaskId:
 
 
 class CallTable:
-    """The calls of one run, by position, with their arguments as they were when it was submitted.
+    """The calls of one run, with their arguments as they were at submission.
 
-    Nobody may change what is in it: a task is lent its arguments.
+    The contents must not be modified; each task gets copies of its arguments.
 
     Attributes
     ----------
     calls : list
-        A `Call`, or None for a task without a function.
+        By position, a `Call`, or None for a task without a function.
     lent : dict
-        How the arguments are copied that a task could change, by position.
+        By position, the hints for copying the calls that have mutable arguments.
     position : dict
-        Task id to position.
+        The position of each task id.
     ends : dict
-        The tasks that no other waits for, by name; a map's name has the list of its tasks.
+        The final tasks, which have no dependents, by name. A map's name maps to the list of its tasks.
     about : tuple, bytes or None
-        The submitted workflow and the marks of its code; where the table was read from a file, what `pack_flow` made of
+        The submitted workflow and the marks of its code. In an unpickled table, the output of `pack_flow` for
         them.
     traceparent : str
-        The span of the run, if somebody traces it: the attempts' are its children.
+        The run's trace context, if it is traced. The spans of attempts are children of that span.
     settings : CallerSettings
-        The settings of libraries where it was submitted.
+        The library settings at submission.
     classes : dict
-        The notebook's classes that came with it, where it was read from a pickle.
+        In an unpickled table, the user's classes that were pickled with it.
     code : bytes
-        The packed `RunCode` of the program that submitted it to a home; empty elsewhere.
+        The packed `RunCode` of the program that submitted the run to a home; otherwise empty.
     shipped : object
-        What `Shipper` has prepared of it for worker processes; None makes it start over.
+        The `Shipper`'s cache for this table. Set it to None to clear the cache.
     """
 
     __slots__ = (
@@ -115,7 +119,7 @@ class CallTable:
         self._takers: Counter[int] | None = None
 
     def takers_of(self, at: int) -> int:
-        """How many tasks take the value of one among their arguments; a map that expands later counts as many."""
+        """Return the number of tasks that receive a task's result as an argument. A dynamic map counts as many."""
         if self._takers is None:
             late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
             takers: Counter[int] = Counter()
@@ -126,7 +130,10 @@ class CallTable:
         return self._takers[at]
 
     def taken_by(self, at: int, *, is_item: bool = False) -> dict[TaskId, int]:
-        """The tasks whose values a call takes, with their positions; for an item of a map, besides the item."""
+        """Return the positions of the tasks whose results a call receives, by id.
+
+        With `is_item`, ignore the map's item.
+        """
         call = self.calls[at]
         if call is None or not call.has_handles:
             return {}
@@ -136,14 +143,14 @@ class CallTable:
         return {name: self.position[name] for name in names}
 
     def call_of(self, task: TaskId) -> Call | None:
-        """Give a task's call as it was submitted, to look at and not to change; None if it has no function."""
+        """Return a task's call as it was submitted, or None if it has no function. The caller must not modify it."""
         return self.calls[self.position.get(task + ITEMS_SUFFIX, self.position[task])]
 
     def __deepcopy__(self, memo: object) -> CallTable:
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # How parts are copied is noted by their place in this process's memory.
+        # Copy hints are keyed by `id`, so they are not pickled; the reader rebuilds them.
         calls: Any = SentHandles().replace_in(self.calls)
         if calls and None not in calls:
             calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
@@ -153,12 +160,12 @@ class CallTable:
             return _read_table_with_code, (self.code, *parts, self.traceparent, self.settings)
         if self.settings.values:
             return _read_table, (*parts, self.traceparent, self.settings)
-        # Release 0.4 reads tables of runs that nobody traces.
+        # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
 
 
 def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
-    """`run_code.code_in` finds the code by this function's name."""
+    """Rebuild a table that carries its program's code. `run_code.code_in` looks for this function's name."""
     table = _read_table(*parts)
     table.code = code
     return table
@@ -181,7 +188,7 @@ def _read_table(
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """A workflow, taken apart."""
+    """A workflow's graph and task options, with tasks identified by position."""
 
     ids: tuple[TaskId, ...]
     dependencies: tuple[tuple[int, ...], ...]
@@ -193,9 +200,10 @@ class Parts(msgspec.Struct, frozen=True):
     streams: tuple[tuple[int, int], ...]
 
     def order(self) -> tuple[int, ...]:
-        """Give each task its place in an order that keeps few values alive.
+        """Return each task's rank in an execution order that keeps few results in memory.
 
-        It is empty if durations were given: the masters then start the critical path first.
+        The result is empty if the user gave durations, in which case the masters start the critical path
+        first.
         """
         if any(each.duration != DEFAULT_DURATION_SECS for each in self.options):
             return ()
@@ -209,7 +217,7 @@ _PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
 
 
 def options_of(node: TaskNode) -> TaskOptions:
-    """What the control plane must know of a task's settings."""
+    """Return the task's settings that the control plane needs."""
     backoff = node.backoff
     if (
         node.priority == _PLAIN.priority
@@ -234,14 +242,14 @@ def options_of(node: TaskNode) -> TaskOptions:
         resources=tuple(sorted(node.resources.items())),
         requires=tuple(sorted(node.requires.items())),
         locks=checked_locks(node.locks, node.id) if node.locks else (),
-        # The masters end a try that takes too long, and they cannot ask a function.
+        # The masters enforce timeouts but cannot call `retry_on`, so it is evaluated here in advance.
         retry_late=node.timeout_secs is None
         or is_worth_retrying(node.retry_on, TimedOut(f"no result within {node.timeout_secs:g} s")),
     )
 
 
 def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
-    """Apply `retry_on=` to an exception; if it raises itself, the exception has a note of that."""
+    """Apply `retry_on=` to an exception. If the predicate raises, add a note to the exception and return False."""
     if wanted is None:
         return isinstance(error, Exception)
     if isinstance(wanted, type | tuple):
@@ -254,7 +262,7 @@ def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
 
 
 def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
-    """Take a workflow apart into what the masters are told and what stays in the object store."""
+    """Split a workflow into its graph and its table of calls."""
     flow.validate()
     names, waits, others = flow.parts()
     with_settings = dict(others)
@@ -267,8 +275,8 @@ def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
         after, call = waits[at], flow.calls.get(task)
         node = with_settings.get(at)
         if task in flow.expansions:
-            # A map over a value that is not there yet is two tasks: one that lists the items when it is,
-            # and one, of the map's own name, that gathers the results of the tasks added for them.
+            # A map over another task's result becomes two tasks. The first lists the items once that result
+            # exists. The second has the map's name, and gathers the results of the tasks added for the items.
             items = task + ITEMS_SUFFIX
             expands.append((items, task))
             if node is not None:
@@ -307,7 +315,10 @@ def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
 
 
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
-    """Number the functions of calls from 0; empty if all have the same. Closures and partials of one function count as one."""
+    """Return the number of each call's function, counting from 0, or an empty tuple if all calls have the same.
+
+    All closures and partials of one function get the same number.
+    """
     functions = [None if call is None else call.fn for call in calls]
     numbers: dict[object, int] = {}
     by_id: dict[int, int] = {}
@@ -320,7 +331,7 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
 
 
 def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
-    """Yield the pairs of a map that expands later and a map over it whose items need only their own item of the first."""
+    """Yield each pair of consecutive dynamic maps in which an item of the second needs only one item of the first."""
     for task, source in flow.expansions.items():
         if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
             call = flow.calls[task]
@@ -338,22 +349,22 @@ def compile_flow(
     taken: Mapping[TaskId, AttemptId] | None = None,
     settings: CallerSettings | None = None,
 ) -> tuple[SubmitRun, CallTable]:
-    """Turn a workflow into a submission and the calls that it refers to.
+    """Compile a workflow into a submission and the table of calls that it refers to.
 
     Parameters
     ----------
     flow : Workflow
-        What to run; it is validated here, before anything is sent.
+        The workflow. It is validated here, before anything is sent.
     key : str
-        Idempotency key.
+        The idempotency key.
     payload : str
-        Under what the calls will be kept.
+        The key under which the calls will be stored.
     keep : bool, task, list of tasks, optional
-        Whose values stay when no task needs them any more.
+        The tasks whose results are retained after no other task needs them.
     taken : mapping, optional
-        Tasks whose values attempts of another run made.
+        The tasks that are reused from another run, with the attempts that produced their results.
     settings : CallerSettings, optional
-        What the tasks compute with; by default the settings of this thread.
+        The library settings for the tasks. By default, those of the current thread.
     """
     parts, table = take_apart(flow)
     table.settings = CallerSettings.capture() if settings is None else settings
@@ -383,7 +394,7 @@ def compile_flow(
 
 
 def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
-    """Turn a workflow that a task returned into what its run gets of it."""
+    """Compile a workflow that a task returned, to be added to the task's run."""
     if flow.sources:
         raise InvalidConfig(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
@@ -404,7 +415,7 @@ def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
 
 
 def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tuple[int, ...], int]:
-    """Say which values stay in any case, and how many bytes of the others'."""
+    """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
         return parts.ends, KEPT_BYTES
     if isinstance(keep, bool):
@@ -426,7 +437,10 @@ def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tup
 
 
 def _share(nodes: Mapping[int, TaskNode], count: int) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
-    """List each set of options once, and say which each task has; a task without a node has the usual ones."""
+    """Deduplicate the task options.
+
+    Return the distinct sets and each task's index; a task without a node has the defaults.
+    """
     if not nodes:
         return (_PLAIN,), ()
     seen: dict[TaskOptions, int] = {}

@@ -1,7 +1,7 @@
-"""The warning that several tasks get copies of one random generator, and so draw the same numbers.
+"""Warns when several tasks get copies of one random generator, and would therefore draw the same numbers.
 
-It looks where notebooks keep generators: among the arguments, and a few steps from the function. It is no proof that there
-is none.
+The search is a heuristic. It covers the arguments and the objects within a few references of the function,
+which is where notebooks usually keep generators.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ class CopiedGenerator(UserWarning):
 
 
 def warn_of_copied_generators(run: SubmitRun, table: CallTable, *, sends_functions: bool) -> None:
-    """Warn once if two tasks of a run reach one generator through something that is copied for them.
+    """Warn once if two tasks of a run would get copies of the same generator.
 
-    Arguments always are; what a function refers to is if the cluster `sends_functions` to other processes.
+    Arguments are always copied. The objects that a function refers to are copied only if `sends_functions` is
+    true, which means that tasks run in other processes.
     """
     late = {at for at, _ in run.expands}
     seen: set[int] = set()
@@ -73,7 +74,7 @@ def _two_of_each(functions: Sequence[int]) -> Iterator[int]:
 
 
 def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:
-    """Return the ids of the generators that a call has."""
+    """Return the ids of the generators that a call can reach."""
     values = [*args, *kwargs.values()]
     while isinstance(fn, Wrapper):
         fn = fn.fn

@@ -1,7 +1,7 @@
-"""What the code of a task can learn of itself: which task it is, and the tokens of its locks.
+"""Gives a task's code access to its identity and fencing tokens, and labels its log records with that identity.
 
-Law: the tokens are those of the locks that this attempt holds. They stay readable after a loss, because what the lock
-protects must see them to refuse them.
+The tokens remain readable after a lock is lost, because the protected resource must see a stale token to
+reject it.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ __all__ = ["STAMP", "CurrentTask", "InTask", "current_task", "enter", "stamp_rec
 
 
 class CurrentTask:
-    """The task that is running here.
+    """The task that is running in the current context.
 
     Attributes
     ----------
     run, task : str
-        Which task of which run.
+        The ids of the run and the task.
     attempt : int
-        The number of this try, unique in the cluster.
+        The id of this attempt, which is unique in the cluster.
     number : int
-        The how-many-eth try at the task it is, from 1.
+        1 for the task's first attempt, 2 for its second, and so on.
     worker : str
-        Where it runs.
+        The worker that runs it.
     tokens : dict
-        Fencing token of each lock that the task declares, by key.
+        The fencing token of each lock that the task declares, by key.
     """
 
     __slots__ = ("_held", "attempt", "number", "run", "task", "tokens", "worker")
@@ -53,26 +53,26 @@ class CurrentTask:
 
     @property
     def token(self) -> int:
-        """The fencing token of the task's lock, to be shown to whatever it protects.
+        """The fencing token of the task's only lock. Pass it to the resource that the lock protects.
 
         Raises
         ------
         InvalidConfig
-            If the task declares no lock, or several: `tokens` has them by key.
+            If the task declares no lock, or several. Use `tokens` for several.
         """
         if len(self.tokens) != 1:
             named = ", ".join(map(repr, self.tokens)) or "none"
             raise InvalidConfig(
-                f"{self.task!r} declares {len(self.tokens)} locks ({named}), so there is not one token; "
+                f"{self.task!r} declares {len(self.tokens)} locks ({named}), so it has no single token; "
                 "declare it with locks=['key'], or take it from current_task().tokens['key']",
                 field="locks",
             )
         return next(iter(self.tokens.values()))
 
     def ensure_held(self) -> None:
-        """Raise `LockLost` unless every lock of the task may be believed now. Call it before every write.
+        """Raise `LockLost` unless all the task's locks are certainly still held. Call it before every write.
 
-        In another process it does nothing: a task that loses its lock is ended there from outside.
+        In a worker process it does nothing, since the worker stops a task there if it loses a lock.
         """
         for each in self._held.values():
             each.ensure_held()
@@ -99,12 +99,15 @@ _running: ContextVar[CurrentTask | tuple[Order, NodeId] | None] = ContextVar("ag
 
 
 def enter(order: Order, worker: NodeId) -> None:
-    """Note, in the task's own context, which task without locks runs here: nearly all never ask."""
+    """Set the current task in this context, for a task without locks.
+
+    The `CurrentTask` is created on demand, since few tasks ask for it.
+    """
     _running.set((order, worker))
 
 
 class InTask:
-    """A call that knows which task it is, also in another process; it runs with the `settings`, if there are any."""
+    """Wraps a call so that `current_task` works inside it, in any process. It also applies `settings`, if given."""
 
     def __init__(
         self, current: CurrentTask, call: Callable[[], Any], settings: CallerSettings | None = None
@@ -115,13 +118,13 @@ class InTask:
         self.__name__ = getattr(call, "__name__", None) or "task"
 
     def __call__(self) -> Any:
-        """Call it; the context that this is set in is the task's own."""
+        """Run the call. The current task is not reset afterwards, because each task has its own context."""
         _running.set(self.current)
         return self.__wrapped__() if self.settings is None else self.settings.call(self.__wrapped__)
 
 
 def current_task() -> CurrentTask | None:
-    """The task whose code is running, in whatever process; None outside of one.
+    """Return the task whose code is running, or None outside a task. This works in any process.
 
     Examples
     --------
@@ -137,11 +140,14 @@ def current_task() -> CurrentTask | None:
 
 
 STAMP: Final = "agentflow"
-"""The attribute of a record that names its task: a dictionary with run, task, attempt, try and worker."""
+"""The log record attribute that identifies the task: a dict with the keys run, task, attempt, try and worker."""
 
 
 def stamp_records() -> None:
-    """Have each record that a task logs in this process carry its stamp from here on."""
+    """Add the `STAMP` attribute to all records that tasks log in this process.
+
+    Loggers and handlers are not changed.
+    """
     make = logging.getLogRecordFactory()
     if not (isinstance(make, functools.partial) and make.func is _stamped):
         logging.setLogRecordFactory(functools.partial(_stamped, make))

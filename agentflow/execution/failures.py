@@ -1,6 +1,6 @@
-"""What is kept of an exception after the code that raised it has ended.
+"""Converts a task's exception into a report for the masters and a form that can be stored.
 
-Law: nothing here keeps a variable of that code alive, and no exception is too large or too broken to be reported.
+Neither keeps the task's local variables alive. Any exception can be reported, however large or broken it is.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from agentflow.executors.exceptions import message_of, pack_exception, unpack_ex
 __all__ = ["Raised", "own_error", "report_of", "shorten", "without_frames"]
 
 CHARACTERS_AT_MOST: Final = 20_000
-"""How much of an exception's text is kept."""
+"""The number of characters that are kept of an exception's message and of its traceback."""
 
 
 def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
-    """Put an exception into text that can be sent; `retry` says whether another attempt is worth it."""
+    """Return the report for an exception. `retry` is whether the task should be retried."""
     try:
         text = text_of(error)
     except Exception as own:
@@ -32,7 +32,10 @@ def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
 
 
 def own_error(report: ErrorReport) -> AgentflowError | None:
-    """Give the error that ended a task if none of its code raised it: a time-out, say."""
+    """Rebuild an error that agentflow itself reported, such as a timeout.
+
+    Return None if the task's code raised it.
+    """
     kind = getattr(errors, report.type, None)
     if report.traceback or not isinstance(kind, type) or not issubclass(kind, AgentflowError):
         return None
@@ -40,7 +43,7 @@ def own_error(report: ErrorReport) -> AgentflowError | None:
 
 
 def shorten(text: str, limit: int = CHARACTERS_AT_MOST) -> str:
-    r"""Cut the middle out of a text that is too long: a traceback says most at its ends.
+    r"""Remove the middle of a long text and say how much was removed. A traceback is most informative at its ends.
 
     Examples
     --------
@@ -54,7 +57,7 @@ def shorten(text: str, limit: int = CHARACTERS_AT_MOST) -> str:
 
 
 class Raised:
-    """The exception that ended an attempt, and the lines of the user's code that led to it."""
+    """The exception that ended an attempt, with a traceback of the user's frames."""
 
     def __init__(self, error: BaseException, trace: TracebackType | None) -> None:
         self.error = error
@@ -69,10 +72,11 @@ def _raised(error: bytes, places: tuple[Place, ...]) -> Raised:
 
 
 def without_frames(error: BaseException) -> Raised:
-    """Replace the tracebacks of an exception and its chain by ones that only name the user's lines.
+    """Replace the tracebacks of an exception and its chain by synthetic ones that show only the user's lines.
 
-    A real traceback keeps every local variable of every frame alive. The traceback of the exception itself is kept
-    beside it, so that whoever reads the result of a failed task sees those lines once, and last.
+    A real traceback keeps the local variables of all its frames alive. The exception's own traceback is
+    stored separately, so that those lines appear once, and last, when the error is raised again for a reader
+    of the result.
     """
     places = places_of(error.__traceback__)
     seen: set[int] = set()

@@ -1,7 +1,7 @@
-"""Files that tasks read and write, so that `reuse=` can tell whether they are as they were.
+"""Tracks the files that tasks read and write, so that `reuse=` can detect changes to them.
 
-Law: a file is the same if its size and the time of its last change are. In doubt it is another one. A `File` keeps
-naming the file that it found, whatever the working directory of its reader is.
+A file is unchanged if its size and modification time are; in any other case it counts as changed. A `File`
+keeps referring to the same file, whatever its reader's working directory is.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from agentflow.errors import InvalidConfig
 __all__ = ["File", "Stamp", "files_in", "is_as_it_was", "stamp_of"]
 
 Stamp: TypeAlias = tuple[int, int] | tuple[int, int, str] | None
-"""The size of a file and when it was changed, in nanoseconds, and the folder of a relative `File`; None if it is not there."""
+"""A file's size and modification time in nanoseconds, plus the base folder for a relative `File`; None if it
+is missing.
+"""
 
 
 class _Origin(NamedTuple):
-    """A relative path, and where it was looked up."""
+    """A relative path, with the working directory and host where it was resolved."""
 
     name: str
     folder: str
@@ -29,19 +31,21 @@ class _Origin(NamedTuple):
 
 
 class File(str):
-    """The path of a file that is there. It is a string, so every function that takes a path takes it.
+    """The path of an existing file, which `reuse=` checks for changes.
 
-    As an argument it tells `submit(flow, reuse=run)` that the task reads the file: if that has changed since, the task
-    runs again. As a result it says that the task has written the file: if that was changed or deleted since, the task
-    runs again too.
+    It is a `str`, so it works wherever a path does.
 
-    A relative path refers to the working directory in which it was made. A task or a reader of the result that has
-    another one gets the absolute path.
+    As an argument, it declares that the task reads the file: `submit(flow, reuse=run)` runs the task again if
+    the file has changed. As a result, it declares that the task wrote the file: the task runs again if the
+    file was changed or deleted.
+
+    A relative path refers to the working directory in which the `File` was created. A task or reader with a
+    different working directory gets the absolute path.
 
     Raises
     ------
     InvalidConfig
-        If there is no such file. Where a task is to write, give it a plain string.
+        If the file does not exist. Pass the path of a file that a task will create as a plain string.
 
     Examples
     --------
@@ -58,13 +62,13 @@ class File(str):
     _origin: _Origin | None = None
 
     def __new__(cls, path: str | os.PathLike[str]) -> Self:
-        """Look the file up."""
+        """Check that the file exists, and record its stamp."""
         name = os.fspath(path)
         stamp = stamp_of(name)
         if stamp is None:
             raise InvalidConfig(
-                f"there is no file {name!r} in {os.getcwd()}; the path of a file that a task is to write is a plain string "
-                "until it is there",
+                f"there is no file {name!r} in {os.getcwd()}; pass the path of a file that a task will create as a "
+                "plain string",
                 field="path",
                 value=name,
             )
@@ -100,7 +104,7 @@ class File(str):
 
 
 def _path_here(origin: _Origin) -> str:
-    """Return the path by which this process finds the file now; a relative one stays relative if that is right."""
+    """Return the file's path for this process. It stays relative if the working directory is the original one."""
     with contextlib.suppress(FileNotFoundError):  # the working directory was deleted
         if os.getcwd() == origin.folder:
             return origin.name
@@ -110,7 +114,7 @@ def _path_here(origin: _Origin) -> str:
 
 
 def stamp_of(path: str) -> Stamp:
-    """Look at a file as it is now."""
+    """Return a file's current stamp."""
     origin = path._origin if isinstance(path, File) else None
     try:
         seen = os.stat(path if origin is None else _path_here(origin))
@@ -121,12 +125,12 @@ def stamp_of(path: str) -> Stamp:
 
 
 def is_as_it_was(value: Any) -> bool:
-    """Whether all files that a result names are still as its task left them."""
+    """Return whether all the files in a result are unchanged since the task returned them."""
     return all(stamp_of(each) == each.stamp for each in files_in(value))
 
 
 def files_in(value: Any, depth: int = 3) -> Iterator[File]:
-    """Yield the files that a result names, also in lists, tuples, sets and dicts."""
+    """Yield the `File` objects in a result, looking into lists, tuples, sets and dicts."""
     if type(value) is File:
         yield value
     elif depth and type(value) in (list, tuple, set, frozenset, dict):

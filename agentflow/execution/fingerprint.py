@@ -1,12 +1,12 @@
 """The fingerprint of a call: a digest of its function and arguments as they were at submission.
 
-Law: two calls have the same fingerprint only if everything that they can reach was understood and is equal. It does not
-depend on the process, nor on when the arguments were hashed.
+Invariant: two calls have the same fingerprint only if everything that they can reach was understood and is
+equal. The fingerprint depends neither on the process nor on when the arguments were hashed.
 
-Most runs are never compared with another, so a submission hashes only a little. Code and what it reads can change at any
-time and is always hashed at once, up to `CODE_BYTES`. Arguments beyond `ARGUMENT_BYTES` are postponed: the run keeps a
-private copy of them, which is hashed when it is needed. Whatever turns out not to be private then makes the call
-incomparable.
+Most runs are never compared with another, so a submission hashes little, and records a partial fingerprint
+called a *mark*. Code and the data that it reads can change at any time, so they are hashed immediately, up to
+`CODE_BYTES`. Hashing arguments beyond `ARGUMENT_BYTES` is deferred: the run has a private copy of them, which
+is hashed on demand. If part of that copy turns out to be shared with other code, the call is incomparable.
 """
 
 from __future__ import annotations
@@ -32,47 +32,49 @@ from agentflow.execution.value_parts import Incomparable, TooLarge, library_of
 __all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
 
 CODE_BYTES: Final = 256 << 10
-"""How much of what one function reads is hashed by a submission without `reuse=`."""
+"""The most data that a submission without `reuse=` hashes for one function."""
 
 ARGUMENT_BYTES: Final = 16 << 10
-"""How much of all its arguments together is hashed at once by such a submission."""
+"""The most data that a submission without `reuse=` hashes for all its arguments together."""
 
 _SEARCHED_ITEMS: Final = 32
 _SEARCHED_OBJECTS: Final = 512
-"""A postponed argument is searched for code in so many items of a container, and in so many objects in all."""
+"""The search for code in a deferred argument visits this many objects, and `_SEARCHED_ITEMS` per container."""
 
 _WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
 _PYTHON: Final = f"{sys.implementation.name} {sys.version_info[:3]}".encode()
 
 
 class Fingerprint(NamedTuple):
-    """What identifies a call, apart from the results of other tasks that it takes."""
+    """The identity of a call, apart from the results of its dependencies."""
 
     data: bytes
     """The digest of the data in its arguments; empty if there is none."""
     code: bytes
-    """The digest of the code in its function and arguments, and of what that reads."""
+    """The digest of the code in its function and arguments, and of the data that this code reads."""
     doubt: str
-    """Why it cannot be compared; empty if it can."""
+    """The reason why the call is incomparable; empty if it is comparable."""
 
 
 _CodeMark: TypeAlias = tuple[str, bytes, str]
-"""The type name of a piece of code, its digest, and why it has none."""
+"""For a piece of code: its type's name, its digest, and the reason if it has no digest."""
 
 Mark: TypeAlias = tuple[bytes, bytes, str] | list[_CodeMark]
-"""What a submission records of a call, in builtin types: its fingerprint, or, if that is postponed, the marks of its code.
+"""The record of a call at submission, in built-in types: its fingerprint or, if that is deferred, the marks
+of its code.
 
-The first of these is for the globals that its arguments name in queries, the others for what `_find_code` returns.
+In a list, the first mark covers the globals that query strings in the arguments refer to. The others
+correspond to the result of `_find_code`.
 """
 
 
 def mark_of(code: Any) -> bytes:
-    """Return the digest of a function or class and of all that it reaches; empty if it has none."""
+    """Return the digest of a function or class and everything that it reaches, or empty bytes if it is incomparable."""
     return Fingerprinter().code_mark(code)[1]
 
 
 class Fingerprinter:
-    """Takes the fingerprints of calls at one moment. What several calls share is hashed once.
+    """Computes the fingerprints of calls at one point in time. An object that several calls share is hashed once.
 
     Parameters
     ----------
@@ -100,13 +102,18 @@ class Fingerprinter:
         self._postponed: dict[tuple[int, ...], Mark] = {}
 
     def mark(self, call: Call) -> Mark:
-        """Record a call as it is now. Calls that differ only in postponed data get the same object."""
+        """Return the mark of a call in its current state.
+
+        Calls that differ only in deferred data get the same object.
+        """
         values = (*call.args, *call.kwargs.values())
         if self._budget.left > 0 and not (is_code(call.fn) and _WITHOUT_CODE.issuperset(map(type, values))):
             try:
                 data, hashes = self._hash_data(call)
             except TooLarge:
-                self._budget.left -= ARGUMENT_BYTES // 16  # or a map of large items would try each
+                self._budget.left -= (
+                    ARGUMENT_BYTES // 16
+                )  # charge for the attempt, or a map would try every large item
             except Incomparable as error:
                 return b"", b"", error.reason("an argument")
             else:
@@ -123,11 +130,11 @@ class Fingerprinter:
         return known
 
     def is_shared(self, mark: Mark) -> bool:
-        """Whether a mark holds for the same code with any other plain arguments."""
+        """Return whether a mark is also valid for the same code with any other plain arguments."""
         return isinstance(mark, list) and not mark[0][1]
 
     def complete(self, mark: Mark, call: Call) -> Fingerprint:
-        """Return a call's fingerprint, from its mark and the copy of the call that was made at submission."""
+        """Return a call's fingerprint, given its mark and the copy of the call that was made at submission."""
         if not isinstance(mark, list):
             return Fingerprint(*mark)
         try:
@@ -155,7 +162,7 @@ class Fingerprinter:
             return b""
 
     def code_mark(self, code: Any) -> _CodeMark:
-        """Hash a piece of code with all that it reaches."""
+        """Hash a piece of code and everything that it reaches."""
         known = self._code.get(id(code))
         if known is None:
             hashed, kind = CodeHash(Budget(self._code_bytes)), type(code).__name__
@@ -167,7 +174,7 @@ class Fingerprinter:
         return known[1]
 
     def _hash_data(self, call: Call) -> tuple[bytes, list[ArgumentHash]]:
-        """Hash each argument on its own, as other calls may take it too; all together if they share a mutable part."""
+        """Hash each argument separately, so that calls share the work, unless they have a mutable part in common."""
         values = _parts(call)
         digests, hashes = zip(*map(self._hash_argument, values), strict=True)
         mutable = [each.seen.keys() for each in hashes if each.seen]
@@ -192,7 +199,7 @@ class Fingerprinter:
         return known[1], known[2]
 
     def _find_code(self, call: Call) -> list[Any]:
-        """List the code that a quick search finds in a call. A copy of the call gives the same places."""
+        """Return the code that a shallow search finds in a call. A copy of the call yields the same positions."""
         found: list[Any] = []
         for value in _parts(call):
             kind = type(value)
@@ -212,7 +219,7 @@ class Fingerprinter:
         return [scope for each in code for scope in self._code[id(each)][2]]
 
     def _queried(self, code: list[Any], call: Call) -> _CodeMark:
-        """Hash the globals that strings in the arguments name, if the code evaluates strings."""
+        """Hash the globals that strings in the arguments refer to, if the code evaluates strings."""
         scopes = self._scopes(code)
         if not scopes:
             return "", b"", ""
@@ -239,7 +246,7 @@ def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
 
 
 def _overlap(groups: list[Any]) -> bool:
-    """Whether two of some sets have a member in common; the largest is not iterated."""
+    """Return whether any two of the sets intersect, without iterating over the largest."""
     *others, largest = sorted(groups, key=len)
     members = set(itertools.chain.from_iterable(others))
     return len(members) < sum(map(len, others)) or not largest.isdisjoint(members)

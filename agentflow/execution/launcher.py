@@ -1,7 +1,8 @@
-"""How an order becomes work on a worker's runner.
+"""Starts orders on the runners of this process's workers.
 
-Law: every order that was launched comes back as one completion, whatever fails on the way; and a worker's
-life ends with its runner, so that what a dead worker's threads still do is kept by nobody.
+Invariant: every launched order produces exactly one completion, whatever fails. Each incarnation of a worker
+(its lifetime from one start to the next crash or stop) has its own runner, and results that arrive after it
+ends are discarded.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ __all__ = ["Activity", "Guests", "RunnerLauncher"]
 
 
 class Activity(NamedTuple):
-    """What the attempts of a launcher wait for; see the properties of `RunnerLauncher`."""
+    """What a launcher's attempts are waiting for; see the properties of `RunnerLauncher` with the same names."""
 
     asking: dict[AttemptId, tuple[str, ...]] = {}  # noqa: RUF012
     overdue: dict[AttemptId, str] = {}  # noqa: RUF012
@@ -39,7 +40,7 @@ class Activity(NamedTuple):
 
 
 class Guests(Protocol):
-    """Other processes, which run the orders whose modules this one cannot import."""
+    """Helper processes that run the orders whose modules this process cannot import."""
 
     def launch(
         self,
@@ -51,37 +52,38 @@ class Guests(Protocol):
         *,
         is_idle: Callable[[], bool],
     ) -> bool:
-        """Take the work, or return False; `is_idle` tells whether this process runs no task."""
+        """Accept the work, or return False. `is_idle()` returns whether this process is running no task."""
         ...
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
-        """Abandon an attempt, or return False if it was not taken."""
+        """Abandon an attempt, or return False if no helper process has it."""
         ...
 
     def activities(self) -> list[Activity]:
-        """Return what the attempts of each process wait for."""
+        """Return the activity of each helper process."""
         ...
 
     def close(self, timeout_secs: float) -> None:
-        """End the processes."""
+        """Stop the helper processes."""
         ...
 
 
 class RunnerLauncher:
-    """Gives each life of a worker a runner of its own.
+    """Launches orders, using one `WorkerRunner` for each incarnation of a worker.
 
     Parameters
     ----------
     bench : CallRunner
         Turns orders into calls.
     make : callable
-        `make(worker id)` gives a runner, and whether it ends with that life of the worker.
+        `make(worker_id)` returns a runner, and whether to close it when the incarnation ends.
     locks : ClusterLocks, optional
-        Where the locks are that tasks declare.
+        Provides the locks that tasks declare.
     tell : callable, optional
-        `tell(worker id, wait)` tells a worker which attempt waits for a run; without it no place is lent.
+        `tell(worker_id, wait)` notifies a worker that an attempt is waiting for a run. Without it, slots are
+        not lent.
     guests : Guests, optional
-        They are offered every order first.
+        Helper processes, which are offered every order first.
     """
 
     def __init__(
@@ -101,33 +103,33 @@ class RunnerLauncher:
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
         self._overdue: dict[AttemptId, tuple[NodeId, str]] = {}
         self.is_closing = False
-        """Set before everything stops: what is abandoned from then on needs no substitute."""
+        """Set at the start of shutdown, after which the threads of abandoned attempts are not replaced."""
 
     @property
     def overdue(self) -> dict[AttemptId, str]:
-        """Attempts that were given up and still run, in words: a thread cannot be stopped from outside."""
+        """Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed."""
         return {attempt: said for attempt, (_, said) in list(self._overdue.items())}
 
     def overdue_of(self, run: RunId) -> list[str]:
-        """Tasks of one run that were given up and still run."""
+        """Return descriptions of one run's attempts that were abandoned but are still running."""
         return [said for _, said in list(self._overdue.values()) if f" of {run} (" in said]
 
     @property
     def troubles(self) -> dict[NodeId, str]:
-        """Workers whose executors cannot work at the moment, and why."""
+        """The workers whose executors are currently unusable, with the reasons."""
         runners = {node: life.runner for node, (_, life) in list(self._lives.items())}
         return {node: said for node, runner in runners.items() if (said := getattr(runner, "trouble", ""))}
 
     @property
     def asking(self) -> dict[AttemptId, tuple[str, ...]]:
-        """Attempts that have not begun because their worker asks for their locks, with these."""
+        """The attempts that are waiting for locks, with the keys of those locks."""
         lives = [life for _, life in list(self._lives.values())]
         works = [each for life in lives for each in list(life.locked.values()) if not each.has_begun]
         return {each.order.attempt: each.order.locks for each in works}
 
     @property
     def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
-        """Attempts whose functions wait for runs, with these, and whether their slots are lent meanwhile."""
+        """The attempts that are waiting for a run, each with that run and whether its slot is lent meanwhile."""
         lives = [life for _, life in list(self._lives.values())]
         return {
             attempt: (runs[0], life.lends)
@@ -138,12 +140,12 @@ class RunnerLauncher:
 
     @property
     def queued(self) -> set[AttemptId]:
-        """Attempts that a pool of threads has and has not begun."""
+        """The attempts that are queued in a user's thread pool but have not started."""
         lives = [life for _, life in list(self._lives.values()) if life.in_threads]
         return {attempt for life in lives for attempt in list(life.orders) if attempt not in life.begun}
 
     def activity(self) -> Activity:
-        """Return what the attempts wait for, with those that guests run."""
+        """Return what the attempts are waiting for, including those in helper processes."""
         found = Activity(self.asking, self.overdue, self.waits)
         for each in self._guests.activities() if self._guests else ():
             found = Activity(
@@ -162,7 +164,7 @@ class RunnerLauncher:
         work: Order | Sequence[Order],
         done: ReportEnds,
     ) -> None:
-        """Start an order, or those of a batch, on its worker's runner."""
+        """Start an order, or a batch of orders, on the worker's runner."""
         if self._guests and self._guests.launch(
             node_id, incarnation, attempt, work, done, is_idle=self._is_idle
         ):
@@ -179,7 +181,7 @@ class RunnerLauncher:
         done(ends)
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
-        """Take an attempt out of its runner's queue, or want its result no more."""
+        """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
         born, life = self._lives.get(node_id, (0, None))
@@ -188,14 +190,14 @@ class RunnerLauncher:
         order = life.orders.get(attempt)
         if order is None:
             return
-        # Noted first: the work may end, and take the note away, while this goes on.
+        # Record it first: the attempt may finish, and remove the entry, while it is being abandoned.
         self._overdue[attempt] = (node_id, f"{order.id!r} of {order.run} (try {order.number} on {node_id})")
         left = life.abandon(attempt)
         if left is None:
             self._overdue.pop(attempt, None)
         else:
-            fact = "%r of %s was given up but still runs in %s; other work gets its slot. cluster.diagnose() names all such"
-            # A cancelled map would say it for every slot, and a slow server for every address.
+            fact = "%r of %s was given up but still runs in %s; its slot is free again. cluster.diagnose() lists all such tasks"
+            # Warn once per run. Otherwise a cancelled map would warn for every slot.
             level = logging.WARNING if len(self.overdue_of(order.run)) == 1 else logging.DEBUG
             _log.log(level, fact, order.id, order.run, left, extra={"node": node_id, "attempt": attempt})
 
@@ -210,14 +212,14 @@ class RunnerLauncher:
         return life
 
     def retire(self, node_id: NodeId) -> None:
-        """End the life of a worker that is gone, without waiting for what it still does."""
+        """Close the runner of a worker that has stopped, without waiting for its running tasks."""
         _, life = self._lives.pop(node_id, (0, None))
         if life is None:
             return
         for attempt in [each for each, (node, _) in list(self._overdue.items()) if node == node_id]:
             self._overdue.pop(attempt, None)
         life.forsake()
-        # Ending processes takes a while, and the caller may be the loop.
+        # Stopping processes takes time, and the caller may be the event loop.
         thread = threading.Thread(
             target=life.end, args=(0.0,), name=f"agentflow-retire-{node_id}", daemon=True
         )
@@ -225,7 +227,7 @@ class RunnerLauncher:
         self._retired.append((thread, life))
 
     def close(self, timeout_secs: float) -> list[str]:
-        """End every runner; give the names of work that still runs."""
+        """Close all runners, and return the names of the tasks that are still running."""
         if self._guests:
             self._guests.close(timeout_secs)
         for thread, _ in self._retired:
@@ -237,12 +239,12 @@ class RunnerLauncher:
         def end(life: WorkerRunner) -> None:
             left.extend(life.end(timeout_secs))
 
-        # Side by side, so that all of them together get the time once.
+        # Close them concurrently, so that the timeout applies to all of them together.
         threads = [threading.Thread(target=end, args=(life,), daemon=True) for life in lives[1:]]
         for thread, life in zip(threads, lives[1:], strict=True):
             try:
                 thread.start()
-            except RuntimeError:  # the interpreter is ending and takes no new threads
+            except RuntimeError:  # the interpreter is exiting and starts no new threads
                 left += life.end(0.1)
         for life in lives[:1]:
             end(life)

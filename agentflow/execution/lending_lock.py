@@ -1,4 +1,7 @@
-"""A lock that a task may wait for without keeping others from working."""
+"""A lock that frees a task's slot while the task waits for it.
+
+It has its own module because `BlockingLock` is slow to import, and most clusters never use a lock.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,10 @@ __all__ = ["PatientLock"]
 
 
 class PatientLock(BlockingLock):
-    """A cluster's lock for `with` and `async with`: a task that waits for it lends its slot meanwhile.
+    """A cluster's lock for `with` and `async with`. A task that waits for it lends its slot to other tasks.
 
-    Whoever has the lock may itself wait for a run, which needs a slot.
+    Otherwise the cluster could deadlock: the lock's holder may itself be waiting for a run that needs the
+    slot.
     """
 
     def __init__(self, *args: Any, home: object, max_duration: Any = 0.0, **settings: Any) -> None:

@@ -1,7 +1,8 @@
-"""The locks of a cluster: where they are kept, and how a worker holds a task's locks around an attempt.
+"""A cluster's lock database, and the thread that holds a task's locks during an attempt.
 
-Law: an attempt begins only while its worker holds all its locks, and a lock is given back only after the work under
-it has ended. A worker that dies gives nothing back: its leases run out, and the next holder's token is larger.
+Invariant: an attempt starts only while its worker holds all its locks, and a lock is released only after the
+work has finished. A worker that dies releases nothing: its leases expire, and the next holder gets a larger
+fencing token.
 """
 
 from __future__ import annotations
@@ -37,20 +38,21 @@ NO_LOCKS = (
 )
 
 PATIENCE_S = 0.25
-"""How long a worker waits for a lock before it gives the task back; in that time it occupies a slot."""
+"""How long a worker waits for a lock before it returns the task to the leader. The task occupies a slot meanwhile."""
 
 
 class ClusterLocks:
-    """Where a cluster's locks are kept; nothing is opened before the first is asked for.
+    """A cluster's lock database, which is opened on first use.
 
     Parameters
     ----------
     url : str, optional
-        A database that others may use too; by default a SQLite file of the cluster's own, gone with it.
+        A database that other programs may share. By default, a temporary SQLite file that is deleted with the
+        cluster.
     ttl_secs : float or timedelta
-        How long a lease outlives its holder.
+        How long a lease lasts after its holder has died.
     is_checked : bool
-        Whether the URL was found to be right before. To check it takes half a second in a new process, for an import.
+        Whether the URL has already been validated. Validation needs an import that takes half a second.
     """
 
     def __init__(
@@ -60,18 +62,18 @@ class ClusterLocks:
         if url is not None and not is_checked:
             from agentflow.locks.dialects import dialect_for
 
-            dialect_for(url)  # what cannot work is refused now, not at the first lock
+            dialect_for(url)  # reject an unsupported URL here, not at the first lock
         self.tally = LockTally()
         self._url = url
         self.is_external = url is not None
-        """Whether the user named the database."""
+        """Whether the user specified the database."""
         self._guard = free_in_children(threading.Lock())
         self._folder: Path | None = None
         self._lock: DistributedLock | None = None
         self._is_closed = False
 
     def hold(self, owner: str, key: str, metadata: Any = None, **settings: Any) -> BlockingLock:
-        """Make the lock that `with` takes; `settings` are those of `BlockingLock`."""
+        """Return a lock to use in a `with` statement. `settings` are passed to `BlockingLock`."""
         from agentflow.execution.lending_lock import PatientLock
 
         checked_key(key)
@@ -80,14 +82,14 @@ class ClusterLocks:
     def hold_all(
         self, worker: NodeId, order: Order, **settings: Any
     ) -> AbstractContextManager[dict[str, BlockingLock]]:
-        """All locks of an order, for one `with`."""
+        """Return a context manager that holds all the locks of an order."""
         from agentflow.locks import hold_all
 
         facts = {"run": order.run, "task": order.id, "attempt": order.attempt}
         return hold_all(self._opened(), order.locks, facts, owner=worker, max_duration=PATIENCE_S, **settings)
 
     def rows(self) -> list[LockInfo]:
-        """The locks that are held now, by key."""
+        """Return the locks that are currently held, sorted by key."""
         from agentflow.locks import LockTable
 
         if self._url is None and self._lock is None:
@@ -95,7 +97,7 @@ class ClusterLocks:
         return LockTable(self._opened()).list_locks()
 
     def close(self) -> None:
-        """Give back what cells hold, and remove the cluster's own file."""
+        """Release the locks that are still held, and delete the temporary database if there is one."""
         with self._guard:
             self._is_closed = True
             lock, self._lock = self._lock, None
@@ -127,37 +129,38 @@ class ClusterLocks:
 
 
 class UnsharedLocks(ClusterLocks):
-    """The locks of a cluster on several machines that has no database for them: to take one is refused."""
+    """Rejects every lock request, for a cluster on several machines that has no shared lock database."""
 
     def _opened(self) -> DistributedLock:
         raise InvalidConfig(
-            "the machines of this cluster have no database of locks in common; name one to all of them: "
+            "the machines of this cluster share no lock database; pass the same one to all of them: "
             "`agentflow worker --locks postgresql+psycopg://...`, af.connect(..., locks=...)",
             field="locks",
         )
 
 
 class LockedWork:
-    """One attempt and the locks around it, in a thread that takes them, waits for the work and gives them back.
+    """A thread that acquires an attempt's locks, starts the attempt, waits for it, and releases the locks.
 
     Parameters
     ----------
     locks : ClusterLocks
-        Where they are kept.
+        The lock database.
     worker : str
-        Who takes them.
+        The owner of the locks.
     order : Order
-        What they are taken for.
+        The attempt.
     begin : callable
-        `begin(held, done)` starts the work with its locks; `done(outcome)` is to be called at its end.
+        `begin(held, done)` starts the work once the locks are held. It must call `done(outcome)` when the
+        work finishes.
     stop : callable
-        Ends the work, or wants it no more: its lock was lost.
+        Stops the work, if possible, after a lock was lost.
     done : callable
-        Told how the attempt ended; given `LockHeld` if it did not begin.
+        Receives the attempt's outcome, or `LockHeld` if the attempt did not start.
     gone : callable
-        Called when the locks have been given back, or were forsaken.
+        Called when the locks have been released or left to expire.
     clock : callable
-        The clock of outcomes.
+        The clock for the timestamps of outcomes.
     """
 
     def __init__(
@@ -187,27 +190,27 @@ class LockedWork:
         )
 
     def start(self) -> None:
-        """Begin to ask for the locks."""
+        """Start acquiring the locks."""
         self._thread.start()
 
     def take_back(self) -> bool:
-        """Want it no more; whether the work had not begun, and now will not."""
+        """Stop acquiring the locks. Return True if the work has not started, in which case it never will."""
         with self._guard:
             self._give_up.set()
             return not self.has_begun
 
     def withdraw(self) -> None:
-        """The work was begun and was taken back before it ran: give the locks back, and say nothing."""
+        """Release the locks without reporting an outcome, after the work was withdrawn from the runner's queue."""
         self._news.put("withdrawn")
 
     def forsake(self) -> None:
-        """The worker is gone: renew and release nothing any more."""
+        """Stop renewing the locks without releasing them, as if the worker had died."""
         with self._guard:
             self._give_up.set()
         self._news.put("forsaken")
 
     def join(self, limit_s: float) -> None:
-        """Wait for the thread's end."""
+        """Wait for the thread to exit."""
         self._thread.join(limit_s)
 
     # --- the thread -----------------------------------------------------------------------------------------
@@ -226,7 +229,8 @@ class LockedWork:
             if isinstance(error, InvalidConfig) or not isinstance(error, Refused | Unknown):
                 self._tell(CallOutcome(None, error, self._began, self._clock()))
                 return
-            # Nothing ran: to ask again later is safe, and a database that restarts or is full fails no task.
+            # Nothing ran, so it is safe to try again later. A database that is restarting or full must not
+            # fail the task.
             doubt = LockHeld(f"unknown whether it is free: {error}")
             doubt.__cause__ = error
             self._tell(doubt)
@@ -247,7 +251,8 @@ class LockedWork:
                 self._begin(held, self._news.put)
                 outcome = self._wait(held)
         except LockLost as lost:
-            # What was made without the lock counts for nothing; an error of the task's own says more.
+            # A result computed without the lock is discarded. The task's own error, if any, is more
+            # informative.
             if outcome is None or outcome.error is None:
                 started = self._began if outcome is None else outcome.started
                 outcome = CallOutcome(None, lost, started, self._clock())
@@ -257,7 +262,10 @@ class LockedWork:
             self._tell(outcome)
 
     def _wait(self, held: Mapping[str, BlockingLock]) -> CallOutcome | None:
-        """Until the work has ended; a thread that goes on after a loss still keeps the task's other locks."""
+        """Wait until the work finishes.
+
+        A thread that keeps running after losing one lock retains the task's other locks.
+        """
         while True:
             news = self._news.get()
             if isinstance(news, CallOutcome):
@@ -282,7 +290,7 @@ class LockedWork:
 
 
 def checked_locks(locks: tuple[str, ...], task: str) -> tuple[str, ...]:
-    """The keys of a task's locks, each once, in the order in which everybody takes them.
+    """Validate a task's lock keys, and return them without duplicates in the global order of acquisition.
 
     Examples
     --------

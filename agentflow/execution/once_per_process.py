@@ -1,10 +1,11 @@
-"""What a process makes once, for all tasks that run there: a model, a connection, a large table.
+"""Caches expensive objects, such as a model or a connection, for all the tasks in a process.
 
-Law: a process has the values of one edition of a function. An edited function drops those of its earlier edition before
-it makes its own, so that two models need not fit into memory; the same function, defined again, finds them.
+A process keeps the values of only one version of a function. An edited function drops the old version's
+values before it computes its own, so two models never have to fit in memory at once. Redefining a function
+unchanged keeps the values.
 
-A task in another process gets its function anew each time, with the globals that it refers to. So what was made is kept
-here, and the function finds it by a mark that travels with it.
+A worker process unpickles a task's function and globals for every task. The values are therefore cached in
+this module, and the function finds them by a digest that is pickled with it.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ Name: TypeAlias = tuple[str, ...]
 
 
 class _Value:
-    """What a function returned for some arguments, or will."""
+    """The cached result for one set of arguments. The lock is held while it is being computed."""
 
     __slots__ = ("is_made", "lock", "value")
 
@@ -46,7 +47,7 @@ class _Value:
 
 
 class _Edition:
-    """One text of a function, and what it returned here, by its arguments."""
+    """One version of a function, with its cached results by arguments."""
 
     __slots__ = ("mark", "values")
 
@@ -60,7 +61,7 @@ _lock: Final = free_in_children(threading.Lock())
 
 
 class OncePerProcess(Generic[P, T]):
-    """A function whose values a process keeps; `once_per_process` makes it."""
+    """A function whose results are cached in each process. Create it with `once_per_process`."""
 
     __wrapped__: Callable[P, T]
     __qualname__: str
@@ -71,7 +72,7 @@ class OncePerProcess(Generic[P, T]):
         self._mark = mark
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Return what the function returns, calling it if nobody did so in this process."""
+        """Return the cached result, calling the function first if this process has none."""
         values = self._edition().values
         try:
             key = (args, frozenset(kwargs.items())) if kwargs else args
@@ -84,14 +85,27 @@ class OncePerProcess(Generic[P, T]):
             ) from None
         if not kept.is_made:
             with kept.lock:
-                if not kept.is_made:  # nobody made it while this thread waited
+                if not kept.is_made:  # another thread may have computed it while this one waited
                     kept.value = self.__wrapped__(*args, **kwargs)
                     kept.is_made = True
         made: T = kept.value
         return made
 
     def release(self) -> None:
-        """Drop what this process keeps; the next call makes it anew. Tasks that use it go on with it."""
+        """Clear this process's cache, so that the next call computes the value again.
+
+        Running tasks keep their references.
+
+        Examples
+        --------
+        >>> @once_per_process
+        ... def model():
+        ...     return object()
+        >>> first = model()
+        >>> model.release()
+        >>> model() is first
+        False
+        """
         self._identify()
         with _lock:
             _editions.pop(self._name, None)
@@ -108,15 +122,19 @@ class OncePerProcess(Generic[P, T]):
         return found
 
     def _identify(self) -> None:
-        """Take the function's mark, when it is first used: by then the helpers below it are defined."""
+        """Compute the function's digest.
+
+        This is deferred to first use, when helpers defined after the function exist.
+        """
         with _lock:
             if not self._mark:
-                # What nobody can compare counts as new each time it is defined.
+                # An incomparable function counts as a new version each time it is defined.
                 known = mark_of(self.__wrapped__)
                 mark = known or uuid4().bytes
                 self._name = _place_of(self.__wrapped__, mark)
                 if not known and mark.hex() in self._name:
-                    # No other function will ever find these values. It takes no lock: this thread may hold it.
+                    # No other function can find these values, so free them with this one. The finalizer must
+                    # not take `_lock`, which its thread may already hold.
                     weakref.finalize(self, _editions.pop, self._name, None).atexit = False
                 self._mark = mark
 
@@ -135,19 +153,20 @@ hand_on(OncePerProcess)
 
 
 def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
-    """Have a function called once in each process, and its value shared by all tasks there.
+    """Decorate a function so that it runs once per process, and all tasks there share its result.
 
-    Use it for what takes long to make and can be used by many tasks: a model, a connection, a large table. Tasks that need
-    it at the same time wait for the first one. In a kernel all workers are threads of one process and share one value; on
-    `executor="processes"` each slot is a process.
+    Use it for objects that are slow to create and that many tasks can use: a model, a connection, a large
+    table. Tasks that need the value at the same time wait for the first one to create it. In a kernel, all
+    workers are threads of one process and share one value. With `executor="processes"`, each slot is a
+    process.
 
-    The value is kept by the function's arguments, until the process ends, `release()` is called, or the function is
-    defined anew with other code or data. If the function raises, the next call tries again.
+    The value is cached by the function's arguments until the process exits, `release()` is called, or the
+    function is redefined with different code or data. If the function raises, the next call tries again.
 
     Parameters
     ----------
     fn : callable
-        Makes the value. Threads use it at the same time.
+        Creates the value, which several threads may use at the same time.
 
     Returns
     -------
@@ -184,7 +203,10 @@ def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
 
 
 def _place_of(fn: Callable[..., Any], mark: bytes) -> Name:
-    """What the editions of a function have in common; lambdas and inner functions have nothing."""
+    """Return the cache key that all versions of a function share.
+
+    Lambdas and inner functions get a key per version.
+    """
     module, name = getattr(fn, "__module__", None) or "", getattr(fn, "__qualname__", "<")
     if "<" in name:
         return (module, name, mark.hex())

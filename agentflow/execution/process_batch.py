@@ -1,7 +1,11 @@
-"""The orders of one slot while a worker process runs them, as the worker sees it.
+"""Runs a batch of orders in a worker process: `ProcessBatch` is the worker's side, and `ShippedBatch` the process's.
 
-Law: every order ends in one completion. If several share a process that dies, or a shipment that cannot be made or read,
-none of them fails for it: each is run again alone, where the failure has one owner.
+The process only calls the tasks and serializes their results. The worker decides what a failure means and
+whether to retry.
+
+Invariant: every order produces exactly one completion. If a batch's process dies, or the batch cannot be
+pickled or unpickled, no task fails for it. Each runs again alone, so that the failure is attributed to the
+right task.
 """
 
 from __future__ import annotations
@@ -52,23 +56,23 @@ COMPLETED = Settlement.COMPLETED
 
 
 class ProcessBatch:
-    """Ships orders to a process, and turns what comes back into completions; see `ProcessRunner.start_prepared`.
+    """Sends orders to a process and converts its replies to completions; see `ProcessRunner.start_prepared`.
 
     Parameters
     ----------
     orders : sequence of Order
-        One, or those of a batch.
+        A single order or a batch.
     calls : CallRunner
-        Finds their calls, and stores what comes of them.
+        Looks up the calls and stores the results.
     shipper : Shipper
         Packs calls and inputs.
     worker : str
-        Whose orders they are.
+        The worker's id.
     whole_call : callable
-        Returns an order's call with all its arguments in place. A single order that cannot be shipped is sent in that
-        form, which needs less to be picklable and names the part that is not.
+        Returns an order's call with all arguments resolved. This is the fallback for a single order that
+        cannot be shipped: it needs fewer objects to be picklable, and its error names the part that is not.
     report : callable
-        Takes completions.
+        Receives completions.
     """
 
     def __init__(
@@ -89,12 +93,12 @@ class ProcessBatch:
         self._report = report
         self._left = {order.attempt: order for order in orders}
         self._files: list[TemporaryValue] = []
-        """What the process may still read: its inputs, and the results that it has reported."""
+        """The files that the process may still read: its inputs, and the results that it has reported."""
         self._prefix = ""
         self._is_whole = False
         self._is_wanted = True
         self._refused: set[AttemptId] = set()
-        """Attempts that ended without a value here, although the process may have passed one on."""
+        """The attempts that have no stored result, although the process may have passed one to later tasks."""
 
     def prepare(self) -> Callable[[], Any]:
         """Return the call for the process."""
@@ -108,7 +112,7 @@ class ProcessBatch:
             self._is_whole = True
             return self._whole_call(orders[0])
         self._files = shipment.files
-        with contextlib.suppress(OSError):  # without a temporary folder, all results take the pipe
+        with contextlib.suppress(OSError):  # without a temporary folder, all results go through the pipe
             self._prefix = self._shipper.scratch.new_path()
         return ShippedBatch(
             msgspec.msgpack.encode(orders),
@@ -122,11 +126,11 @@ class ProcessBatch:
         )
 
     def receive(self, ends: list[End]) -> None:
-        """Report the ends of a batch that was cut short."""
+        """Report the finished attempts of a batch that was cut short."""
         self._report([self._completion(*end) for end in ends])
 
     def finish(self, key: int, outcome: CallOutcome) -> None:
-        """Report what is left when the process has answered, or has died."""
+        """Report the remaining attempts after the process has replied or died."""
         if outcome.error is None and not self._is_whole:
             completions = [self._completion(*end) for end in outcome.value]
         else:
@@ -141,7 +145,7 @@ class ProcessBatch:
         self._report(completions)
 
     def cancel(self) -> AttemptId | None:
-        """Store nothing more; return an attempt that has not ended, for which the process is to be killed."""
+        """Stop storing results. Return an unfinished attempt, if there is one, whose process should be killed."""
         self._is_wanted = False
         return next(iter(self._left.copy()), None)
 
@@ -169,9 +173,7 @@ class ProcessBatch:
         else:
             outcome = unpack_outcome(b"", payload, rest)
         if self._refused and kind != RETURNED and any(each in self._refused for _, each in order.inputs):
-            outcome = CallOutcome(
-                None, BatchLost("a result that it took in its batch could not be stored"), *rest
-            )
+            outcome = CallOutcome(None, BatchLost("an input from its batch could not be stored"), *rest)
         completion = self._calls.complete(order, outcome, keep=self._is_wanted)
         if completion.settlement is not COMPLETED:
             self._refused.add(attempt)
@@ -191,16 +193,18 @@ class ProcessBatch:
 VALUE, UNSTORED, RAISED, RETURNED = range(4)
 
 End: TypeAlias = tuple[AttemptId, int, Any, float, float, float, str]
-"""An attempt; its kind of end, with the shipped value, its size or the packed exception; its times, and its output."""
+"""The report of an attempt: its id, its kind, a payload (the shipped value, its size or the exception),
+times and output.
+"""
 
 CACHED_BYTES: Final = 1 << 28
-"""How many bytes of calls and values that it has read more than once a process keeps."""
+"""The size of a process's cache for calls, and for values that it has read more than once."""
 
 _decode_orders: Final = msgspec.msgpack.Decoder(list[Order]).decode
 
 
 class _Part(NamedTuple):
-    """Some calls of a run, by position."""
+    """A subset of a run's calls, by position."""
 
     calls: dict[int, Call | None]
     lent: dict[int, Notes]
@@ -209,7 +213,7 @@ class _Part(NamedTuple):
 
 
 class ShippedBatch(msgspec.Struct, frozen=True):
-    """The call that a worker sends to its process; it returns the ends that it has not sent before.
+    """The callable that a worker sends to its process. It returns the reports that it has not sent already.
 
     Attributes
     ----------
@@ -218,15 +222,15 @@ class ShippedBatch(msgspec.Struct, frozen=True):
     calls, values
         As in `Shipment`.
     worker : str
-        Whose process this is.
+        The worker's id.
     prefix : str
-        What the names of the files of its results begin with; empty if none can be written.
+        The path prefix for result files; empty if no files can be written.
     clock : tuple of float
-        The cluster's time, the monotonic clock at that moment, and the cluster's speed.
+        The cluster's time, the monotonic clock at the same moment, and the cluster's speed.
     max_bytes : int or None
         The cluster's `max_result_bytes`.
     settings : CallerSettings
-        The run's.
+        The run's library settings.
     """
 
     orders: bytes
@@ -287,7 +291,7 @@ class _Tasks:
             try:
                 if type(value) is Unstored:
                     kind, payload, has_value = UNSTORED, value.size, True
-                elif isinstance(value, Workflow):  # the worker must see what it is
+                elif isinstance(value, Workflow):  # the worker must unpickle it to add its tasks to the run
                     kind, payload = VALUE, Pickled(pack(value, "the result"))
                 else:
                     value = value.value if type(value) is Kept else value
@@ -307,7 +311,7 @@ class _Tasks:
 
 
 class _ShippedValues:
-    """The part of a store that `CallRunner.perform` reads: a batch's calls, its inputs, and its results so far."""
+    """A read-only store for `CallRunner.perform`, holding a batch's calls, its inputs and its results so far."""
 
     def __init__(self, table: CallTable, values: dict[AttemptId, Shipped]) -> None:
         self._table = table
@@ -341,13 +345,13 @@ class _ShippedValues:
         except (FileNotFoundError, Damaged):
             del self._values[key[1]]
             raise lost(key, f"is gone from {shipped.path}") from None
-        # Most values have one reader here, which gets what was just read. The second reader pays for the cache.
+        # Most values have only one reader in this process, so a value is cached only on its second read.
         if known is None or not may_cache:
             if may_cache:
                 cache.add(shipped.path, _SEEN, _SEEN_BYTES)
             return Kept(value)
         kept = keep(value, shipped.size)
-        del pages  # held until here: `keep` finds in them what need not be copied
+        del pages  # kept alive until here, so that `keep` can reuse the mapped arrays
         kept.is_large = False  # a private map costs little, so every reader may write
         cache.add(shipped.path, kept, shipped.size)
         return kept
@@ -355,7 +359,7 @@ class _ShippedValues:
 
 _SEEN: Final = object()
 _SEEN_BYTES: Final = CACHED_BYTES // 256
-"""In the cache for a file that was read once; at this size, at most 256 of them are remembered."""
+"""The nominal size of `_SEEN`, the cache entry for a file that was read once. It limits such entries to 256."""
 
 
 @functools.cache
@@ -367,23 +371,23 @@ def _cache() -> Remembered[str, object]:
 
 
 def forget_shipped() -> None:
-    """Drop the calls and values that this process has cached: their modules will be imported again."""
+    """Clear this process's cache of calls and values, before their modules are imported again."""
     _cache().forget_where(lambda *_: True)
 
 
 def read_part(shipped: Shipped) -> _Part:
-    """Unpack what `Shipper._part` made."""
+    """Unpack the output of `Shipper._part`."""
     if isinstance(shipped, Pickled):
         with reading_calls() as classes:
             return _part(*unpack(shipped.data), classes=classes)
-    assert isinstance(shipped, InFile), "calls are no plain value"
+    assert isinstance(shipped, InFile), "calls are always pickled"
     known = _cache().get(shipped.path)
     if isinstance(known, _Part):
         return known
     with reading_calls() as classes:
         columns, _, pages = read_value(shipped.path, checked=False)
     part = _part(*columns, classes=classes)
-    del pages  # held until here: `keep_again` finds in them what need not be copied
+    del pages  # kept alive until here, so that `keep_again` can reuse the mapped arrays
     _cache().add(shipped.path, part, shipped.size)
     return part
 
@@ -391,7 +395,7 @@ def read_part(shipped: Shipped) -> _Part:
 def _part(
     positions: list[int], rows: list[Any], names: dict[str, int], changeable: list[int], *, classes: Classes
 ) -> _Part:
-    """Make calls of their rows."""
+    """Rebuild calls from their rows."""
     calls = [None if row is None else Call(*row) for row in rows]
     lent = keep_again(calls, changeable, is_writable=True)
     return _Part(
@@ -403,7 +407,7 @@ def _part(
 
 
 def _table_of(orders: list[Order], parts: list[_Part]) -> CallTable:
-    """Put parts together; the table has only the calls of these orders."""
+    """Combine parts into a table that covers only the calls of these orders."""
     if len(parts) == 1:
         calls, lent, position, _ = parts[0]
         return CallTable(cast("list[Call | None]", calls), position, {}, {}, lent)

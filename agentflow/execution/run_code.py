@@ -1,7 +1,7 @@
-"""The code that belongs to a run at a home: where its program imports from, and the source of its own modules.
+"""Records the code of a run at a home: its program's import path, and the source of the user's modules.
 
-Law: it is stored in front of the run's calls, so it is synced, backed up and deleted with them, and a worker reads it
-before it imports anything for the run.
+The record is stored at the start of the run's payload, so it is synced, backed up and deleted with the calls,
+and a worker can read it before importing anything for the run.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ from agentflow.objects.value_files import seek_pickle
 __all__ = ["CodeRecorder", "RunCode", "Source", "code_in", "unpack_code"]
 
 SOURCE_BYTES: Final = 1 << 18
-"""The most source that a run carries; every submission writes it. The modules that were edited last come first."""
+"""The most source code that is stored with a run. The most recently edited modules take priority."""
 
 _READER: Final = "_read_table_with_code"
 """The function that the pickle of a `CallTable` with code begins with. The code is its first argument."""
 
 
 class Source(NamedTuple):
-    """A module's file, and what it contained."""
+    """The path and contents of a module's file."""
 
     file: str
     text: bytes
 
 
 class RunCode(msgspec.Struct, frozen=True, array_like=True):
-    """What a program imports from.
+    """The import environment of a program.
 
     Attributes
     ----------
     python : str
-        Its release of Python.
+        Its Python version.
     path : tuple of str
         Its `sys.path`, as absolute paths.
     installed : tuple of str
-        The entries of `path` that belong to its Python and its installed packages.
+        The entries of `path` that belong to its Python installation.
     sources : dict
-        The modules of its own that it had imported, by name, as their files were when the run was submitted.
+        The user's imported modules by name, as their files were at submission.
     """
 
     python: str
@@ -61,7 +61,7 @@ class RunCode(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CodeRecorder:
-    """Packs this program's `RunCode`, and reads files again only when one has changed; any thread may use it."""
+    """Packs this program's `RunCode`, rereading the files only when one has changed. It is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -70,11 +70,11 @@ class CodeRecorder:
         self._packed = b""
 
     def pack(self) -> bytes:
-        """Return the code as it is now."""
+        """Return the current `RunCode`, serialized and compressed."""
         with self._lock:
             files = []
             for name, file in self._own.files().items():
-                with contextlib.suppress(OSError):  # it was deleted, or lies in an archive
+                with contextlib.suppress(OSError):  # it was deleted, or is inside an archive
                     if fact_of(module := sys.modules.get(name), "__name__") == name:  # not an alias
                         status = os.stat(file := fact_of(module, "__file__") or file)
                         files.append((status.st_mtime_ns, status.st_ctime_ns, status.st_size, name, file))
@@ -101,7 +101,7 @@ def _read(files: list[tuple[int, int, int, str, str]]) -> dict[str, Source]:
 
 @functools.lru_cache(maxsize=16)
 def unpack_code(packed: bytes) -> RunCode:
-    """Return what `CodeRecorder.pack` packed."""
+    """Decode the output of `CodeRecorder.pack`."""
     return msgspec.msgpack.decode(zlib.decompress(packed), type=RunCode)
 
 

@@ -1,6 +1,7 @@
-"""The store of a cluster whose nodes are processes: everything in it is pickled.
+"""Opens the store of a cluster whose nodes are separate processes, where everything is pickled.
 
-Law: what cannot be pickled is refused by whoever puts it in, with its name. For a workflow that is before it is submitted.
+A value that cannot be pickled is rejected when it is stored, with an error that names it. For a workflow,
+this happens before it is submitted.
 """
 
 from __future__ import annotations
@@ -24,17 +25,17 @@ _ADVICE: Final = f"{MAKE_IT}, or use a Cluster without home=, whose tasks run in
 def shared_values(
     folder: str | os.PathLike[str], *, is_replaced: Callable[[], bool] = lambda: False, is_known: bool = False
 ) -> SharedFiles:
-    """Open the folder in which the processes of a cluster keep functions, arguments, results and errors."""
+    """Open the folder in which a cluster's processes store functions, arguments, results and errors."""
     return SharedFiles(folder, dumps=_dumps, is_replaced=is_replaced, is_known=is_known)
 
 
 def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:
-    """Open the place in which the machines of a cluster keep the same, under a URL that fsspec knows."""
+    """Open the store that a cluster's machines share, under an fsspec URL."""
     return RemoteFiles(url, dumps=_dumps, waits=waits)
 
 
 def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
-    """Pickle a value, or raise `Unpicklable` with the part of it that cannot be."""
+    """Pickle a value, or raise `Unpicklable` with the path to the part that fails."""
     pickled = functools.partial(pack, value, "the result", advice=_ADVICE, buffer_callback=buffer_callback)
     if not isinstance(value, CallTable):
         return pickled()

@@ -1,6 +1,6 @@
-"""A command of the shell as a task: `flow.add(af.shell, "sort a.txt > b.txt")`.
+"""Runs a shell command as a task: `flow.add(af.shell, "sort a.txt > b.txt")`.
 
-Law: what the command says is kept with the attempt, and is in the error if it fails.
+The command's output is stored with the attempt, and included in the error if the command fails.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from agentflow.execution.current_task import current_task
 __all__ = ["shell"]
 
 LINES_TOLD: Final = 5
-"""So many of the last lines that a command wrote are in its error."""
+"""The number of final output lines that are quoted in the error."""
 
 
 def shell(
@@ -28,28 +28,28 @@ def shell(
     env: Mapping[str, str] | None = None,
     text: str | None = None,
 ) -> str:
-    r"""Run a command, in a task or anywhere else, and return what it wrote to its standard output.
+    r"""Run a command, inside or outside a task, and return its standard output.
 
     Parameters
     ----------
     command : str or sequence of str
-        A line for the shell; or a program and its arguments, which no shell reads.
+        A command line for the shell, or a program and its arguments to run without a shell.
     cwd : path, optional
-        The folder that it runs in.
+        The working directory.
     env : mapping, optional
-        Variables besides those of this process.
+        Environment variables to add to those of this process.
     text : str, optional
-        What it reads from its standard input; by default nothing.
+        The standard input; empty by default.
 
     Returns
     -------
     str
-        Without the last end of line, as `$(...)` gives it.
+        The standard output without its final newline, as with `$(...)`.
 
     Raises
     ------
     CommandFailed
-        If its status is not 0; the last lines that it wrote are in the message.
+        If the exit status is not 0. The message includes the last lines of output.
 
     Examples
     --------
@@ -75,7 +75,7 @@ def shell(
         errors="backslashreplace",
         check=False,
     )
-    if current_task() is not None:  # printed here, because what a program writes by itself is kept nowhere
+    if current_task() is not None:  # print it, since a subprocess's own output is not captured
         print(done.stdout, end="")
     print(done.stderr, end="", file=sys.stderr)
     if done.returncode:

@@ -1,7 +1,8 @@
-"""Calls and values in the form in which they reach a worker process of this machine, and come back.
+"""Serializes ("ships") calls and values for worker processes on this machine, and their results for the way back.
 
-Law: a small value travels through the pipe. A large one is written to a temporary file once, and each process maps it: it
-never passes through the program's own process. If the disk is full it takes the pipe as well.
+A small value goes through the pipe. A large one is written to a temporary file once and mapped by each
+process that needs it, so it never passes through the program's process. If the disk is full, large values go
+through the pipe too.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from agentflow.objects.value_files import pickle_value
 __all__ = ["InFile", "Pickled", "Shipment", "Shipped", "Shipper", "ship"]
 
 SHARED_BYTES: Final = 1 << 18
-"""If the calls of one function have so many bytes in common, they are shipped once for the run and not with each batch."""
+"""If the calls of one function share this many bytes, they are shipped once per run instead of with each batch."""
 
 _NUMBERS: Final = frozenset({type(None), bool, float, int})
 
@@ -49,7 +50,7 @@ Shipped: TypeAlias = Pickled | InFile | bool | int | float | str | None
 
 
 def ship(value: Any, subject: str, new_path: Callable[[], str]) -> Shipped:
-    """Prepare a value for another process, or raise `Unpicklable` with the `subject` and the part that cannot be pickled."""
+    """Serialize a value for another process, or raise `Unpicklable` naming `subject` and the part that fails."""
     kind = type(value)
     if kind in _NUMBERS or (kind is str and len(value) < SMALL_PART):
         plain: Shipped = value
@@ -60,7 +61,7 @@ def ship(value: Any, subject: str, new_path: Callable[[], str]) -> Shipped:
     try:
         path = new_path()
         return InFile(path, write_value(path, pickled, buffers))
-    except OSError:  # the receiver holds it in memory, and says so if there is no room there either
+    except OSError:  # fall back to the pipe; the receiver reports it if memory runs out too
         return Pickled(pack(value, subject) if buffers else pickled)
 
 
@@ -69,16 +70,16 @@ def _pickle(value: Any, subject: str) -> tuple[bytes, list[memoryview]]:
 
 
 class Shipment(NamedTuple):
-    """What a process needs to run some orders.
+    """The data that a process needs to run some orders.
 
     Attributes
     ----------
     calls : list
-        The parts of the run's calls, as `Shipper._part` makes them.
+        Subsets of the run's calls, from `Shipper._part`.
     values : dict
-        The inputs that are not made by the orders themselves; those that are lost are left out.
+        The inputs, except those that are lost or that the orders themselves produce.
     files : list of TemporaryValue
-        The files that these refer to; they must be held until the process has ended the orders.
+        The files that these refer to. Keep them alive until the process has finished the orders.
     """
 
     calls: list[Shipped]
@@ -87,7 +88,7 @@ class Shipment(NamedTuple):
 
 
 class _Function:
-    """The calls of one function in a run, and their shipped form if it is made once for all."""
+    """The positions of one function's calls in a run, and their shipped form if they are shipped once for the run."""
 
     def __init__(self) -> None:
         self.positions: list[int] = []
@@ -97,12 +98,12 @@ class _Function:
 
 
 class Shipper:
-    """Makes the shipments of a worker.
+    """Prepares the shipments of one worker.
 
     Parameters
     ----------
     objects : ObjectStore
-        Where the values are.
+        The store that holds the inputs.
     """
 
     def __init__(self, objects: ObjectStore) -> None:
@@ -111,7 +112,7 @@ class Shipper:
         self.scratch = objects.scratch if isinstance(objects, MemoryStore) else Scratch()
 
     def close(self) -> None:
-        """Delete the temporary files, unless they are the store's."""
+        """Delete the temporary files, unless they belong to the store."""
         if not isinstance(self._objects, MemoryStore):
             self.scratch.close()
 
@@ -134,11 +135,11 @@ class Shipper:
             try:
                 values[attempt] = sent(self._value(attempt))
             except ObjectLost:
-                continue  # the task that takes it reports the loss
+                continue  # the task that needs it reports the loss
         return Shipment(calls, values, files)
 
     def _calls(self, orders: Sequence[Order], table: CallTable) -> list[Shipped | TemporaryValue]:
-        """Ship the calls of these orders; where a function's calls share much, all of them, once."""
+        """Ship the calls of these orders. If a function's calls share much data, ship all of them once."""
         with self._lock:
             functions: list[_Function] | None = table.shipped
             if functions is None:
@@ -178,9 +179,9 @@ class Shipper:
             return None  # shipped batch by batch, only the task that cannot be pickled fails
 
     def _part(self, table: CallTable, positions: Sequence[int], *, is_reused: bool) -> tuple[Any, ...]:
-        """Return calls as tuples, which pickle faster than objects; see `shipped_batch.read_part`.
+        """Return calls as tuples, which pickle faster than objects; see `process_batch.read_part`.
 
-        `is_reused` says that several attempts use the unpickled arguments, so that each needs its own copy.
+        `is_reused` means that several attempts will use the unpickled arguments, so each needs its own copy.
         """
         calls = SentHandles().replace_in([table.calls[at] for at in positions])
         rows = [
@@ -203,13 +204,13 @@ class Shipper:
         return self._own(plain_value(stored), "an input")
 
     def _own(self, value: Any, subject: str) -> Shipped | TemporaryValue:
-        """Ship a value; a file is deleted when the returned object goes."""
+        """Ship a value. If it needs a file, the file is deleted when the returned object is freed."""
         shipped = ship(value, subject, self.scratch.new_path)
         return TemporaryValue(*shipped) if isinstance(shipped, InFile) else shipped
 
 
 def _functions_of(table: CallTable) -> list[_Function]:
-    """Return for each position of a table the calls of its function."""
+    """Return the `_Function` for each position of a table."""
     numbers = function_numbers(table.calls) or (0,) * len(table.calls)
     functions = [_Function() for _ in range(max(numbers) + 1)]
     for at, number in enumerate(numbers):
@@ -218,7 +219,7 @@ def _functions_of(table: CallTable) -> list[_Function]:
 
 
 def _read_by(order: Order, table: CallTable) -> list[AttemptId]:
-    """Name the attempts whose values an order takes; it may only wait for others."""
+    """Return the attempts whose results an order reads, as opposed to those that it only waits for."""
     is_item = order.kind is not TaskKind.CALL
     taken = set(table.taken_by(order.call, is_item=is_item).values())
     read = [attempt for task, attempt in order.inputs if task in taken]

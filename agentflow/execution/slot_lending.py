@@ -1,8 +1,9 @@
-"""Waiting inside a task: its place on the worker goes to others meanwhile.
+"""Lets a task lend its slot to other tasks while it waits for a run or a lock.
 
-Law: whoever waits for a run inside a task says so here, and says when the wait is over. What a task knows of its place is
-in its own context, so it holds in coroutines and in `asyncio.to_thread` too. Threads begin with an empty context, and a task
-may wait for threads of its own that wait for runs: so a thread is marked, when it is started, with the place of who starts it.
+Code that blocks inside a task does so within `lending`. The task's slot is stored in a context variable, so
+it is also found in coroutines and in `asyncio.to_thread`. New threads start with an empty context, yet a task
+may wait for its own threads, which in turn wait for runs. Each thread is therefore tagged at its start with
+the slot of the task that starts it.
 """
 
 from __future__ import annotations
@@ -30,22 +31,25 @@ __all__ = [
 ]
 
 LEND_AFTER_SECS = 0.002
-"""A wait that is shorter costs less than telling the masters of it."""
+"""How long a task waits before it lends its slot. A shorter wait costs less than notifying the masters."""
 
 
 class Lender(Protocol):
-    """Who runs a task, and can use its place while it waits."""
+    """The object that runs a task, and can reuse its slot while it waits."""
 
     def lend(self, attempt: AttemptId, run: RunId) -> None:
-        """Let others have the place of an attempt that waits for a run."""
+        """Free the slot of an attempt that is waiting for a run."""
         ...
 
     def take_back(self, attempt: AttemptId) -> None:
-        """Let the attempt go on."""
+        """Resume an attempt whose wait has ended."""
         ...
 
     def is_of(self, home: object) -> bool:
-        """Whether it belongs to this cluster: each has a run that is called `run-1`."""
+        """Return whether the lender belongs to this cluster.
+
+        Run ids such as `run-1` are not unique across clusters.
+        """
         ...
 
 
@@ -57,7 +61,7 @@ _place: ContextVar[Place | None] = ContextVar("agentflow_place", default=None)
 
 
 def _here() -> Place | None:
-    """The place of the task whose code this is, or that started this thread."""
+    """Return the slot of the current task, or of the task that started this thread."""
     place = _place.get()
     if place is None and (mark := getattr(threading.current_thread(), _MARK, None)) is not None:
         lender, order = mark[0](), mark[1]
@@ -66,9 +70,9 @@ def _here() -> Place | None:
 
 
 def follow_threads() -> None:
-    """See to it that threads which tasks start know whose they are; a second time does nothing.
+    """Tag each thread that a task starts with the task's slot. Calling this again has no effect.
 
-    `Thread.start` is the only door that every pool goes through, and it has no hook, so it is wrapped.
+    Every thread pool goes through `Thread.start`, which has no hook, so it is patched.
     """
     start = threading.Thread.start
     if hasattr(start, _MARK):
@@ -78,7 +82,7 @@ def follow_threads() -> None:
     def marked_start(self: threading.Thread) -> None:
         place = _here()
         if place is not None:
-            # Weakly: a thread of a pool may outlive the cluster.
+            # A weak reference, because a pool's thread may outlive the cluster.
             setattr(self, _MARK, (weakref.ref(place[0]), place[1]))
         start(self)
 
@@ -87,30 +91,30 @@ def follow_threads() -> None:
 
 
 def take_place(lender: Lender, order: Order) -> None:
-    """Note, in a task's own context, where it runs."""
+    """Record the current task's slot in its context."""
     _place.set((lender, order))
 
 
 def is_in_task() -> bool:
-    """Whether this is the code of a task that can say that it waits."""
+    """Return whether the caller is inside a task that can lend its slot."""
     return _here() is not None
 
 
 def order_here(home: object) -> Order | None:
-    """The order whose code this is, if it is a task of this cluster."""
+    """Return the current task's order if the task belongs to this cluster, otherwise None."""
     place = _here()
     return None if place is None or not place[0].is_of(home) else place[1]
 
 
 def level_here() -> int:
-    """The level of a run that is submitted here: 0 outside of tasks."""
+    """Return the nesting level for a run that is submitted from here: 0 outside tasks."""
     place = _here()
     return 0 if place is None else place[1].level + 1
 
 
 @contextmanager
 def lending(home: object, run: RunId) -> Iterator[None]:
-    """Wait for a run of some cluster inside; outside of a task this does nothing."""
+    """Lend the current task's slot for the duration of a block that waits for `run`. Outside a task, do nothing."""
     place = _here()
     if place is None:
         yield

@@ -1,9 +1,9 @@
-"""The spans of runs, attempts and messages.
+"""OpenTelemetry spans for runs, attempts and agent messages. Import it through `tracing.spans_here`.
 
-Law: who traces is for the program to say: without a tracer provider no span is made, and nobody is told of one. A span that
-was begun is ended, whatever fails.
+A run is a span, its attempts are child spans, and messages carry the trace context. Unless the program has
+set a tracer provider, no span is created and no context is sent. A span that was started is always ended.
 
-The names of attributes of messages are those of OpenTelemetry's conventions for messaging.
+Message attributes follow OpenTelemetry's semantic conventions for messaging.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _tracer() -> trace.Tracer:
 
 
 def traceparent(span: Span | None = None) -> str:
-    """Name a span, or the current one: its `traceparent` header, then a space and its `tracestate` if it has one."""
+    """Serialize a span's context, by default the current one, as `traceparent`, a space and `tracestate`."""
     return " ".join(_headers(span)).rstrip()
 
 
@@ -50,7 +50,10 @@ def _context(name: str) -> Context:
 
 
 def end(span: Span, error: BaseException | None = None) -> None:
-    """End a span, with what went wrong; a task that is too early, or has nothing to do, has not failed."""
+    """End a span, recording the error if there is one.
+
+    `NotYet` and `TaskSkipped` are recorded as events, not failures.
+    """
     if isinstance(error, NotYet | TaskSkipped):
         span.add_event(type(error).__name__, {"message": str(error)})
     elif error is not None:
@@ -88,7 +91,7 @@ def submit(name: str, begin: Callable[[str], Run]) -> Run:
 
 
 def begin_attempt(parent: str, task: CurrentTask) -> Span:
-    """Begin the span of an attempt, as a child of its run's."""
+    """Start the span of an attempt, as a child of its run's span."""
     return _tracer().start_span(
         f"task {task.task}",
         context=_context(parent),
@@ -103,7 +106,7 @@ def begin_attempt(parent: str, task: CurrentTask) -> Span:
 
 
 def attempt(parent: str, call: Callable[[], Any]) -> Any:
-    """Carry out the call of the task that runs here, in a span of its own."""
+    """Run the current task's call in a new span."""
     task = current_task()
     if not parent or task is None:
         return call()
@@ -119,7 +122,7 @@ def attempt(parent: str, call: Callable[[], Any]) -> Any:
 
 
 def within(parent: str, call: Callable[[], Any]) -> Any:
-    """Call something whose spans are children of one elsewhere."""
+    """Run a call with a remote span as the parent of its spans."""
     token = context.attach(_context(parent))
     try:
         return call()
@@ -131,7 +134,7 @@ def within(parent: str, call: Callable[[], Any]) -> Any:
 
 
 def stamped(message: AgentMessage) -> AgentMessage:
-    """Let a message carry the span in which it is sent."""
+    """Return the message with the current trace context attached."""
     if message.traceparent:
         return message
     parent, state = _headers()
@@ -139,9 +142,10 @@ def stamped(message: AgentMessage) -> AgentMessage:
 
 
 def handling(agent: str, message: AgentMessage) -> Span | None:
-    """Begin the span in which an agent handles a message, if that was sent in one; this context belongs to it then.
+    """Start the span for handling a message, and make it current. Return None if the message has no trace context.
 
-    The context is not put back: it is set anew for each message, and a handler that is thrown away ends elsewhere.
+    The previous context is not restored: it is set again for each message, and a cancelled handler ends in
+    another context.
     """
     if not message.traceparent:
         context.attach(Context())

@@ -1,7 +1,10 @@
-"""A workflow as it lies beside its calls, so that another kernel can have the run again.
+"""Pickles a workflow and its calls compactly, so that another kernel can attach to the run.
 
-Law: functions and arguments are stored once, with the calls. What is here is the rest of the workflow, and the marks of its
-code, which `reuse=` compares.
+Functions and arguments are stored only once, in the call table. The rest of the workflow is stored next to
+them, with the marks of its code that `reuse=` compares. Handles in the calls are pickled without their
+workflow, which would otherwise bring all functions and arguments along a second time.
+
+Stored payloads refer to `_handle` by name, so it must not be renamed.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ __all__ = ["Columns", "SentHandles", "pack_flow", "unpack_flow"]
 
 
 def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
-    """Return a workflow without its calls as bytes."""
+    """Pickle a workflow without its calls."""
     made = outline(flow)
     made.sources = {task: RunOutput(None, each.run, each.task) for task, each in flow.sources.items()}
     for handle in made.maps.values():
@@ -34,16 +37,16 @@ def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
 def unpack_flow(
     data: bytes, call_of: Callable[[TaskId], Call | None], home: object
 ) -> tuple[Workflow, CodeMarks | None]:
-    """Return the workflow with its calls, and the marks of its code.
+    """Rebuild a workflow with its calls, and return it with the marks of its code.
 
     Parameters
     ----------
     data : bytes
-        What `pack_flow` returned.
+        The output of `pack_flow`.
     call_of : callable
-        Gives a task's call as it was submitted.
+        Returns a task's call as it was submitted.
     home : object
-        The cluster that has the runs whose results it takes.
+        The cluster that holds the other runs whose results the workflow uses.
     """
     flow, marks = unpack(data)
 
@@ -63,7 +66,10 @@ def unpack_flow(
 
 
 class Columns:
-    """Stands for `into(map(make, *columns))` in a pickle.
+    """Pickles many objects of one class column by column. It unpickles as `into(map(make, *columns))`.
+
+    Pickling objects one by one runs the pickler's Python code for each, and takes five times as long. The
+    reader does not need this class.
 
     Examples
     --------
@@ -91,11 +97,11 @@ class _Rows:
 
 
 _ELSEWHERE: Final = Workflow("calls of a run")
-"""What handles belong to that were read. It has no tasks."""
+"""The empty workflow that unpickled handles belong to."""
 
 
 class _Sent:
-    """Pickled in the place of a handle, it is read as one."""
+    """A placeholder that unpickles as a handle."""
 
     __slots__ = ("items", "source", "task")
 
@@ -109,13 +115,13 @@ class _Sent:
 
 
 class SentHandles:
-    """Replaces handles by what is pickled for them, each by one object."""
+    """Replaces handles by placeholders for pickling, using one placeholder per handle."""
 
     def __init__(self) -> None:
         self._made: dict[tuple[type, TaskId], _Sent] = {}
 
     def replace_in(self, calls: list[Call | None]) -> list[Call | None]:
-        """Return the calls with such objects in the handles' places."""
+        """Return the calls with their handles replaced by placeholders."""
         return [call if call is None or not call.has_handles else self._replaced(call) for call in calls]
 
     def _replaced(self, call: Call) -> Call:

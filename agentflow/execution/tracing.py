@@ -1,4 +1,7 @@
-"""Whether this process uses OpenTelemetry; and calls that take a span along to another process."""
+"""The entry point to OpenTelemetry support, which is implemented in `spans`.
+
+A program that does not use OpenTelemetry imports none of it, and pays for one dictionary lookup.
+"""
 
 from __future__ import annotations
 
@@ -11,21 +14,21 @@ __all__ = ["InContext", "spans_here"]
 
 
 def spans_here() -> Any:
-    """Give the module `spans` beside this one, or None if this process does not use OpenTelemetry."""
+    """Return the `spans` module, or None if this process has not imported OpenTelemetry."""
     if "opentelemetry.trace" not in sys.modules:
         return None
     return importlib.import_module("agentflow.execution.spans")
 
 
 class InContext:
-    """A call that belongs to a span, wherever it is carried out.
+    """Wraps a call so that its spans are children of a given span, in any process.
 
     Parameters
     ----------
     call : callable
         The call.
     traceparent : str
-        The span.
+        The parent span's serialized context.
     """
 
     def __init__(self, call: Callable[[], Any], traceparent: str) -> None:
@@ -34,7 +37,7 @@ class InContext:
         self.__name__ = getattr(call, "__name__", None) or "task"
 
     def __call__(self) -> Any:
-        """Call it; the spans that it begins are children."""
+        """Run the call in the parent span's context."""
         try:
             importlib.import_module("opentelemetry.trace")
         except ImportError:  # the sender traces, and this process cannot

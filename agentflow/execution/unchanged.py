@@ -1,6 +1,7 @@
-"""Which tasks of a workflow are those of an earlier one: same fingerprint, same inputs, same trigger rule.
+"""Finds the tasks that are unchanged since an earlier workflow: same fingerprint, dependencies and trigger rule.
 
-Law: in doubt a task has changed. Computing it again costs time; reusing it wrongly gives a wrong result.
+When in doubt, a task counts as changed. Recomputing it only costs time, but reusing it wrongly gives a wrong
+result.
 """
 
 from __future__ import annotations
@@ -21,23 +22,26 @@ from agentflow.ids import TaskId
 __all__ = ["CodeMarks", "ComputedAgain", "is_other", "marks_of", "unchanged", "warn_of_doubts"]
 
 FORMAT: Final = 2
-"""Of stored marks. Format 1 was bytes, or a dict of bytes by task; those missed changes and are not trusted."""
+"""The version of stored marks.
+
+Format 1 (bytes, or a dict of bytes by task) missed some changes and is not trusted.
+"""
 
 _WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
 _NO_MARK: Final = (b"", b"", "the earlier run has no fingerprints that this version of agentflow can compare")
 
 
 class CodeMarks(TypedDict):
-    """The marks of a workflow's calls. They are stored with the run, so they are builtin types."""
+    """The marks of a workflow's calls. They are stored with the run, so they consist of built-in types only."""
 
     format: int
     usual: Mark
-    """The mark of all tasks that are not in `others`: those of a large map have the same."""
+    """The mark of all tasks that are not in `others`. The tasks of a large map share one."""
     others: dict[TaskId, Mark]
 
 
 def marks_of(flow: Workflow, *, is_thorough: bool = False) -> CodeMarks:
-    """Record a workflow's calls as they are now; see `Fingerprinter`."""
+    """Return the marks of a workflow's calls in their current state; see `Fingerprinter`."""
     fingerprinter = Fingerprinter(is_thorough=is_thorough)
     marks: dict[TaskId, Mark] = {}
     mark: Mark = _NO_MARK
@@ -65,9 +69,9 @@ def unchanged(
     call_of: Callable[[TaskId], Call | None] | None = None,
     doubts: dict[TaskId, str] | None = None,
 ) -> Iterator[TaskId]:
-    """Yield the tasks of `new` that would compute what they did in `old`, each after its dependencies.
+    """Yield the tasks of `new` that would compute the same result as in `old`, in dependency order.
 
-    Maps that expand late are never among them, nor are results of other runs.
+    Dynamic maps and references to other runs' results are never included.
 
     Parameters
     ----------
@@ -76,7 +80,8 @@ def unchanged(
     was, now : CodeMarks, optional
         Their marks; by default they are taken now.
     call_of : callable, optional
-        Returns the copy of a task's call that was made when `old` was submitted; by default the call in `old`.
+        Returns the copy of a task's call that was made when `old` was submitted; by default the call in
+        `old`.
     doubts : dict, optional
         Receives the reason for each task that is left out only because it cannot be compared.
 
@@ -122,10 +127,10 @@ def _mark_at(marks: CodeMarks, task: TaskId) -> Mark:
 
 
 def is_other(old: Call, new: Call) -> str:
-    """Say which part of a call surely differs: `function`, `arguments`, or neither (an empty string).
+    """Return which part of a call certainly differs: "function", "arguments", or an empty string.
 
-    Here two calls are the same in doubt. Of a function only its own code counts: what it refers to may change between two
-    tries to submit one piece of work.
+    Here, calls count as equal when in doubt. Only a function's own code is compared, since the objects that
+    it refers to may change between two attempts to submit the same work.
     """
     if isinstance(old.fn, FunctionType) and isinstance(new.fn, FunctionType):
         is_same = reading_of(old.fn.__code__).digest == reading_of(new.fn.__code__).digest
@@ -140,7 +145,7 @@ def is_other(old: Call, new: Call) -> str:
 
 
 def _are_equal(old: Call, new: Call) -> bool:
-    """Whether the arguments compare equal, as dicts in another order do."""
+    """Return whether the arguments compare equal, as two dicts with different key orders do."""
     try:
         return bool(old.args == new.args and old.kwargs == new.kwargs)
     except Exception:  # arrays compare element by element
@@ -148,11 +153,11 @@ def _are_equal(old: Call, new: Call) -> bool:
 
 
 class ComputedAgain(UserWarning):
-    """Tasks of a run given as `reuse=` are computed again, because it is unknown whether they are the same."""
+    """Tasks are recomputed despite `reuse=`, because it is unknown whether they have changed."""
 
 
 def warn_of_doubts(doubts: Mapping[TaskId, str]) -> None:
-    """Warn once of tasks that are computed again only because they cannot be compared, with the first one's reason."""
+    """Warn once about the tasks that are recomputed only because they are incomparable."""
     if doubts:
         task, reason = next(iter(doubts.items()))
         more = f" (so are {len(doubts) - 1:,} more)" if len(doubts) > 1 else ""

@@ -1,9 +1,11 @@
-"""A digest of a value that is the same in every process.
+"""Computes a digest of a value that is the same in every process.
 
-Law: equal digests mean equal types, contents and order, and the same sharing of mutable parts. `1`, `1.0` and `True`
-differ, as do `0.0` and `-0.0`. Only the order of a set does not count, because it varies between processes.
+Invariant: equal digests imply equal types, contents and order, and the same sharing of mutable parts. `1`,
+`1.0` and `True` differ, as do `0.0` and `-0.0`. Only the order of a set is ignored, because it varies between
+processes.
 
-A pickle would not do: it differs when equal strings are one object or two, and it names code instead of containing it.
+Hashing a pickle would not work: it depends on whether equal strings are the same object, and it refers to
+code by name.
 """
 
 from __future__ import annotations
@@ -41,17 +43,17 @@ _TEXTS: Final = frozenset({str, bytes})
 _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 
 _OBJECT_BYTES: Final = 64
-"""What a budget is charged for each object that Python code visits."""
+"""The cost that is charged to a budget for each object that Python code visits."""
 
 _ITEM_BYTES: Final = 4
-"""The least that an item of a container takes."""
+"""The minimum cost of an item in a container."""
 
 _MARSHAL_VERSION: Final = 2
 """The last format that does not depend on reference counts or on interning."""
 
 
 class Budget:
-    """How many more bytes may be hashed."""
+    """The number of bytes that may still be hashed."""
 
     __slots__ = ("left",)
 
@@ -59,18 +61,19 @@ class Budget:
         self.left = size_bytes
 
     def require(self, size_bytes: int) -> None:
-        """Raise `TooLarge` unless so many bytes are left."""
+        """Raise `TooLarge` if fewer than `size_bytes` bytes are left."""
         if size_bytes > self.left:
             raise TooLarge
 
 
 class ValueHash:
-    """Hashes data. Subclasses say what stands for the code in it.
+    """Hashes data. A subclass implements `_add_other` to define how code and other objects are hashed.
 
     Attributes
     ----------
     seen : dict
-        By `id`, the mutable objects visited so far, each with its number. They are kept alive, so that no id is used twice.
+        The mutable objects visited so far and their serial numbers, by `id`. Holding them prevents the reuse
+        of an id.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -92,9 +95,8 @@ class ValueHash:
             raise
         except RecursionError:
             raise Incomparable("it is nested too deeply") from None
-        except (
-            Exception
-        ) as error:  # from the code of an object, or because another thread changed it meanwhile
+        except Exception as error:
+            # Raised by an object's own code, or because another thread modified the object meanwhile.
             raise Incomparable(f"reading it raised {type(error).__name__}: {error}") from error
         return self._hash.digest()
 
@@ -116,19 +118,25 @@ class ValueHash:
             self._add_other(value)
 
     def _add_other(self, value: Any) -> None:
+        """Add a value that is not a scalar, a built-in container or an array."""
         raise NotImplementedError
 
     def _write(self, tag: bytes, data: Any = b"") -> None:
+        """Write tagged bytes to the hash, and charge them to the budget."""
         self._budget.require(len(data))
         self._budget.left -= len(data)
         self._hash.update(b"%b %d " % (tag, len(data)))
         self._hash.update(data)
 
     def _write_plain(self, value: Any) -> None:
+        """Write a scalar, or a built-in container of scalars or of flat rows."""
         self._write(b"plain", marshal.dumps(value, _MARSHAL_VERSION))
 
     def _is_new(self, value: Any) -> bool:
-        """Give a mutable object its number; if it has one, write that instead of the object."""
+        """Number a mutable object and return True on its first visit.
+
+        On later visits, write its number and return False.
+        """
         known = self.seen.get(id(value))
         if known is None:
             self.seen[id(value)] = len(self.seen), value
@@ -158,7 +166,7 @@ class ValueHash:
         return True
 
     def _take_rows(self, rows: Collection[Any]) -> bool:
-        """Number the rows of a table if all are flat and none is shared: `marshal` can then write it whole."""
+        """Number the rows and return True if all are flat and unshared, so that `marshal` can write them."""
         kinds = set(map(type, rows))
         if kinds not in ({tuple}, {list}, {dict}):
             return False
@@ -175,7 +183,7 @@ class ValueHash:
         return True
 
     def _trial_digest(self, item: Any) -> bytes:
-        """Hash an item of a set on its own, to sort by."""
+        """Hash one item of a set separately, as its sort key."""
         outer, self._hash, count = self._hash, hashlib.sha256(), len(self.seen)
         self.add(item)
         digest, self._hash = self._hash.digest(), outer
@@ -200,6 +208,7 @@ class ValueHash:
             self._write(b"elements", elements.view("u1").data)
 
     def _add_object(self, value: Any) -> None:
+        """Add an object as its class and its parts; see `parts_of`."""
         if not has_identity(value) or self._is_new(value):
             self._budget.require(least_bytes(value))
             self._write(b"object")
@@ -213,10 +222,10 @@ def _scalar_order(item: Any) -> bytes:
 
 
 def is_code(value: Any) -> bool:
-    """Whether an argument is hashed as code: with all that it reaches, and always at submission.
+    """Return whether an argument is hashed as code: with everything that it reaches, and always at submission.
 
-    A partial and a method of an array or a table are not, as they are copied with the arguments. Nor is a library's class
-    method.
+    Partials and the methods of arrays and tables are not, since they are copied with the arguments. Nor are
+    the class methods of libraries.
     """
     kind = type(value)
     if kind is functools.partial or kind is TaskHandle:
@@ -230,12 +239,12 @@ def is_code(value: Any) -> bool:
 
 
 class ArgumentHash(ValueHash):
-    """Hashes the data of an argument, and lists the code in it without looking inside.
+    """Hashes the data in an argument, and collects the code in it without hashing that.
 
     Attributes
     ----------
     code : dict
-        By `id`, the parts for which `is_code` holds, in the order of their numbers.
+        The parts for which `is_code` is true and their serial numbers, by `id`.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -244,14 +253,16 @@ class ArgumentHash(ValueHash):
         self._objects: list[Any] = []
 
     def check_private(self) -> None:
-        """Raise `Incomparable` unless the value is a copy that nobody could change since it was submitted."""
+        """Raise `Incomparable` unless the value is a private copy that cannot have changed since submission."""
         copying = Copying()
         copying.once = []
         for each in self._objects:
             # A library's `__deepcopy__` is trusted. The user's own may share anything.
             copier = next((base for base in type(each).__mro__ if "__deepcopy__" in vars(base)), None)
             is_array = type(each) is ArrayData
-            probe = each.array[None][:0] if is_array else each  # an empty view is enough to see where it lies
+            probe = (
+                each.array[None][:0] if is_array else each
+            )  # an empty view shows whether it is file-backed
             if is_local(copier.__module__) if copier else copying.copy_all(probe) is probe:
                 kind = "an array in a file" if is_array else a_kind(each)
                 raise Incomparable(
@@ -289,7 +300,7 @@ class ArgumentHash(ValueHash):
 
 
 def _name_of(code: Any) -> str:
-    """Name code well enough to sort a set of it."""
+    """Return a name for code that is good enough to sort a set by."""
     if type(code) is File:
         return str(code)
     return code.__name__ if isinstance(code, type | types.FunctionType) else ""

@@ -1,8 +1,8 @@
-"""The parts of an object that its fingerprint is made of.
+"""Breaks an object into the parts that its fingerprint is computed from.
 
-Law: objects of one class with equal parts behave alike. An object of the user's own class is its attributes, whatever it
-would pickle. An object of a library is what it pickles, except where that includes caches or memory layout, as in pandas, or
-only refers to state that lies elsewhere.
+Invariant: objects of the same class with equal parts behave alike. For the user's classes, the parts are the
+attributes, however the class pickles itself. For a library's classes they are the pickled state, except where
+that includes caches or memory layout, as in pandas, or only refers to state that is held elsewhere.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Parts: TypeAlias = tuple[Any, ...]
 METHODS: Final = (types.MethodType, types.BuiltinMethodType)
 
 _COLUMN_BYTES: Final = 1 << 11
-"""The least that a column of a DataFrame counts for: taking it out is slow, however short it is."""
+"""The minimum cost of a DataFrame column. Extracting a column is slow, however short it is."""
 
 _PICKLING_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__")
 _STATELESS_BASES: Final = frozenset({"abc", "collections.abc", "typing"})
@@ -58,14 +58,14 @@ _ADVICE: Final = (
 
 
 class Incomparable(Exception):
-    """Something that a call can reach is not understood, so the call has no fingerprint.
+    """A call can reach something that is not understood, so it has no fingerprint.
 
     Parameters
     ----------
     cause : str
-        Why, as a clause.
+        The reason, as a clause.
     advice : str
-        What the user can do.
+        A remedy for the user.
     """
 
     def __init__(self, cause: str, advice: str = _ADVICE) -> None:
@@ -73,17 +73,17 @@ class Incomparable(Exception):
         self._place = ""
 
     def locate(self, variable: str, kind: str, function: str) -> None:
-        """Record the variable through which it was reached; the innermost one is kept."""
+        """Record the variable through which the object was reached. The innermost variable is kept."""
         self._place = self._place or f"{variable!r} ({kind}), which {function}() reads,"
 
     def reason(self, subject: str) -> str:
-        """Explain it to the user; `subject` is named if no variable is."""
+        """Return the explanation for the user. It names `subject` if no variable was recorded."""
         cause, advice = self.args
         return f"{self._place or subject} cannot be compared with what it was: {cause}; {advice}"
 
 
 class TooLarge(Incomparable):
-    """There is more data than a submission without `reuse=` hashes."""
+    """The data exceeds the amount that a submission without `reuse=` hashes."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -104,12 +104,12 @@ def library_of(kind: type) -> str:
 
 
 def is_a(value: Any, module: str, *names: str) -> bool:
-    """Whether a value is an instance of one of a library's classes, without importing the library."""
+    """Return whether a value is an instance of one of a library's classes, without importing the library."""
     return issubclass(type(value), tuple(getattr(sys.modules.get(module), name, ()) for name in names))
 
 
 def has_identity(value: Any) -> bool:
-    """Whether it matters that two references lead to this one object rather than to equal ones."""
+    """Return whether it matters that two references point to the same object rather than to equal ones."""
     kind = type(value)
     if kind in IMMUTABLE:
         return kind is object
@@ -124,7 +124,7 @@ def has_identity(value: Any) -> bool:
 
 
 def least_bytes(value: Any) -> int:
-    """Estimate what a library's object costs to hash, without taking it apart."""
+    """Return a lower bound for the cost of hashing a library's object, without breaking it into parts."""
     if is_local(type(value).__module__) and not is_a(value, "pandas", "DataFrame", "Series"):
         return 0
     shape = getattr(value, "shape", None)
@@ -136,7 +136,7 @@ def least_bytes(value: Any) -> int:
 
 
 def parts_of(value: Any) -> Parts:
-    """Take apart an object that is not a plain container, a function, a class or a module.
+    """Return the parts of an object that is not a built-in container, a function, a class or a module.
 
     Raises
     ------
@@ -195,7 +195,7 @@ def _pickled(value: Any) -> Parts:
     make, args, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
     # Whether the state is the object's own `__dict__` or a copy of it, empty or missing, does not matter.
     if type(state) is dict:
-        # A dtype of pandas remembers the properties that were read.
+        # A pandas dtype caches the properties that have been read.
         caches = ("_cache",) if library_of(type(value)) == "pandas" else ()
         state = {name: each for name, each in state.items() if name not in caches} or None
     if library_of(type(value)) == "scipy" and type(state) is dict and _is_global(state.get("_random_state")):
@@ -232,7 +232,7 @@ def _array(value: Any) -> Parts:
 
 
 def _table(table: Any) -> Parts:
-    """Take apart a DataFrame or a Series, independently of how its columns are grouped in memory."""
+    """Return the parts of a DataFrame or a Series, independently of how its columns are grouped in memory."""
     if table.ndim == 1:
         labels, columns = table.name, [table]
     else:
@@ -249,7 +249,7 @@ def _table(table: Any) -> Parts:
 
 
 def _pandas_part(value: Any) -> Parts:
-    """Take apart an index, an array or a categorical dtype; return nothing for other objects of pandas."""
+    """Return the parts of a pandas index, array or categorical dtype, or an empty tuple for other objects."""
     if is_a(value, "pandas", "MultiIndex"):
         return tuple(value.names), tuple(value.levels), tuple(map(ArrayData, value.codes)), value.sortorder
     if is_a(value, "pandas", "RangeIndex"):
@@ -284,7 +284,7 @@ def _column(array: Any) -> Parts:
     return _pickled(array)
 
 
-# --- objects whose pickle is no use -----------------------------------------------------------------------------
+# --- objects with unsuitable pickles ----------------------------------------------------------------------------
 
 
 def _builtin(function: Any) -> Parts:
@@ -326,4 +326,4 @@ _BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
     "os._Environ": lambda variables: tuple(sorted(variables.items())),
     "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),
 }
-"""The same for classes that cannot be imported here, by their package and name."""
+"""Like `_BY_TYPE`, for classes that cannot be imported here. The key is the package and the class name."""

@@ -1,7 +1,7 @@
-"""What runs the orders of one life of a worker: its runner, and the locks that its tasks declare.
+"""Runs the orders of one incarnation of a worker.
 
-Law: every order that was started comes back as one completion, or as what kept it from beginning; and a life ends
-with its runner.
+Invariant: every started order is reported exactly once, with a completion or with the `LockHeld` that
+prevented it from starting.
 """
 
 from __future__ import annotations
@@ -38,35 +38,36 @@ _log = logging.getLogger("agentflow")
 
 
 class WorkerRunner:
-    """What runs one life of a worker.
+    """Passes the orders of one incarnation of a worker to its runner, and reports their completions.
 
     Parameters
     ----------
     runner : Runner
         Runs the tasks' functions.
     owned : bool
-        Whether the runner ends with the life; one that the user made does not.
+        Whether `end` closes the runner. A runner that the user created is left open.
     bench : CallRunner
         Turns orders into calls.
     worker : str
-        Whose life.
+        The worker's id.
     done : callable
-        Takes attempts, each with its completion or what kept it from beginning; from any thread.
+        Receives attempts, each with its completion or a `LockHeld`. It may be called from any thread.
     locks : ClusterLocks, optional
-        Where the locks are that tasks declare.
+        Provides the locks that tasks declare.
     tell : callable, optional
-        Tells the worker which of its attempts wait for runs; from any thread.
+        Notifies the worker when an attempt starts or stops waiting for a run. It may be called from any
+        thread.
 
     Attributes
     ----------
     waits : dict
-        Attempts whose functions wait for runs, with these.
+        The runs that each waiting attempt is waiting for.
     in_threads : bool
-        Whether its tasks run in a pool of threads that is not our own.
+        Whether tasks run in a thread pool that the user provided.
     begun : set
-        Attempts that such a pool has begun, and not ended.
+        The attempts that are running in such a pool.
     lends : bool
-        Whether others can have the place of what waits: only where the threads are our own.
+        Whether waiting attempts lend their slots. This is possible only with agentflow's own threads.
     """
 
     def __init__(
@@ -91,8 +92,8 @@ class WorkerRunner:
         self._storing: set[AttemptId] = set()
         self._last: dict[int, Order] = {}
         self._bench = bench
-        # A runner that may send calls elsewhere gets them whole, with every argument in its place. What is
-        # no call of the user's is then done here, by a thread: it concerns values that are here.
+        # A runner that may send calls to another process gets them with all arguments resolved. Internal
+        # orders, which only combine stored values, then run on a local helper thread.
         self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
         self.waits: dict[AttemptId, list[RunId]] = {}
         self._waits_lock = threading.Lock()
@@ -102,10 +103,10 @@ class WorkerRunner:
         follow_threads()
         self.lends = isinstance(runner, ThreadRunner) and tell is not None
         self._spans: dict[AttemptId, Any] = {}
-        """The spans of attempts that were sent elsewhere."""
+        """The spans of the attempts that were sent to an executor."""
         self._helper: Runner | None = None
         self._batches: dict[AttemptId, BatchRun[Completion] | ProcessBatch] = {}
-        """What runs in our own threads and processes, by its first attempt."""
+        """The batches in agentflow's own threads and processes, keyed by their first attempts."""
         self._throttle = bench.objects.throttle if isinstance(bench.objects, MemoryStore) else Throttle()
         self._shipper = Shipper(bench.objects) if isinstance(runner, ProcessRunner) else None
 
@@ -115,7 +116,7 @@ class WorkerRunner:
         return not (self.orders or self._batches or self._storing)
 
     def start(self, work: Order | Sequence[Order]) -> None:
-        """Start an order, or the orders of a batch; their ends are told to `done`."""
+        """Start an order or a batch. Completions are passed to `done`."""
         orders = (work,) if isinstance(work, Order) else work
         first = orders[0]
         self.orders.update({order.attempt: order for order in orders})
@@ -135,7 +136,7 @@ class WorkerRunner:
             self._fail(orders, error)
 
     def _start_here(self, orders: Sequence[Order]) -> None:
-        """Run orders in a thread of our own."""
+        """Run orders in one of agentflow's own threads."""
         key, bench = orders[0].attempt, self._bench
 
         def perform_one(order: Order, given: Given | None) -> CallOutcome:
@@ -167,12 +168,15 @@ class WorkerRunner:
         self.runner.start(key, run, ended)
 
     def _can_ship(self, orders: Sequence[Order]) -> bool:
-        """Whether a process can run orders by itself; the span of a traced attempt is made here, around its call."""
+        """Return whether orders can run as a `ProcessBatch`.
+
+        A traced attempt cannot, since its span is created here.
+        """
         first = orders[0]
         return (len(orders) > 1 or self._bench.is_users(first)) and not self._bench.traceparent(first)
 
     def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
-        assert isinstance(self.runner, ProcessRunner), "only that has a shipper"
+        assert isinstance(self.runner, ProcessRunner), "only a ProcessRunner has a shipper"
         key = orders[0].attempt
         whole_call = functools.partial(self._call_of, held={})
         batch = self._batches[key] = ProcessBatch(
@@ -186,7 +190,7 @@ class WorkerRunner:
         self.runner.start_prepared(key, batch.prepare, batch.receive, ended)
 
     def _start_alone(self, order: Order, rest: Sequence[Order]) -> None:
-        """Give the runner an order's complete call, and return the rest of its batch."""
+        """Pass one order's complete call to the runner, and return the rest of its batch to the leader."""
         now = self._bench.clock()
         if rest:
             self._report(
@@ -198,14 +202,14 @@ class WorkerRunner:
             self._finish(order.attempt, CallOutcome(None, lost, now, now))
 
     def _report(self, completions: Sequence[Completion]) -> None:
-        """Pass on the completions of attempts that nobody has taken back."""
+        """Report the completions of the attempts that have not been withdrawn."""
         orders = self.orders
         ends = [(each.attempt, each) for each in completions if orders.pop(each.attempt, None) is not None]
         if ends:
             self._done(ends)
 
     def _fail(self, orders: Sequence[Order], error: BaseException) -> None:
-        """End the unfinished orders of a slot with an error that is none of their functions'."""
+        """Complete a batch's unfinished orders with an error that did not come from their functions."""
         now = self._bench.clock()
         if len(orders) > 1:
             error = BatchLost.of(orders, repr(error))
@@ -228,7 +232,7 @@ class WorkerRunner:
         return InTask(CurrentTask(order, self._worker, held), call, self._bench.table(order).settings)
 
     def _traced(self, order: Order, call: Call, traceparent: str) -> Call:
-        """Let the spans that a call begins elsewhere be children of its attempt's, which is made here."""
+        """Start the attempt's span here, and make it the parent of the spans that the call starts."""
         spans = spans_here()
         if spans is not None:
             span = self._spans[order.attempt] = spans.begin_attempt(
@@ -248,7 +252,7 @@ class WorkerRunner:
             self.begun.discard(key)
         self._storing.add(key)
         try:
-            # There is none if it was taken back while its locks' thread had its end to tell.
+            # The order is gone if it was withdrawn while its lock thread was about to report it.
             order = self.orders.pop(key, None)
             completion = None if order is None else self._bench.complete(order, outcome, keep=keep)
         finally:
@@ -264,7 +268,7 @@ class WorkerRunner:
         return self._bench.perform(order, given)
 
     def _perform_there(self, order: Order, call: Call) -> Any:
-        """Call, on a thread of somebody's pool, what knows nothing of where it runs."""
+        """Run a call on a thread of the user's pool, after recording its slot in the context."""
         self.begun.add(order.attempt)
         take_place(self, order)
         return call()
@@ -272,26 +276,26 @@ class WorkerRunner:
     # --- waiting for runs ---------------------------------------------------------------------------------
 
     def lend(self, attempt: AttemptId, run: RunId) -> None:
-        """Let others have the place of an attempt that waits for a run: its thread gets a substitute."""
+        """Free the slot of an attempt that is waiting for a run, by starting a replacement for its thread."""
         with self._waits_lock:
             waits = self.waits.setdefault(attempt, [])
             waits.append(run)
             is_first = len(waits) == 1
         if is_first and self.lends and (order := self.orders.get(attempt)) is not None:
-            assert self._tell is not None, "who lends can tell"
+            assert self._tell is not None, "implied by self.lends"
             batch = self._batches.get(order.batch)
             if isinstance(batch, BatchRun):
-                batch.cut()  # what it waits for may need the tasks behind it
+                batch.cut()  # the awaited run may depend on later tasks of this batch
             self._throttle.leave(order.batch or attempt)
             self.runner.replace(order.batch or attempt)
             self._tell(Wait(attempt, run))
 
     def is_of(self, home: object) -> bool:
-        """Whether this is a life of one of a cluster's workers."""
+        """Return whether this worker belongs to a given cluster."""
         return getattr(home, "_bench", None) is self._bench
 
     def take_back(self, attempt: AttemptId) -> None:
-        """Let an attempt go on, beside whoever has its place now."""
+        """Resume an attempt. It runs alongside any task that has taken its slot in the meantime."""
         with self._waits_lock:
             waits = self.waits[attempt]
             waits.pop()
@@ -299,13 +303,13 @@ class WorkerRunner:
                 return
             del self.waits[attempt]
         if self.lends and attempt in self.orders:
-            assert self._tell is not None, "who lends can tell"
+            assert self._tell is not None, "implied by self.lends"
             self._tell(Wait(attempt))
 
     # --- locks --------------------------------------------------------------------------------------------
 
     def _start_locked(self, order: Order) -> None:
-        """Take the order's locks first: that may wait, so it is done beside the runner's slots."""
+        """Acquire an order's locks and then start it. Acquiring may block, so it uses a separate thread."""
         attempt = order.attempt
         if self._locks is None:
             raise InvalidConfig(f"{order.id!r} declares locks, and {self._worker} has no lock database")
@@ -346,7 +350,7 @@ class WorkerRunner:
         work.start()
 
     def _take_back(self, order: Order) -> bool:
-        """Whether an attempt had not begun, and now will not."""
+        """Withdraw an attempt if it has not started, and return whether it was withdrawn."""
         attempt = order.attempt
         locked = self.locked.get(attempt)
         if not ((locked is not None and locked.take_back()) or self._runner_of(order).abandon(attempt)):
@@ -366,17 +370,17 @@ class WorkerRunner:
         return self._helper
 
     def abandon(self, attempt: AttemptId) -> str | None:
-        """Want an attempt no more; name what goes on with it all the same.
+        """Abandon an attempt. Return the name of the thread or call that keeps running it, if any.
 
-        The plane gives its slot away at once, so a thread that cannot be stopped gets a substitute.
+        The control plane reassigns the slot immediately, so a thread that cannot be stopped is replaced.
         """
         order = self.orders.get(attempt)
-        # It ends on a thread of its own, at any moment.
+        # The attempt may finish on its own thread at any moment.
         if order is None or self._take_back(order):
             return None
         key = order.batch or attempt
         batch = self._batches.get(key)
-        if batch is None and key != attempt:  # its batch was taken back, or has just ended
+        if batch is None and key != attempt:  # its batch was withdrawn, or has just finished
             self.orders.pop(attempt, None)
             return None
         self._unwanted.add(key)
@@ -387,12 +391,12 @@ class WorkerRunner:
         return self._runner_of(order).replace(key)
 
     def forsake(self) -> None:
-        """The worker has died: its locks are neither renewed nor given back."""
+        """Stop renewing the worker's locks without releasing them, because the worker has died."""
         for work in list(self.locked.values()):
             work.forsake()
 
     def end(self, timeout_secs: float) -> list[str]:
-        """Take back what has not begun, end the runner, and name the work that still runs."""
+        """Withdraw unstarted attempts, close the runner, and return the names of the tasks still running."""
         for attempt, order in list(self.orders.items()):
             self._unwanted.add(attempt)
             self._take_back(order)
@@ -404,7 +408,7 @@ class WorkerRunner:
         if self._helper is not None:
             left += self._helper.close(timeout_secs)
         waiting = list(self.locked.values())
-        self.forsake()  # what still runs keeps its locks until they run out
+        self.forsake()  # tasks that are still running keep their locks until the leases expire
         for work in waiting:
             work.join(timeout_secs + 1.0)
         return [self._described(name) for name in left]

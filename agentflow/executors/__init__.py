@@ -3,23 +3,21 @@
 Invariant: every call that is started produces exactly one `CallOutcome`, whatever the user's function does.
 
 `runner_for` creates a `Runner` from the `executor=` argument: a `ThreadRunner` for "threads", a
-`ProcessRunner` for
-"processes", an `ExecutorRunner` for Dask, Ray or a standard pool, and an `InlineRunner` for tests.
+`ProcessRunner` for "processes", an `ExecutorRunner` for Dask, Ray or a standard pool, and an `InlineRunner`
+for tests.
 
 What happens after a worker calls `Runner.start(key, call, done)`:
 
-* `ThreadRunner`: a thread takes the call from the queue, `perform` runs it, and `done` receives the
-  outcome, including what the task printed (`captured_output`).
-* `ProcessRunner`: `pack` pickles the call, or reports which part of it cannot be pickled. A
-  `WorkerProcess` runs it with `carry_out`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
+* `ThreadRunner`: a thread takes the call from the queue, `perform` runs it, and `done` receives the outcome,
+  including what the task printed (`captured_output`).
+* `ProcessRunner`: `pack` pickles the call, or reports which part of it cannot be pickled. A `WorkerProcess`
+  runs it with `carry_out`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
 * `ExecutorRunner`: submits a `SentCall`, which returns a `SentOutcome`. `engines` lists the differences
   between the libraries.
 
 Read `base` first, then `threads`, `remote` and `futures`. `pickling`, `packing`, `exceptions` and
-`log_records` serialize
-what passes between processes. `spawning` sets up new processes, `nested_processes` lets tasks start their
-own, and
-`own_modules` detects edits to the user's modules.
+`log_records` serialize what passes between processes. `spawning` sets up new processes, `nested_processes`
+lets tasks start their own, and `own_modules` detects edits to the user's modules.
 """
 
 from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform

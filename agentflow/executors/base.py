@@ -1,7 +1,7 @@
 """The `Runner` protocol, the function that turns a call into a `CallOutcome`, and a runner for tests.
 
-Invariant: `done` is called exactly once for each call that is started, whatever the user's function does, unless
-`abandon` withdrew the call or the runner was closed.
+Invariant: `done` is called exactly once for each call that is started, whatever the user's function does,
+unless `abandon` withdrew the call or the runner was closed.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class Runner(Protocol):
     def abandon(self, key: int) -> bool:
         """Withdraw a call that has not started.
 
-        Return True if it will never run, in which case `done` is not called, and False if it is running
-        or has finished.
+        Return True if it will never run, in which case `done` is not called, and False if it is running or
+        has finished.
         """
         ...
 
@@ -84,8 +84,7 @@ class Runner(Protocol):
         """Free the slot of a running call, by killing the call where that is possible.
 
         Return the name of the thread or call that is still running (a Python thread cannot be killed), or
-        None. `done` is still
-        called when the call finishes.
+        None. `done` is still called when the call finishes.
         """
         ...
 
@@ -107,9 +106,8 @@ def perform(
 ) -> CallOutcome:
     """Run a call and return its outcome, catching any exception.
 
-    Each call runs in a new context, so a `ContextVar` that one task sets (NumPy's error state, the
-    decimal context) does not
-    affect the next task on the same thread.
+    Each call runs in a new context, so a `ContextVar` that one task sets (NumPy's error state, the decimal
+    context) does not affect the next task on the same thread.
 
     Examples
     --------

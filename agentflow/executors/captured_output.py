@@ -1,18 +1,15 @@
 """Captures a task's output, so that it is stored with the task and does not appear in an unrelated cell.
 
-Only threads that called `begin` are captured; for all others `sys.stdout` and `sys.stderr` behave as
-usual. Proxies replace
-the two streams while any thread is captured, and are removed afterwards. A proxy refers only to the
-stream that it
-replaced, so it is harmless where it cannot be removed, such as inside the user's `redirect_stdout`.
+Only threads that called `begin` are captured; for all others `sys.stdout` and `sys.stderr` behave as usual.
+Proxies replace the two streams while any thread is captured, and are removed afterwards. A proxy refers only
+to the stream that it replaced, so it is harmless where it cannot be removed, such as inside the user's
+`redirect_stdout`.
 
-The output of a debugger, of code that is being stepped through, and of the program's log handlers goes to
-the real
-stream, where the user can see it.
+The output of a debugger, of code that is being stepped through, and of the program's log handlers goes to the
+real stream, where the user can see it.
 
 While the user redirects output (`%%capture`, `redirect_stdout`), threads that were already captured print
-there too.
-Replacing the user's stream from another thread could outlast the redirection.
+there too. Replacing the user's stream from another thread could outlast the redirection.
 """
 
 from __future__ import annotations
@@ -34,9 +31,7 @@ _has_left_program = False
 
 
 def leave_program() -> None:
-    """Mark this process as one that only runs tasks, so that the output of log handlers and debuggers is
-    captured too.
-    """
+    """Mark this process as a worker, where the output of log handlers and debuggers is captured too."""
     global _has_left_program
     _has_left_program = True
 
@@ -49,8 +44,8 @@ class Capture:
     limit : int
         The number of characters to keep.
     is_away : bool
-        Whether this is a worker process, where no user could see the output or use a debugger. Always true after
-        `leave_program`.
+        Whether this is a worker process, where no user could see the output or use a debugger. Always true
+        after `leave_program`.
 
     Examples
     --------

@@ -38,8 +38,8 @@ def runner_for(
     Parameters
     ----------
     spec : str, Executor, Runner or callable
-        "threads", "processes", "ray" or "inline"; any `concurrent.futures.Executor`, or a client that offers one
-        by `get_executor()`, as Dask's does; a runner; or a callable that is given the worker's name and
+        "threads", "processes", "ray" or "inline"; any `concurrent.futures.Executor`, or a client that offers
+        one by `get_executor()`, as Dask's does; a runner; or a callable that is given the worker's name and
         returns one of these. The caller shuts down an executor that it passed; one that a callable created is
         shut down with the worker.
     name : str

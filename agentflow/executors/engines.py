@@ -1,8 +1,7 @@
 """The differences between Dask, Ray, ipyparallel, MPI and the standard pools, and an executor for Ray.
 
-A task must run as often as it is submitted. By default Dask runs equal calls only once (`pure=True`),
-which is wrong for
-functions with side effects.
+A task must run as often as it is submitted. By default Dask runs equal calls only once (`pure=True`), which
+is wrong for functions with side effects.
 """
 
 from __future__ import annotations
@@ -30,8 +29,8 @@ class Engine(msgspec.Struct, frozen=True):
     cancellations : frozenset of str
         Names of its exceptions which mean that the call was cancelled.
     cancelled : {"never began", "killed", "unknown", "ignored"}
-        The meaning of a successful `Future.cancel`, respectively: the call never ran; its process was killed; it may
-        still run, and its outcome is not reported; it keeps running, and its outcome is reported.
+        The meaning of a successful `Future.cancel`, respectively: the call never ran; its process was killed;
+        it may still run, and its outcome is not reported; it keeps running, and its outcome is reported.
     forgets : bool
         Whether it cancels all calls by itself when it loses the connection to its scheduler.
     """
@@ -128,8 +127,8 @@ class RayExecutor(Executor):
     Parameters
     ----------
     **options
-        Options for `ray.remote(...).options`: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ...
-        Ray's own retries are off by default, because the cluster counts attempts and retries by itself.
+        Options for `ray.remote(...).options`: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ... Ray's
+        own retries are off by default, because the cluster counts attempts and retries by itself.
 
     Raises
     ------

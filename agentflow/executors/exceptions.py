@@ -1,8 +1,8 @@
 """Serializes exceptions, so that one raised in another process arrives unchanged.
 
-The type, message, notes, chain and all picklable attributes are preserved. Plain pickle drops the chain
-and the traceback,
-and rebuilds an exception by calling its class with `args`, which many constructors do not accept.
+The type, message, notes, chain and all picklable attributes are preserved. Plain pickle drops the chain and
+the traceback, and rebuilds an exception by calling its class with `args`, which many constructors do not
+accept.
 
 Stored errors refer to `_Sent`, `_Anatomy` and `Left` by name, so these must not be renamed.
 """
@@ -232,8 +232,8 @@ def _or_left(value: Any) -> Any:
 def _has_answer(error: BaseException) -> bool:
     """If this is urllib's `HTTPError`, buffer the response body in it, as requests does, and return True.
 
-    Such an error must not go through plain pickle, which calls the constructor and then sets the
-    attributes, closing the file.
+    Such an error must not go through plain pickle, which calls the constructor and then sets the attributes,
+    closing the file.
     """
     http = sys.modules.get("urllib.error")
     if http is None or not isinstance(error, http.HTTPError):

@@ -1,8 +1,7 @@
 """A runner for any `concurrent.futures.Executor`: pools, Dask, Ray, ipyparallel, MPI.
 
-The table shows what tasks can rely on with each engine. "Pools" are the executors of the standard library
-and those that
-behave like them (loky's and mpi4py's). Any other executor is treated like Dask.
+The table shows what tasks can rely on with each engine. "Pools" are the executors of the standard library and
+those that behave like them (loky's and mpi4py's). Any other executor is treated like Dask.
 
 ================  ==================  ================  =================  ==================  ================
                   threads, thread     processes         Dask               Ray                 ipyparallel
@@ -30,16 +29,12 @@ a process dies    (`PeerDown`)        `PeerDown`        `PeerDown`, after  `Peer
 ================  ==================  ================  =================  ==================  ================
 
 Entries in parentheses apply to process pools. When an MPI process dies, MPI kills the whole program,
-including the kernel
-and its process group, so do not run tasks that may crash on an `MPIPoolExecutor`. A worker's slot is
-freed as soon as a
-call is abandoned, but the engine's own capacity only when the call finishes.
-`tests/executors/test_engines.py` tests each
-cell of the table.
+including the kernel and its process group, so do not run tasks that may crash on an `MPIPoolExecutor`. A
+worker's slot is freed as soon as a call is abandoned, but the engine's own capacity only when the call
+finishes. `tests/executors/test_engines.py` tests each cell of the table.
 
 At most `slots` calls are submitted to the executor at a time. The rest are queued here, where they can be
-withdrawn
-reliably.
+withdrawn reliably.
 """
 
 from __future__ import annotations
@@ -80,7 +75,8 @@ class ExecutorRunner:
     owns : bool
         Whether `close` shuts the executor down.
     submit : dict, optional
-        Keywords for each `executor.submit`, for engines that accept some (Dask's `resources`, `workers`, ...).
+        Keywords for each `executor.submit`, for engines that accept some (Dask's `resources`, `workers`,
+        ...).
     clock : callable
         Returns the time in seconds, for the timestamps of outcomes.
     capture : int
@@ -198,8 +194,7 @@ class ExecutorRunner:
         """Submit queued calls while slots are free.
 
         Only one caller does this at a time, which prevents recursion: a call may finish, and trigger this
-        method, while it is
-        being submitted.
+        method, while it is being submitted.
         """
         with self._lock:
             if self._is_handing_on:

@@ -1,12 +1,10 @@
 """Forwards the log records and warnings of tasks in other processes to the program's handlers.
 
 "The program" is the process that sent the task. Each record is handled once: by the program if it has a
-handler for it,
-and otherwise in the task's process. A program whose last-resort handler has `writes_rest` set also
-receives the unhandled
-records, to write them to its log without printing them again. Handlers that the task adds are called in
-its own process.
-Levels and warning filters are those that the program had when it sent the task.
+handler for it, and otherwise in the task's process. A program whose last-resort handler has `writes_rest` set
+also receives the unhandled records, to write them to its log without printing them again. Handlers that the
+task adds are called in its own process. Levels and warning filters are those that the program had when it
+sent the task.
 """
 
 from __future__ import annotations
@@ -57,7 +55,8 @@ class Settings(NamedTuple):
     filters : tuple
         The warning filters.
     shows_warnings : bool
-        Whether the program overrides `warnings.showwarning`, records warnings, or uses `logging.captureWarnings`.
+        Whether the program overrides `warnings.showwarning`, records warnings, or uses
+        `logging.captureWarnings`.
     printed : int
         The level of the last-resort handler, which prints the records that have no other handler.
     writes_rest : bool

@@ -1,8 +1,7 @@
 """Lets a task in a worker process start its own processes with `multiprocessing`.
 
 `multiprocessing` pickles functions and classes by name, but those of a notebook or of the program's
-`__main__` cannot be
-imported anywhere else. This module makes them available to the task's child processes.
+`__main__` cannot be imported anywhere else. This module makes them available to the task's child processes.
 """
 
 from __future__ import annotations

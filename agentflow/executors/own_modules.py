@@ -85,8 +85,8 @@ class Reloads:
 def _autoreloaded() -> Mapping[str, float]:
     """Return the modification time of each module's file as `%autoreload` last saw it.
 
-    From IPython 9 on, autoreload patches edited functions in place, so the module itself shows no sign of
-    a reload.
+    From IPython 9 on, autoreload patches edited functions in place, so the module itself shows no sign of a
+    reload.
     """
     if "IPython.extensions.autoreload" not in sys.modules:
         return {}
@@ -114,8 +114,8 @@ class EditedModules:
     def forget(self) -> list[str]:
         """If any file has changed since its import, remove all the user's modules from `sys.modules`.
 
-        Return the names of the edited modules. Existing functions keep using the module in which they
-        were defined.
+        Return the names of the edited modules. Existing functions keep using the module in which they were
+        defined.
         """
         with self._lock:
             files = self._own.files()

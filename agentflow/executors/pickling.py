@@ -1,11 +1,11 @@
 """The pickler for functions, arguments and results that leave this process.
 
 It extends cloudpickle so that functions keep their file names and cell sources for tracebacks, cached
-functions keep their
-caches between tasks, and the user's classes are versioned. `packing` adds explanations for failures.
+functions keep their caches between tasks, and the user's classes are versioned. `packing` adds explanations
+for failures.
 
-Stored pickles refer to `_in_file`, `_with_cache` and `_with_kept_cache` by name, so these must not be
-renamed or moved.
+Stored pickles refer to `_in_file`, `_with_cache` and `_with_kept_cache` by name, so these must not be renamed
+or moved.
 """
 
 from __future__ import annotations
@@ -94,8 +94,7 @@ def _pickler() -> Any:
     """Return the pickler class.
 
     Unlike cloudpickle's, it preserves the file names of functions, for tracebacks. It also includes the
-    source of notebook
-    cells, which have no file.
+    source of notebook cells, which have no file.
     """
     import cloudpickle
 
@@ -118,7 +117,9 @@ def _pickler() -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
             reduced = super().reducer_override(obj)
-            if reduced is NotImplemented or len(reduced) == 2:  # not a function or class that is pickled by value
+            if (
+                reduced is NotImplemented or len(reduced) == 2
+            ):  # not a function or class that is pickled by value
                 return reduced
             if isinstance(obj, type):
                 return reduce_class(obj, reduced, _version_of)
@@ -147,8 +148,9 @@ _has_versions: ContextVar[bool] = ContextVar("agentflow_has_versions", default=F
 
 
 def with_class_versions() -> AbstractContextManager[None]:
-    """Pickle classes with a digest of their current state, so that later pickles cannot alter them; see
-    `sent_classes`.
+    """Pickle classes with a digest of their state, so that later pickles cannot alter them.
+
+    See `sent_classes`.
     """
     return _setting(_has_versions, True)
 
@@ -169,8 +171,8 @@ def _setting(flag: ContextVar[bool], value: bool) -> Iterator[None]:
 def _reduce_cached(cached: Any) -> str | tuple[Any, ...]:
     """Reduce an `lru_cache` function so that each process keeps its cache from one task to the next.
 
-    By default it is pickled by name, even if it was defined in a notebook or script that no other process
-    can import.
+    By default it is pickled by name, even if it was defined in a notebook or script that no other process can
+    import.
     """
     if is_found_by_name(cached):
         return str(cached.__qualname__)

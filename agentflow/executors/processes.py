@@ -51,8 +51,8 @@ class ProcessRunner:
     capture : int
         The number of characters of a task's output to keep.
     processes : int, optional
-        The number of worker processes that share the machine's cores; by default `slots`. The BLAS and OpenMP thread
-        pools of each process get an equal share.
+        The number of worker processes that share the machine's cores; by default `slots`. The BLAS and OpenMP
+        thread pools of each process get an equal share.
 
     Attributes
     ----------
@@ -61,12 +61,12 @@ class ProcessRunner:
 
     Notes
     -----
-    Functions, arguments and results are sent with cloudpickle; `Unpicklable` names any part that cannot be. A call fails
-    with `PeerDown` if its process dies, and with `TaskCancelled` if `replace` kills it. Interrupting the kernel does not
-    interrupt the processes, but killing the kernel kills them.
+    Functions, arguments and results are sent with cloudpickle; `Unpicklable` names any part that cannot be. A
+    call fails with `PeerDown` if its process dies, and with `TaskCancelled` if `replace` kills it.
+    Interrupting the kernel does not interrupt the processes, but killing the kernel kills them.
 
-    loky and Python each start a `resource_tracker`, a small helper process. Other pools share the trackers, so they run
-    until the interpreter exits: stopping them earlier would unlink the semaphores of those pools.
+    loky and Python each start a `resource_tracker`, a small helper process. Other pools share the trackers,
+    so they run until the interpreter exits: stopping them earlier would unlink the semaphores of those pools.
     """
 
     def __init__(
@@ -105,8 +105,8 @@ class ProcessRunner:
     ) -> None:
         """Run the call that `prepare()` returns, as `start` does.
 
-        `prepare` is called on the slot's thread, and so is `receive`, with each message that the call passes to
-        `worker_process.send_to_program`.
+        `prepare` is called on the slot's thread, and so is `receive`, with each message that the call passes
+        to `worker_process.send_to_program`.
         """
         job = _Job()
         with self._lock:
@@ -127,9 +127,8 @@ class ProcessRunner:
     def replace(self, key: int) -> str | None:
         """Kill the process that is running `key`, together with its descendants.
 
-        A process that is still starting is kept for the next call. Otherwise a task whose timeout is
-        shorter than the startup time
-        could never run.
+        A process that is still starting is kept for the next call. Otherwise a task whose timeout is shorter
+        than the startup time could never run.
         """
         with self._lock:
             job = self._jobs.get(key)
@@ -218,9 +217,7 @@ class ProcessRunner:
         return WorkerProcess(self._processes, surroundings)
 
     def _surroundings(self) -> tuple[int, tuple[str, ...], str]:
-        """Return the state that a new process would inherit: the count of module reloads, `sys.path` and the
-        working directory.
-        """
+        """Return what a new process would inherit: the reload count, `sys.path` and the working directory."""
         folder = ""
         with contextlib.suppress(OSError):  # it has been deleted
             folder = os.getcwd()
@@ -261,9 +258,7 @@ def _close_all() -> None:
 
 @cache
 def close_at_exit() -> None:
-    """Register a hook that kills the processes at exit, before the `atexit` handler of `multiprocessing`
-    waits for them.
-    """
+    """Kill the processes at exit, before the `atexit` handler of `multiprocessing` waits for them."""
     # This Python may have no such hook, or be exiting already.
     with contextlib.suppress(AttributeError, RuntimeError):
         threading._register_atexit(_close_all)  # type: ignore[attr-defined]

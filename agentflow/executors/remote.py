@@ -132,8 +132,8 @@ class SentOutcome:
     def outcome(self, clock: Clock) -> CallOutcome:
         """Return the outcome with its times converted to `clock`.
 
-        Clocks of different machines are not comparable, so a call from another process is treated as
-        having just finished.
+        Clocks of different machines are not comparable, so a call from another process is treated as having
+        just finished.
         """
         outcome, now = self._outcome, clock()
         age = time.monotonic() - outcome.finished if self._pid == os.getpid() else 0.0

@@ -33,9 +33,8 @@ def core_count() -> int:
 def thread_limits(processes: int) -> dict[str, str]:
     """Return environment variables that limit `processes` processes to one thread per core in total.
 
-    Libraries read them on import, so they also apply to libraries that a task imports later. Variables
-    that are already set
-    are not overridden.
+    Libraries read them on import, so they also apply to libraries that a task imports later. Variables that
+    are already set are not overridden.
     """
     threads = str(max(core_count() // processes, 1))
     return {name: threads for name in THREAD_VARIABLES if name not in os.environ}
@@ -45,10 +44,9 @@ def thread_limits(processes: int) -> dict[str, str]:
 def starting_deaf() -> Iterator[None]:
     """Block SIGINT in this thread, and therefore in the processes that it starts.
 
-    A terminal and Jupyter send interrupts to the whole process group. A new Python process takes a moment
-    to start, and until
-    it runs our code only its inherited signal mask can protect it. It calls `listen_again` once it has
-    set a handler.
+    A terminal and Jupyter send interrupts to the whole process group. A new Python process takes a moment to
+    start, and until it runs our code only its inherited signal mask can protect it. It calls `listen_again`
+    once it has set a handler.
     """
     if sys.platform == "win32":
         yield

@@ -1,9 +1,10 @@
 """A runner with its own threads: the default for workers in the kernel.
 
-A thread exits only when its runner is closed or it has been replaced. No task can end it, and no thread keeps the
-interpreter from exiting.
+A thread exits only when its runner is closed or it has been replaced. No task can end it, and no thread keeps
+the interpreter from exiting.
 
-Removing a key from `_queued` claims the call, either to run it or to withdraw it, so no lock is needed for that.
+Removing a key from `_queued` claims the call, either to run it or to withdraw it, so no lock is needed for
+that.
 """
 
 from __future__ import annotations

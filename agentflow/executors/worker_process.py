@@ -99,7 +99,8 @@ class WorkerProcess:
     ) -> Packed:
         """Run `setup` and then a pickled call. Return the outcome, or raise `ProcessDied`.
 
-        Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to `receive`.
+        Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to
+        `receive`.
         """
         try:
             self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup)))

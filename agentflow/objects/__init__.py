@@ -1,19 +1,18 @@
 """Stores for functions, arguments and results, which never enter the Raft log.
 
-Every task gets a private copy of its inputs, which it may modify. This package calls that *lending* a
-value, and makes
-it cheap.
+Every task gets a private copy of its inputs, which it may modify. This package calls that *lending* a value,
+and makes it cheap.
 
 How a result reaches the tasks that depend on it:
 
-1. `MemoryStore.put` stores it under a key. `Result.keep` copies it once, so that later changes by the
-   task's code have
-   no effect, and records how to copy each part for a reader. A large array with no other references is
-   not copied.
+1. `MemoryStore.put` stores it under a key. `Result.keep` copies it once, so that later changes by the task's
+   code have no effect, and records how to copy each part for a reader. A large array with no other references
+   is not copied.
 2. For each dependent task, `MemoryStore.kept` looks the value up, and `Loan.borrow` places it among the
-   arguments. The
-   last reader of a large result that the run does not retain gets the original, through `MemoryStore.take`.
-3. `Copying.copy_all` copies all arguments in one pass, so objects that they share are also shared by the copies.
+   arguments. The last reader of a large result that the run does not retain gets the original, through
+   `MemoryStore.take`.
+3. `Copying.copy_all` copies all arguments in one pass, so objects that they share are also shared by the
+   copies.
 
 The cost of step 3 depends on the type:
 
@@ -31,15 +30,14 @@ With `chunksize=`, one task makes many calls, and `RepeatedLoan` copies its argu
 There are four stores, all of which implement `ObjectStore`:
 
 * `MemoryStore` serves a cluster in one process. Near the `memory_limit` it spills results to
-  `temporary_values`, which are files in the cluster's `scratch` folder, and `Throttle` reduces the number
-  of running tasks. Worker processes return large results through the same folder.
+  `temporary_values`, which are files in the cluster's `scratch` folder, and `Throttle` reduces the number of
+  running tasks. Worker processes return large results through the same folder.
 * `FileStore` holds the results of `Cluster(objects=url)`; `DividedStore` keeps everything else in memory.
 * `SharedFiles` is a folder used by several processes on one machine, such as a home.
 * `RemoteFiles` is a bucket or mounted folder used by several machines.
 
 `value_files` and `small_values` define the file formats. `url_files` retries operations while the service
-behind a URL
-is unavailable. Read `base` first, then `memory`, `lending` and `copying`.
+behind a URL is unavailable. Read `base` first, then `memory`, `lending` and `copying`.
 """
 
 from agentflow.objects.base import Key, ObjectStore, StoreStats

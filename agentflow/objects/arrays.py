@@ -1,10 +1,8 @@
 """Copiers for the arrays and tables of NumPy, pandas and Arrow.
 
-A large array is copied at most once when it is stored, and not at all if it has no other references. A
-reader gets a
-copy or a copy-on-write memory map; if there are many readers, each gets a read-only view. A DataFrame
-with copy-on-write
-(pandas 3) is lent as a shallow copy. Arrow tables are immutable and are shared.
+A large array is copied at most once when it is stored, and not at all if it has no other references. A reader
+gets a copy or a copy-on-write memory map; if there are many readers, each gets a read-only view. A DataFrame
+with copy-on-write (pandas 3) is lent as a shallow copy. Arrow tables are immutable and are shared.
 
 Importing this module registers the copiers with `copying`; it imports none of the three libraries.
 """

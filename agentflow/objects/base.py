@@ -1,8 +1,7 @@
 """The interface of an object store, and the errors and helpers that all stores share.
 
-Invariant: a store returns the value that was put, or raises `ObjectLost`. None is an ordinary value and
-never means
-"missing".
+Invariant: a store returns the value that was put, or raises `ObjectLost`. None is an ordinary value and never
+means "missing".
 """
 
 from __future__ import annotations
@@ -56,8 +55,8 @@ class ObjectStore(Protocol):
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Store a value, replacing any with the same key, and return its size in bytes.
 
-        A `Kept`, `Result` or `TemporaryValue` is unwrapped. If `size` is given, a store may use it
-        instead of measuring.
+        A `Kept`, `Result` or `TemporaryValue` is unwrapped. If `size` is given, a store may use it instead of
+        measuring.
         """
         ...
 

@@ -1,18 +1,13 @@
 """Deep copies that skip immutable parts.
 
-Invariant: modifying a copy affects neither the original nor any other copy. An object that occurs twice
-in a value is
-copied once. Two kinds of objects are shared instead: immutable ones, and those that cannot be copied,
-such as a lock, a
-socket, a connection, or any object that holds one.
+Invariant: modifying a copy affects neither the original nor any other copy. An object that occurs twice in a
+value is copied once. Two kinds of objects are shared instead: immutable ones, and those that cannot be
+copied, such as a lock, a socket, a connection, or any object that holds one.
 
 This is like `copy.deepcopy`, but plain containers of immutable values are copied in C, which is about 20
-times as fast.
-Each type has a *copier* function. This module has those for containers and ordinary objects, and `arrays`
-registers those
-for NumPy, pandas and Arrow. When a value is stored, the copiers record *hints*, so that later copies of
-it need not
-inspect every item again.
+times as fast. Each type has a *copier* function. This module has those for containers and ordinary objects,
+and `arrays` registers those for NumPy, pandas and Arrow. When a value is stored, the copiers record *hints*,
+so that later copies of it need not inspect every item again.
 """
 
 from __future__ import annotations
@@ -243,9 +238,7 @@ class Copying:
         return value
 
     def look_away(self) -> None:
-        """Record that an object's own `__deepcopy__` ran, and may have taken references to rows without our
-        seeing it.
-        """
+        """Record that an object's `__deepcopy__` ran, which may have referenced rows without our seeing it."""
         self._is_opaque = True
 
     def rows(self, rows: Collection[Any]) -> list[Any] | None:
@@ -399,8 +392,7 @@ def _fill(
     """Fill a rebuilt container with copies of the original's items.
 
     A subclass's methods are bypassed where possible: they may need attributes that are not set yet, or
-    convert an item a
-    second time.
+    convert an item a second time.
     """
     copy, kind = copying.copy, type(made)
     base: Any = next((each for each in _CONTAINERS if issubclass(kind, each)), None)

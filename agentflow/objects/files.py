@@ -1,16 +1,15 @@
 """Stores that keep values as files under any URL that fsspec supports.
 
-`FileStore` is private to one cluster in one process, and is deleted with it. It keeps an index in memory,
-so `in` and
-`stats` need no request to the service, and it caches no values, so it can hold more than fits in memory.
-`RemoteFiles` is
-shared by several machines and outlives them. It has no index: each file carries its own checksums, and
-reads are cached.
+`FileStore` is private to one cluster in one process, and is deleted with it. It keeps an index in memory, so
+`in` and `stats` need no request to the service, and it caches no values, so it can hold more than fits in
+memory. `RemoteFiles` is shared by several machines and outlives them. It has no index: each file carries its
+own checksums, and reads are cached.
 
-Invariant: a reader gets the value that was written, or `ObjectLost`. A missing or damaged result is recomputed.
+Invariant: a reader gets the value that was written, or `ObjectLost`. A missing or damaged result is
+recomputed.
 
-Checksums detect damage, not tampering. Unpickling can run code, so untrusted users must not be able to
-write to the URL.
+Checksums detect damage, not tampering. Unpickling can run code, so untrusted users must not be able to write
+to the URL.
 """
 
 from __future__ import annotations
@@ -278,10 +277,8 @@ class RemoteFiles:
     """A store that several machines share: a bucket, or a folder that all of them have mounted.
 
     A value is visible to every machine as soon as `put` returns. A result is written only once, so each
-    process caches it
-    after the first read. A run's calls are checked for a newer file on every read, because they are
-    stored under the run's
-    idempotency key, which may be reused after the run is released.
+    process caches it after the first read. A run's calls are checked for a newer file on every read, because
+    they are stored under the run's idempotency key, which may be reused after the run is released.
 
     Parameters
     ----------
@@ -290,8 +287,8 @@ class RemoteFiles:
     dumps : callable
         Pickles a value.
     waits : bool
-        Whether to wait if the service is unavailable at the start. Use it when the URL is known to be correct. A
-        missing local folder is then waited for instead of created.
+        Whether to wait if the service is unavailable at the start. Use it when the URL is known to be
+        correct. A missing local folder is then waited for instead of created.
 
     Raises
     ------

@@ -1,8 +1,7 @@
 """Atomic file writes for stores, and the errors for a folder that is full or missing.
 
-Invariant: a file gets its final name only when it is complete. After a durable write, both its contents
-and its name
-survive a power failure.
+Invariant: a file gets its final name only when it is complete. After a durable write, both its contents and
+its name survive a power failure.
 """
 
 from __future__ import annotations
@@ -77,9 +76,8 @@ def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
 def create_small_file(path: str, data: bytes) -> bool:
     """Create a file of at most one page directly under its final name. Return False if it already exists.
 
-    Readers see either all of the data or an empty file. This takes about 40% of the CPU time of
-    `write_file`, which matters
-    on Windows, where every small result gets its own file.
+    Readers see either all of the data or an empty file. This takes about 40% of the CPU time of `write_file`,
+    which matters on Windows, where every small result gets its own file.
     """
     try:
         file = open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)

@@ -3,10 +3,8 @@
 Invariant: a reader gets a value as it was when it was stored, and may modify its copy.
 
 Storing costs one copy, except for large arrays with no other references. Lending is free for an immutable
-value, cheap for
-a DataFrame, and one copy for a list or an array. The last reader of a result that the run does not retain
-gets the
-stored value itself.
+value, cheap for a DataFrame, and one copy for a list or an array. The last reader of a result that the run
+does not retain gets the stored value itself.
 """
 
 from __future__ import annotations
@@ -294,9 +292,8 @@ MAPPED_FROM: Final = 1 << 18
 class RepeatedLoan(Copying):
     """Stores a task's unmodified arguments, to lend them to each of the calls that the task makes.
 
-    No call sees another's changes. Besides immutable values, these are shared instead of copied:
-    read-only arrays, and named
-    tuples, frozen dataclasses, mapping proxies and partials that hold nothing mutable.
+    No call sees another's changes. Besides immutable values, these are shared instead of copied: read-only
+    arrays, and named tuples, frozen dataclasses, mapping proxies and partials that hold nothing mutable.
 
     Examples
     --------

@@ -1,14 +1,11 @@
 """The store of a cluster that runs in this process.
 
-Every reader gets a private copy of the value as it was stored; see `lending`. Values need not be
-picklable: those that are
-not always stay in memory.
+Every reader gets a private copy of the value as it was stored; see `lending`. Values need not be picklable:
+those that are not always stay in memory.
 
-A value is in a temporary file if a worker process produced it or if it was spilled. Above the memory
-limit, the thread
-that stores a value spills the least recently used results. Given the order in which a run's tasks are
-scheduled, these
-are needed last or not at all.
+A value is in a temporary file if a worker process produced it or if it was spilled. Above the memory limit,
+the thread that stores a value spills the least recently used results. Given the order in which a run's tasks
+are scheduled, these are needed last or not at all.
 """
 
 from __future__ import annotations

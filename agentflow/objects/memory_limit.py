@@ -1,6 +1,7 @@
 """The memory limit of a cluster's process, and the throttle that holds back tasks near the limit.
 
-The default limit is the smallest of the machine's memory, the process's cgroup limits and its resource limits.
+The default limit is the smallest of the machine's memory, the process's cgroup limits and its resource
+limits.
 """
 
 from __future__ import annotations
@@ -161,8 +162,8 @@ PATIENCE_SECS: Final = 10.0
 class Throttle:
     """Limits the number of running tasks while results are spilled, since a task's memory cannot be spilled.
 
-    Nothing waits unless a spilled value exists. No task waits forever, because the running tasks may
-    depend on it.
+    Nothing waits unless a spilled value exists. No task waits forever, because the running tasks may depend
+    on it.
     """
 
     def __init__(self, patience_secs: float = PATIENCE_SECS) -> None:

@@ -1,17 +1,14 @@
 """A store in one folder that several processes use concurrently.
 
 A value is visible to every process as soon as `put` returns. A missing or damaged file counts as a lost
-value. Each
-process reads a value once, caches it while its file is unchanged, and lends copies as `MemoryStore` does.
-Small results
-share files; see `small_values`.
+value. Each process reads a value once, caches it while its file is unchanged, and lends copies as
+`MemoryStore` does. Small results share files; see `small_values`.
 
 Functions and arguments are synced to disk before `put` returns. Results are not: those lost in a power
-failure are
-recomputed.
+failure are recomputed.
 
-Checksums detect damage, not tampering. Unpickling can run code, so only the cluster may have write access
-to the folder.
+Checksums detect damage, not tampering. Unpickling can run code, so only the cluster may have write access to
+the folder.
 """
 
 from __future__ import annotations

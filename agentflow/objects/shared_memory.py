@@ -1,12 +1,11 @@
 """Copy-on-write memory, for lending large arrays without copying them.
 
-The bytes are in a file, which each reader maps privately. No reader sees another's writes, and a write
-costs only the
-memory pages that it touches.
+The bytes are in a file, which each reader maps privately. No reader sees another's writes, and a write costs
+only the memory pages that it touches.
 
-These are ordinary temporary files. `/dev/shm` and `memfd_create` are small or missing on many machines,
-and cannot be
-paged out without swap. Windows cannot delete a mapped file, so there nothing is mapped and readers get copies.
+These are ordinary temporary files. `/dev/shm` and `memfd_create` are small or missing on many machines, and
+cannot be paged out without swap. Windows cannot delete a mapped file, so there nothing is mapped and readers
+get copies.
 """
 
 from __future__ import annotations
@@ -46,9 +45,8 @@ def can_map() -> bool:
 def map_file(descriptor: int, size: int, *, shared: bool = False) -> Any:
     """Map the first `size` bytes of a file as a writable buffer. The file may be closed afterwards.
 
-    Writes reach the file only if the map is `shared`. This avoids `mmap.mmap`, which keeps a descriptor
-    open before Python
-    3.13: a task may have more inputs than a process may have open files.
+    Writes reach the file only if the map is `shared`. This avoids `mmap.mmap`, which keeps a descriptor open
+    before Python 3.13: a task may have more inputs than a process may have open files.
 
     Raises
     ------

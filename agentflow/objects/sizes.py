@@ -1,8 +1,8 @@
 """Fast estimates of the size of values.
 
 An estimate takes microseconds for any value, never raises, and avoids slow methods of the value's class.
-Large containers
-are estimated from a sample of their items. An object that several values share is counted for each.
+Large containers are estimated from a sample of their items. An object that several values share is counted
+for each.
 """
 
 from __future__ import annotations

@@ -1,16 +1,13 @@
 """Stores many small results in one file, because creating a file takes longer than running most short tasks.
 
 A value is visible to every process as soon as `put` returns, and is read either intact or not at all. The
-result of an
-attempt is written only once.
+result of an attempt is written only once.
 
 Each process appends records to its own file, and starts another when that is full. It holds a lock on the
-file for as long
-as it may append, so readers know which files they need not scan again. Each reader keeps an index of the
-records. A value
-is deleted by zeroing its checksum in place, and a file is removed when it has no values left. If a power
-failure has
-zeroed part of a file, a reader finds the next record by searching for a valid checksum.
+file for as long as it may append, so readers know which files they need not scan again. Each reader keeps an
+index of the records. A value is deleted by zeroing its checksum in place, and a file is removed when it has
+no values left. If a power failure has zeroed part of a file, a reader finds the next record by searching for
+a valid checksum.
 """
 
 from __future__ import annotations

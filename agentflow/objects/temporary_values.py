@@ -1,7 +1,7 @@
 """Values in a cluster's temporary folder, either spilled from memory or in transit between processes.
 
-A file is deleted when its `TemporaryValue` is garbage collected, so it is readable for as long as a
-reference is held.
+A file is deleted when its `TemporaryValue` is garbage collected, so it is readable for as long as a reference
+is held.
 """
 
 from __future__ import annotations

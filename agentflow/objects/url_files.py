@@ -1,10 +1,8 @@
 """File operations under an fsspec URL, retried while the service is unavailable.
 
-An outage shorter than `OUTAGE_SECS_MAX` only delays a call; a longer one raises `StoreUnavailable`. A
-local folder that is
-missing, or whose disk is unmounted, counts as an outage. Every operation is idempotent, so it is safe to
-retry. Removing a
-file never waits for an outage to end, because it is called from event loops.
+An outage shorter than `OUTAGE_SECS_MAX` only delays a call; a longer one raises `StoreUnavailable`. A local
+folder that is missing, or whose disk is unmounted, counts as an outage. Every operation is idempotent, so it
+is safe to retry. Removing a file never waits for an outage to end, because it is called from event loops.
 """
 
 from __future__ import annotations
@@ -185,8 +183,8 @@ class UrlFiles:
     def probe(self, folder: str) -> None:
         """Check that a location is writable by creating and removing a file, without retries.
 
-        On S3, Google Cloud and Azure, creating a folder instead would create the bucket, even if its name
-        is misspelled.
+        On S3, Google Cloud and Azure, creating a folder instead would create the bucket, even if its name is
+        misspelled.
         """
         path = f"{folder}/.probe-{self._id}"
         self.fs.pipe_file(path, b"")

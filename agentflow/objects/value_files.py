@@ -1,12 +1,10 @@
 """The self-checking file format of a stored value.
 
-A reader gets exactly what was written, or `Damaged` is raised. The header holds the lengths and
-checksums, so a reader
-needs no other information from the writer.
+A reader gets exactly what was written, or `Damaged` is raised. The header holds the lengths and checksums, so
+a reader needs no other information from the writer.
 
 Large buffers, such as the data of arrays, follow the pickle out of band, and readers map them. Temporary
-files omit the
-checksums of these buffers, because verifying them would read every page of the map.
+files omit the checksums of these buffers, because verifying them would read every page of the map.
 """
 
 from __future__ import annotations
@@ -111,8 +109,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
     """Read a value's file. Return the value, the file's status, and the pages that back its large arrays, if any.
 
     Writing to the arrays does not change the file. As long as the caller holds the pages, `lending.keep`
-    stores these arrays
-    without copying them.
+    stores these arrays without copying them.
 
     Raises
     ------
@@ -224,8 +221,7 @@ def _checksum(data: memoryview) -> int:
     """Return a CRC of the sums of a large buffer's blocks. A CRC of all its bytes would take four times as long.
 
     A block whose sum is already 0, such as four times the float 2.0, keeps that sum when it is zeroed. To
-    detect this, the
-    checksum also counts the nonzero words from the first such block to the last.
+    detect this, the checksum also counts the nonzero words from the first such block to the last.
     """
     import numpy as np
 
