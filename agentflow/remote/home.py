@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.portable_files import locked, make_folder, retry_in_use, sync_file, sync_folder
+from agentflow._util.portable_files import locked, make_folder, retry_in_use
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote import node_lock
@@ -188,7 +188,7 @@ class Home:
     def write_settings(self, settings: HomeSettings) -> None:
         """Write the settings and their copy. The caller must hold the lock of `alone`."""
         for name in (SETTINGS_COPY, SETTINGS):
-            _replace(self.folder / name, msgspec.json.encode(settings))
+            _write(self.folder / name, msgspec.json.encode(settings))
 
     def check_release(self) -> None:
         """Raise `InvalidConfig` if the home's processes run an older, incompatible release."""
@@ -296,7 +296,7 @@ class Home:
     def write_node(self, node_id: NodeId, told: NodeFile) -> None:
         """Write a node's `NodeFile`."""
         node_file = msgspec.structs.replace(told, folder=str(self.folder))
-        _replace(self.node_file(node_id), msgspec.json.encode(node_file))
+        _write(self.node_file(node_id), msgspec.json.encode(node_file))
 
     def check_unmoved(self, nodes: Iterable[NodeId]) -> None:
         """Check that the folder was not moved while its processes ran, since they keep using the old path.
@@ -378,17 +378,8 @@ def _read(path: Path) -> bytes:
     return retry_in_use(path.read_bytes)
 
 
-def _replace(path: Path, data: bytes) -> None:
-    """Write a file durably, whole or not at all."""
-    beside = path.with_name(f".{path.name}.{os.getpid()}")
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        with open(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
-    except OSError:
-        beside.unlink(missing_ok=True)
-        raise
-    retry_in_use(os.replace, beside, path)
-    sync_folder(path.parent)
+def _write(path: Path, data: bytes) -> None:
+    # Imported late: `agentflow.objects` is slow to import, and a starting node must take its lock first.
+    from agentflow.objects.folder_writes import write_file
+
+    write_file(str(path), [data], is_durable=True)

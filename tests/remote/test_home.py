@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import agentflow as af
+from agentflow.objects import folder_writes
 from agentflow.remote import home as homes
 from agentflow.remote.home import Home, NodeFile
 from agentflow.remote.home_repair import certify
@@ -39,12 +40,13 @@ def test_certificates_that_were_made_by_half_are_made_anew(tmp_path):
 
 
 def test_a_home_on_a_full_disk_is_refused_with_the_reason(tmp_path, monkeypatch):
-    def fail(path, data):
+    def fail(descriptor):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(homes, "_replace", fail)
+    monkeypatch.setattr(folder_writes, "sync_file", fail)
     with pytest.raises(af.InvalidConfig, match=r"home='.*' cannot be used: No space left on device"):
         af.Cluster(masters=1, workers=1, home=tmp_path)
+    assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["cluster.lock"]
 
 
 def test_a_home_that_was_moved_under_its_processes_says_how_to_go_on(tmp_path):
