@@ -148,9 +148,9 @@ def read_backup(path: Path) -> Iterator[Backup]:
     Raises
     ------
     InvalidConfig
-        If it is not a backup, is damaged or cut short, or has a newer format.
+        If the file cannot be read, is not a backup, is damaged or truncated, or has a newer format.
     """
-    with open(path, "rb") as file:
+    with _open(path) as file:
         try:
             archive = zipfile.ZipFile(file)
             backup = Backup(archive, _checked_manifest(path, file, archive))
@@ -169,6 +169,16 @@ def read_backup(path: Path) -> Iterator[Backup]:
             raise _unusable(path, f"is not a backup, or is damaged or cut short ({error})") from None
         with archive:
             yield backup
+
+
+def _open(path: Path) -> IO[bytes]:
+    try:
+        return open(path, "rb")
+    except OSError as error:
+        raise InvalidConfig(
+            f"{path} cannot be read ({error.strerror}); nothing was restored. Name a file that `agentflow backup` wrote",
+            field="file",
+        ) from None
 
 
 def _checked_manifest(path: Path, file: IO[bytes], archive: zipfile.ZipFile) -> Manifest:

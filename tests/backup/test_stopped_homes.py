@@ -158,6 +158,14 @@ def test_other_archives_are_refused_before_anything_is_written(tmp_path, members
     assert os.listdir(tmp_path) == ["other.zip"]
 
 
+@pytest.mark.parametrize("name", ["missing.backup", "."])
+def test_a_backup_that_cannot_be_opened_is_refused_with_the_reason(tmp_path, name):
+    with pytest.raises(InvalidConfig, match=r"cannot be read \(.+\); nothing was restored") as raised:
+        restore_home(tmp_path / name, Home(tmp_path / "new"))
+    assert raised.value.field == "file"
+    assert not (tmp_path / "new").exists()
+
+
 def test_targets_that_hold_something_and_bad_options_are_refused(home, file, tmp_path):
     before, new, values = files_in(tmp_path), tmp_path / "new", str(tmp_path / "values")
     with pytest.raises(InvalidConfig, match="a backup replaces nothing"):
