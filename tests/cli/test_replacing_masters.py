@@ -102,3 +102,15 @@ def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(m
     with machines.connect() as late:  # it learns of m2 from m1
         late.shutdown()
     assert [machines.await_end(name) for name in ("m1", "m2")] == [0, 0]
+
+
+def test_a_client_keeps_its_workers_while_no_master_answers(machines):
+    start(machines, "m1")
+    machines.worker("w1")
+    with machines.connect() as cluster:
+        until(cluster, lambda: "w1" in cluster.workers)
+        machines.end("m1")
+        until(cluster, lambda: "m1 is down" in str(cluster.diagnose()))
+        assert list(cluster.workers) == ["w1"]
+        cluster.partition({"w1"}, {"m1"})
+        assert "1 worker" in repr(cluster)

@@ -94,12 +94,7 @@ class Storm:
         leader = self.cluster.leader
         named = [leader if node == LEADER else node for node in fault.nodes]
         struck = list(dict.fromkeys(node for node in named if node is not None))
-        try:
-            return getattr(self, kind)(struck, fault) if struck or not fault.nodes else None
-        except af.NoSuchNode:
-            if self.cluster.workers:
-                raise
-            return None  # While no master answers, a connected client knows no workers.
+        return getattr(self, kind)(struck, fault) if struck or not fault.nodes else None
 
     # --- nodes --------------------------------------------------------------------------------------------
 
