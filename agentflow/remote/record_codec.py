@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.core.nodes.proposals import UNFIT
+from agentflow.core.nodes.proposals import ENCODE_ERRORS
 from agentflow.core.raft import EntriesApplied, Message, Write
 from agentflow.core.record import Record
 
@@ -75,7 +75,7 @@ def pack_records(records: Iterable[Record]) -> bytes:
     packed = [_pack(record) for record in records]
     try:
         return _encoder.encode(packed)
-    except UNFIT:
+    except ENCODE_ERRORS:
         return _encoder.encode([_encodable(each) for each in packed])
 
 
@@ -83,7 +83,7 @@ def _encodable(packed: _Packed) -> _Packed:
     """Replace a payload that cannot be encoded, such as an integer over 64 bits, with its `repr`."""
     try:
         _encoder.encode([packed])  # in a list, to test it at its real nesting depth
-    except UNFIT:
+    except ENCODE_ERRORS:
         return msgspec.structs.replace(packed, payload_type="", payload=repr(packed.payload))
     return packed
 

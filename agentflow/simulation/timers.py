@@ -5,7 +5,6 @@ from __future__ import annotations
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.machine import Machine
 from agentflow.core.nodes.master import Master
-from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftMachine
 from agentflow.core.raft.events import Role
 from agentflow.errors import Refused
@@ -32,8 +31,6 @@ def expire(machine: Machine, now: float, name: str = "") -> None:
             raft.heartbeat_due = now
         else:
             raft.election_base = now - raft.election_timeout
-    elif isinstance(machine, Worker):
-        machine._beat_at = now
     elif hasattr(machine, "expire"):
         machine.expire(now)
     else:

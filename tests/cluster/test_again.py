@@ -153,7 +153,7 @@ def test_a_task_is_called_again_here_with_its_real_inputs(anywhere, flaky):
     flaky.mend()
     assert run.rerun("b") == "ba"
     assert run.counts["FAILED"] == 1, "the run itself is as it was"
-    with pytest.raises(af.Refused, match="'b' before it has no value"):
+    with pytest.raises(af.Refused, match="its dependency 'b' has no value"):
         run.rerun("c")
 
 

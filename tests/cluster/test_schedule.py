@@ -150,7 +150,7 @@ def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_anothe
     second.wait(SOON)
     second.release()
     assert mine.submit(120.0) is None
-    assert "has had its run" in caplog.text
+    assert "already had a run" in caplog.text
     assert mine.submit(300.0) is not None
 
 

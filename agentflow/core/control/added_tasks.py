@@ -1,6 +1,9 @@
-"""Tasks that are added to a run while it goes on: one an item of a late map, or a workflow that a task returned.
+"""Tasks that are added during a run: the items of a dynamic map, or a workflow that a task returned.
 
-Law: what is added is added before the task that found it settles, so nothing that waits for it has run.
+A dynamic map has an *expander*, which lists the items, and a *gatherer*, which collects their results. A returned
+workflow is *grafted* in place of the task that returned it.
+
+Invariant: tasks are added before the task that produced them settles, so none of its dependents has run yet.
 """
 
 from __future__ import annotations
@@ -18,17 +21,17 @@ from agentflow.core.control.runs import (
     Tally,
     change_options,
     expand,
-    longer,
+    extended,
     owned,
 )
 from agentflow.ids import AttemptId, TaskId
 
 
 def _extend(run: RunState, ids: Sequence[TaskId], dependencies: Sequence[tuple[int, ...]]) -> list[int]:
-    """Append cells for tasks whose options are known already; give their positions."""
+    """Append tasks to the run's columns, except for their options, and return their positions."""
     count = len(ids)
     first = len(run.ids)
-    run.ids, run.dependencies = longer(run.ids, ids), longer(run.dependencies, dependencies)
+    run.ids, run.dependencies = extended(run.ids, ids), extended(run.dependencies, dependencies)
     run.state.extend(bytes(count))
     run.counts[StateCode.PENDING] += count
     run.left += count
@@ -42,31 +45,32 @@ def _extend(run: RunState, ids: Sequence[TaskId], dependencies: Sequence[tuple[i
 
 
 def _extend_order(run: RunState, first: int, places: Sequence[int]) -> None:
-    """Give the tasks from `first` on their places in the run's order, where 0 is none."""
+    """Set the places of the tasks from `first` on in the run's order. A place of 0 means none."""
     if run.order or any(places):
-        run.order = longer(run.order or [0] * first, places)
+        run.order = extended(run.order or [0] * first, places)
 
 
-def _before_all(first: int, order: Sequence[int]) -> list[int]:
-    """Turn an order of new tasks into places before those of all tasks so far: the newest work is finished first."""
+def _places_ahead(first: int, order: Sequence[int]) -> list[int]:
+    """Return places that put new tasks ahead of all existing ones, so that the newest work finishes first."""
     return [place - 1 - first - len(order) for place in order]
 
 
-def _wait_also(run: RunState, task: int, others: Iterable[int]) -> None:
-    """Note that a task waits for others too."""
+def _add_dependencies(run: RunState, task: int, others: Iterable[int]) -> None:
+    """Add dependencies to a task."""
     dependencies = run.dependencies = owned(run.dependencies)
     dependencies[task] = (*dependencies[task], *others)
 
 
-def _under_way(run: RunState, task: int) -> int:
-    """How many of those before a task have not settled, although it ran: its rule, or a retry, let that be."""
+def _count_unsettled(run: RunState, task: int) -> int:
+    """Count the unsettled dependencies of a task that has run. A trigger rule or a retry makes that possible."""
     return sum(run.state[each] not in SETTLED for each in run.dependencies[task])
 
 
 def add_items(run: RunState, expander: int, items: int) -> str:
-    """Add one task for each item that an expander found; say what is wrong if that cannot be.
+    """Add one task for each item that an expander found. Return an error message, or "" on success.
 
-    The gatherer waits for them too. An expander that is run again finds its tasks there already.
+    The items become dependencies of the gatherer. An expander that runs again reuses the items that it
+    added before.
     """
     gather = run.gather_of[expander]
     there = [task for task in run.later.get(expander, ()) if task in run.item_of]
@@ -74,20 +78,20 @@ def add_items(run: RunState, expander: int, items: int) -> str:
         if len(there) == items:
             return ""
         return (
-            f"{run.ids[gather]!r} has {len(there)} tasks from before, and there are {items} items now; submit the "
+            f"{run.ids[gather]!r} has {len(there)} tasks from an earlier attempt, but there are {items} items now; submit the "
             "workflow again to have a task for each"
         )
-    # The values that the expander itself was given are there for its items too.
+    # The items also receive the expander's own inputs.
     needs = [(expander, *run.dependencies[expander])] * items
-    waiting = [1 + _under_way(run, expander)] * items
+    waiting = [1 + _count_unsettled(run, expander)] * items
     _append_items(run, expander, TaskKind.ITEM, needs, waiting, [run.place(expander)] * items)
     return ""
 
 
 def stream_items(run: RunState, gather: int) -> list[int]:
-    """Expand the maps over a map before that has finished: item i waits for item i only. Return those that are ready.
+    """Expand the maps over an unfinished map, so that item i waits only for item i. Return the ready items.
 
-    This is done for a map whose results are large. Waiting for the whole list would keep all of them at once.
+    This is used when results are large: waiting for the whole list would keep all of them in memory at once.
     """
     sources = run.dependencies[gather][1:]
     ready: list[int] = []
@@ -101,19 +105,19 @@ def stream_items(run: RunState, gather: int) -> list[int]:
         if any(run.state[each] in SETTLED and run.state[each] != StateCode.COMPLETED for each in sources):
             continue
         waiting = [int(run.state[each] != StateCode.COMPLETED) for each in sources]
-        places = _before_all(len(run.ids), range(1, len(sources) + 1)) if run.order else [0] * len(sources)
+        places = _places_ahead(len(run.ids), range(1, len(sources) + 1)) if run.order else [0] * len(sources)
         needs = [(each, *others) for each in sources]
         added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, places)
         ready += [task for task in added if not run.waiting[task]]
-        _give_up_inputs(run, expander, TaskKind.STREAMED_EXPAND)
+        _drop_inputs(run, expander, TaskKind.STREAMED_EXPAND)
         is_unread = all(run.kind(each) is TaskKind.STREAMED_EXPAND for each in run.after(gather))
         if is_unread and gather not in run.keep:
-            _give_up_inputs(run, gather, TaskKind.OPTIONAL_GATHER)
+            _drop_inputs(run, gather, TaskKind.OPTIONAL_GATHER)
     return ready
 
 
-def _give_up_inputs(run: RunState, task: int, kind: TaskKind) -> None:
-    """Turn an unsettled task into one for which no value is kept."""
+def _drop_inputs(run: RunState, task: int, kind: TaskKind) -> None:
+    """Change an unsettled task to a kind that needs no input values."""
     if run.needed:
         drop_needs(run, task)
     run.kinds[task] = kind
@@ -127,20 +131,20 @@ def _append_items(
     waiting: Sequence[int],
     places: Sequence[int],
 ) -> list[int]:
-    """Add the items of an expander's map, each with its dependencies, the number of unsettled ones, and its place."""
+    """Add the items of a map, given each item's dependencies, number of unsettled dependencies and place."""
     gather, first, count = run.gather_of[expander], len(run.ids), len(needs)
     stem = run.ids[gather]
     added = _extend(run, [f"{stem}[{i}]" for i in range(count)], needs)
-    run.option_of = longer(run.option_of, [run.item_options[expander]] * count)
+    run.option_of = extended(run.option_of, [run.item_options[expander]] * count)
     run.waiting.extend(waiting)
     _extend_order(run, first, places)
     if run.functions:
-        run.functions = longer(run.functions, [run.functions[expander]] * count)
-    _wait_also(run, gather, added)
+        run.functions = extended(run.functions, [run.functions[expander]] * count)
+    _add_dependencies(run, gather, added)
     run.waiting[gather] += count
     if run.ranks:
         # The expander's rank already includes the duration of one item, and the same tasks follow both.
-        run.ranks = longer(run.ranks, [run.ranks[expander]] * count)
+        run.ranks = extended(run.ranks, [run.ranks[expander]] * count)
     priority = run.priority(expander)
     for i, task in enumerate(added):
         for before in needs[i]:
@@ -158,28 +162,28 @@ def _append_items(
 
 
 def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[list[int], str]:
-    """Put a workflow in a task's place: the task now waits for its ends and takes over their value.
+    """Add the workflow that a task returned. The task waits for its final tasks and takes their value.
 
     Returns
     -------
     tuple
-        The added tasks that wait for nothing, and what is wrong if it cannot be done.
+        The added tasks that are ready, and an error message or "".
     """
     stem, base = run.ids[task], len(run.ids)
     ids = [f"{stem}/{each}" for each in grown.ids]
     clash = set(ids).intersection(run.ids)
     if clash:
-        return [], f"{stem!r} returned a workflow, and there is a task {min(clash)!r} already"
+        return [], f"{stem!r} returned a workflow, but a task {min(clash)!r} already exists"
     needs = [tuple(base + each for each in dependencies) for dependencies in grown.dependencies]
     offset = len(run.options)
-    run.options = longer(run.options, grown.options)
+    run.options = extended(run.options, grown.options)
     added = _extend(run, ids, needs)
     option_of = [offset + each for each in grown.option_of or [0] * len(ids)]
-    run.option_of = longer(run.option_of, option_of)
+    run.option_of = extended(run.option_of, option_of)
     run.waiting.extend(map(len, needs))
-    _extend_order(run, base, _before_all(base, grown.order) or [0] * len(ids))
+    _extend_order(run, base, _places_ahead(base, grown.order) or [0] * len(ids))
     functions = [base + each for each in grown.functions or [0] * len(ids)]
-    run.functions = longer(run.functions or [0] * base, functions)
+    run.functions = extended(run.functions or [0] * base, functions)
     for gather, expander in grown.streams:
         run.streams.setdefault(base + gather, []).append(base + expander)
     for expander, gather in grown.expands:
@@ -200,8 +204,8 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     run.within += ((base, base + len(ids), attempt),)
     run.kinds[task] = TaskKind.JOIN
     change_options(run, task, locks=())
-    run.waiting[task] = len(ends) + _under_way(run, task)
-    _wait_also(run, task, ends)
+    run.waiting[task] = len(ends) + _count_unsettled(run, task)
+    _add_dependencies(run, task, ends)
     run.tallies.pop(task, None)
     if run.needed:
         for end in ends:
@@ -210,7 +214,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
 
 
 def origin_of(run: RunState, task: int) -> tuple[int, AttemptId]:
-    """Where the workflow that a task came with begins, and which attempt returned it (-1: the run's own)."""
+    """Return the first position of a task's workflow, and the attempt that returned it (-1 if it was submitted)."""
     if task in run.item_of:
         task = run.item_of[task][0]
     for first, end, attempt in run.within:
@@ -220,7 +224,7 @@ def origin_of(run: RunState, task: int) -> tuple[int, AttemptId]:
 
 
 def _rank_graft(run: RunState, task: int, base: int, ends: Iterable[int]) -> None:
-    """Rank the tasks from `base` on, a workflow that takes a task's place; its ends lead where the task led."""
+    """Rank the grafted tasks from `base` on. The chains that followed `task` now follow their `ends`."""
     if not run.ranks:
         if not any(run.option(each).duration for each in range(base, len(run.ids))):
             return
@@ -233,4 +237,4 @@ def _rank_graft(run: RunState, task: int, base: int, ends: Iterable[int]) -> Non
     rest = run.ranks[task] - run.option(task).duration
     led = [(end - base, rest) for end in ends]
     durations = [run.option(each).duration for each in range(base, len(run.ids))]
-    run.ranks = longer(run.ranks, ranks(durations, needs, behind, led))
+    run.ranks = extended(run.ranks, ranks(durations, needs, behind, led))

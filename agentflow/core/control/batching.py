@@ -1,15 +1,20 @@
-"""Which tasks go to a slot together, to be executed there one after another.
+"""Batching: choosing short tasks that run one after another in a single slot.
 
-Law: a batch holds tasks of one run, in the order in which the queue would serve them if each ended at once. So a task can
-follow its dependencies in their batch, and receive their values without the store.
+A batch saves a commit and a round trip per task, and a copy or a file per large value. Each task is still
+a separate
+attempt. If a batch takes much longer than expected, the worker returns the tasks that have not started.
 
-Law: only calls of a function whose cost was measured in this run are batched. A task that has a timeout, resources or
-locks, or that was lost once, runs alone.
+Invariant: a batch holds tasks of one run, in the order in which the queue would serve them if each
+finished instantly.
+A task can therefore follow its dependencies in the same batch and receive their values without the object store.
 
-Each task remains an attempt of its own. A batch saves a commit and a round trip for each, and for large values a copy or
-a file. If it takes much longer than expected, the worker returns the tasks that have not started.
+Invariant: a task is batched only if the cost of its function was measured in this run. A task with a
+timeout, resources
+or locks, or one that was lost before, runs alone.
 
-Placements are replayed from the log: changing a number or a rule here needs a new version of the protocol and of the disk.
+Assignments are recomputed when the log is replayed. Changing a constant or a rule here therefore requires
+a new protocol
+version and a new disk format.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ from agentflow.core.control.runs import Cost, RunState, StateCode
 __all__ = ["LARGE_BYTES", "BatchPlan", "cost_of", "expected_secs", "note_costs"]
 
 TARGET_SECS: Final = 0.2
-"""How long a batch should take: a round trip to the masters is then a few percent, and an urgent task waits no longer."""
+"""The target duration of a batch. A round trip then costs a few percent, and urgent tasks wait at most this long."""
 
 MINIMUM_SECS: Final = 0.01
 """Less work than this is not worth dividing between slots."""
@@ -38,21 +43,21 @@ GROWTH: Final = 8
 """A batch has at most this many tasks for each measured call of its first function."""
 
 TRUSTED_COUNT: Final = 16
-"""The number of measured calls after which tasks are batched although other slots stay idle."""
+"""The number of measured calls after which tasks are batched even if that leaves other slots idle."""
 
 TASK_SECS: Final = 2e-5
 BYTE_SECS: Final = 1e-9
-"""What a worker spends on each task beside its function, and on storing each byte of its result."""
+"""A worker's overhead per task, and per byte of result that it stores."""
 
 LARGE_BYTES: Final = 1 << 20
-"""Smaller values are always stored. That costs little, and their tasks are then never computed again for a reader."""
+"""Smaller values are always stored. That is cheap, and avoids recomputing them for later readers."""
 
 MAX_OPEN: Final = 4
 MAX_OPEN_BYTES: Final = 1 << 26
-"""A batch stops making large values when more than both of these wait for readers outside it."""
+"""A batch stops producing large values once those awaiting outside readers reach both this count and this size."""
 
 MAX_STORED_BYTES: Final = 1 << 25
-"""A batch ends when it has stored so many bytes that it will not consume: none is released before it reports."""
+"""A batch ends after storing this many bytes that it will not consume. None can be released until it reports."""
 
 CALLS: Final = (TaskKind.CALL, TaskKind.ITEM, TaskKind.STREAMED_ITEM)
 
@@ -65,7 +70,7 @@ def note_costs(run: RunState, function: int, completions: Sequence[Completion]) 
     if cost is None:
         cost = run.costs[function] = Cost()
     count = len(completions)
-    # The past weighs as four calls at most: a first call that imports a library is soon forgotten.
+    # Earlier calls count as at most four, so a slow first call that imports a library is soon forgotten.
     weight = count / (count + min(cost.count, 4))
     cost.secs += weight * (sum([each.finished - each.started for each in completions]) / count - cost.secs)
     cost.bytes += weight * (sum([each.bytes for each in completions]) / count - cost.bytes)
@@ -73,9 +78,9 @@ def note_costs(run: RunState, function: int, completions: Sequence[Completion]) 
 
 
 def cost_of(run: RunState, task: int) -> Cost | None:
-    """Return the expected cost of a task; None if it must run alone."""
-    asked = run.options[run.option_of[task]]
-    if asked.timeout is not None or asked.resources or asked.locks or task in run.deaths:
+    """Return the expected cost of a task, or None if it must run alone."""
+    option = run.options[run.option_of[task]]
+    if option.timeout is not None or option.resources or option.locks or task in run.deaths:
         return None
     if run.kinds and run.kind(task) not in CALLS:
         return None
@@ -88,18 +93,20 @@ def expected_secs(cost: Cost) -> float:
 
 
 class BatchPlan:
-    """Chooses the tasks that follow one which has just been served.
+    """Chooses the tasks that follow a task that has just left the queue.
 
     Parameters
     ----------
     first : Waiting
-        The task that was served; `cost_of` has a cost for it.
+        That task. `cost_of` must return a cost for it.
     lane : Lane
-        Where it came from.
+        The lane that it came from.
     slots : int
-        The slots of all workers that could take such tasks.
-    now, overtaken_after : float
-        The plane's time, and the time of entry after which tasks of other lanes go first.
+        The total slots of the workers that could run such tasks.
+    now : float
+        The plane's time.
+    overtaken_after : float
+        Tasks that entered the lane after this time must yield to other lanes.
     """
 
     def __init__(self, first: Waiting, lane: Lane, *, slots: int, now: float, overtaken_after: float) -> None:
@@ -110,15 +117,15 @@ class BatchPlan:
         self._now = now
         self._overtaken_after = overtaken_after
         self._missing: dict[int, int] = {}
-        """For readers of the batch's tasks, the number of dependencies that are neither settled nor in the batch."""
+        """For each reader of the batch's tasks, its dependencies that are neither settled nor in the batch."""
         self._unblocked: list[tuple[int, int]] = []
-        """A heap of the readers that miss none, by their place in the run's order."""
+        """A heap of the readers with no missing dependencies, by their place in the run's order."""
         self._open: dict[int, tuple[int, float]] = {}
-        """Large values of the batch with readers outside it: how many these are, and the value's size."""
+        """The batch's large values that have readers outside it, as (number of such readers, size)."""
         self._stored_bytes = 0.0
 
     def choose(self) -> list[int]:
-        """Return the tasks of the batch in order; those that are ready are the next that the lane serves."""
+        """Return the batch's tasks in order. Those that are ready are the next ones in the lane."""
         run, first = self._run, self._first.task
         cost = cost_of(run, first)
         assert cost is not None, "the first task can be batched"
@@ -139,7 +146,7 @@ class BatchPlan:
         return tasks
 
     def _next_in_lane(self, count: int) -> list[int]:
-        """Choose among calls that cost the same and cannot unblock others: a plain map, at the least cost."""
+        """Take the next tasks of the lane. This is the fast path for equal calls that cannot unblock others."""
         run, until, tasks = self._run, self._overtaken_after, [self._first.task]
         for each in islice(self._lane.tasks, max(count - 1, 0)):
             if each.run is not run or each.at > until:
@@ -156,7 +163,7 @@ class BatchPlan:
         pool: list[tuple[int, int]],
         popped: list[tuple[int, int]],
     ) -> list[int]:
-        """Add tasks until a limit is reached; `popped` gets what is taken out of `pool` meanwhile."""
+        """Add tasks until a limit is reached. Entries removed from `pool` are appended to `popped`."""
         run, unblocked, places = self._run, self._unblocked, iter(self._lane.tasks)
         task, secs, largest = self._first.task, expected_secs(cost), 0.0
         tasks: list[int] = []
@@ -200,7 +207,7 @@ class BatchPlan:
         return _trimmed(tasks, open_counts)
 
     def _add(self, task: int, cost: Cost) -> None:
-        """Note which values a task of the batch opens and closes, and which readers it unblocks."""
+        """Record which large values a task of the batch opens and closes, and which readers it unblocks."""
         run, missing, opened = self._run, self._missing, self._open
         if opened:
             for each in opened.keys() & run.dependencies[task]:
@@ -222,7 +229,7 @@ class BatchPlan:
                 heappush(self._unblocked, (run.order[reader], reader))
 
     def _may_follow(self, reader: int) -> bool:
-        """Whether a task would enter this lane, and run, as soon as its dependencies in the batch have completed."""
+        """Return whether a task would enter this lane as soon as its dependencies in the batch complete."""
         run, first = self._run, self._first.task
         if run.state[reader] != PENDING or not run.order[reader] or run.failures.get(first):
             return False
@@ -238,7 +245,7 @@ class BatchPlan:
         return is_alike and run.priority(first) == run.priority(reader)
 
     def _is_full(self) -> bool:
-        """Whether the batch has left as many large values behind as it may."""
+        """Return whether the batch has reached its limit of open large values."""
         opened = self._open
         return len(opened) >= MAX_OPEN and sum(size for _, size in opened.values()) >= MAX_OPEN_BYTES
 

@@ -1,10 +1,12 @@
-"""What the Raft log carries: the commands that change the control plane, and their answers.
+"""The commands that the Raft log carries, and their encoding.
 
-A log entry holds one `Batch`: everything one turn of the leader's loop had to say. Each batch carries
-`at`, the leader's time, which is the only time the plane knows.
+A log entry holds one `Batch`: the operations that the leader collected in one turn of its loop. The
+batch's `at`, which
+is the leader's time, is the plane's only source of time.
 
-Law: a command is plain data. Functions, arguments and results stay in the object store; what travels is
-a reference and a size.
+Invariant: commands are plain data. Functions, arguments and results stay in the object store, and
+commands carry only
+references and sizes.
 """
 
 from __future__ import annotations
@@ -29,13 +31,13 @@ class Settlement(IntEnum):
     COMPLETED = 0
     FAILED = 1
     RETURNED = 2
-    """The worker never began it and gives it back."""
+    """The worker returns the task without having started it."""
     DECLINED = 3
-    """The worker could not begin it: somebody else has a lock that it wants. The task waits its turn again."""
+    """The task could not start because one of its locks is held. It is queued again."""
     POSTPONED = 4
-    """Its function says that the time has not come, and how long to wait (`NotYet`)."""
+    """The function raised `NotYet` to be called again later."""
     SKIPPED = 5
-    """Its function says that there is nothing to do (`TaskSkipped`)."""
+    """The function raised `TaskSkipped`."""
     LOST = 6
     """The outcome of its batch is lost, for example because the process died. The task runs again, alone."""
 
@@ -44,7 +46,7 @@ _COMPLETED = Settlement.COMPLETED
 
 
 class AttemptState(IntEnum):
-    """The life of one attempt, as the plane's tables keep it."""
+    """The state of an attempt in the plane's tables."""
 
     RUNNING = 0
     COMPLETED = 1
@@ -57,9 +59,9 @@ class AttemptState(IntEnum):
 
 
 class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An exception as plain text: what may travel and be kept without pinning any data.
+    """An exception as text, which can be sent and stored without keeping other objects alive.
 
-    `retry` is the worker's word on whether this kind of error is worth another try (`retry_on=`).
+    `retry` is whether the worker found the exception to match the task's `retry_on=`.
     """
 
     type: str
@@ -69,7 +71,7 @@ class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RetryDelay(msgspec.Struct, frozen=True, array_like=True):
-    """Seconds to wait before the n-th retry: `min(max, base * factor**(n-1))`, less up to `jitter` of it."""
+    """The delay before retry n: `min(maximum, base * factor**(n-1))`, reduced by a fraction of up to `jitter`."""
 
     base: float = 0.0
     factor: float = 2.0
@@ -78,9 +80,9 @@ class RetryDelay(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TaskOptions(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
-    """What a task asks for. Many tasks share one; a submission lists each once.
+    """The scheduling options of a task. A submission lists each distinct set of options once.
 
-    `retry_late` says whether a try that took too long is worth another (`retry_on=`).
+    `retry_late` is whether a timeout matches the task's `retry_on=`.
     """
 
     priority: int = 2
@@ -102,25 +104,25 @@ class TaskKind(IntEnum):
     CALL = 0
     """Call the task's own function."""
     EXPAND = 1
-    """List the items of a value; one task an item is then added."""
+    """List the items of a value. The plane then adds one task per item."""
     ITEM = 2
     """Call the expander's function on one of its items."""
     GATHER = 3
     """Collect the results of the items into a list."""
     JOIN = 4
-    """Take over the value of the tasks that it grew into."""
+    """Take the value of the workflow that the task returned."""
     INPUT = 5
-    """Stand for a task of another run; no worker sees it."""
+    """Nothing: this is a placeholder for a task of another run, and no worker receives it."""
     STREAMED_ITEM = 6
-    """Call the expander's function on the result of an item of the map before; see `added_tasks.stream_items`."""
+    """Call the expander's function on the result of one item of the previous map; see `added_tasks.stream_items`."""
     STREAMED_EXPAND = 7
-    """Do nothing: the items were added without this expander."""
+    """Nothing: the items were added without running this expander."""
     OPTIONAL_GATHER = 8
-    """Collect the results of the items if all are still there. No task takes the list, so none is kept for it."""
+    """Collect the items' results if all still exist. No task reads the list, so none is retained for it."""
 
 
 class Tick(msgspec.Struct, frozen=True, array_like=True):
-    """One time of a schedule, in seconds since 1970. `work` is a digest of what is scheduled, or empty for any work."""
+    """One due time of a schedule, as a Unix time. `work` is a digest of the scheduled work; empty matches any."""
 
     schedule: str
     due: float
@@ -128,24 +130,41 @@ class Tick(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict=True):
-    """Start a run. Tasks are numbered by their position in `ids`.
+    """Start a run. Tasks are identified by their position in `ids`.
 
-    `key` makes the submission idempotent: a second one with the same key answers with the first's run.
-    `payload` refers to the functions and arguments in the object store. `expands` pairs an expander task
-    with the task that gathers its items' results.
+    Attributes
+    ----------
+    key : str
+        The idempotency key. A second submission with the same key returns the first run.
+    payload : str
+        The key of the functions and arguments in the object store.
+    expands : tuple
+        Pairs of an expander and the task that gathers its items' results.
+    keep : tuple of int
+        The tasks whose values are never released.
+    budget : int
+        How many bytes of values that no task needs any more are retained; -1 retains all.
+    taken : tuple
+        Tasks that reuse the value of an attempt of another run, each with that attempt.
+    sources : tuple
+        Placeholders that take the outcome of a task of another run, each with that run and task.
+    level : int
+        The nesting depth: 0 for a user's run, and one more than the parent run's for a run that a task submits.
+    origin : Origin or None
+        The source of a workflow that was loaded from git.
+    order : tuple of int
+        Each task's place, from 1, in the order in which ready tasks start. If empty, they start as they
+        become ready.
+    functions : tuple of int
+        The number of each task's function. Empty if all tasks call the same one.
+    streams : tuple
+        Pairs of a map's gatherer and the expander of a map over it.
+    tick : Tick or None
+        Set if a schedule submits the run; see `ticks`.
 
-    `keep` lists tasks whose values stay; of the others' values, when no task needs them any more, as many
-    bytes stay as `budget` says (-1: all). `taken` gives tasks the values of attempts of other runs, and
-    `sources` names the other runs' tasks whose ends are to be theirs.
-
-    `level` is 0 for what people submit, and one more than its own for what a task submits. `origin` is where a workflow
-    from git comes from.
-
-    `order` gives each task its place, from 1, in the order in which the run's ready tasks start; without it they start
-    as they became ready. `functions` numbers the function of each task, and is empty if all have the same. `streams` pairs
-    the gatherer of a map with the expander of a map over it. Logs of disk format 1 have none of the three.
-
-    `tick` says that a schedule submits the run; see `ticks`.
+    Notes
+    -----
+    Logs of disk format 1 have no `order`, `functions` or `streams`.
     """
 
     key: str
@@ -169,12 +188,12 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:
-        """Who waits for each task; shared by all who apply this, and changed by nobody."""
+        """The dependents of each task. The masters of one process share these lists and must not modify them."""
         return dependents(self.dependencies)
 
     @cached_property
     def ranks(self) -> tuple[float, ...]:
-        """How far each task is from the end, empty without estimates or with an `order`; shared like `dependents`."""
+        """The rank of each task; see `graph`. Empty if there are no duration estimates, or if there is an `order`."""
         options, size = self.options, len(self.ids)
         if self.order:
             return ()
@@ -198,13 +217,13 @@ class CancelRun(msgspec.Struct, frozen=True, tag="cancel", array_like=True):
 
 
 class RetryRun(msgspec.Struct, frozen=True, tag="retry", array_like=True):
-    """Run tasks of a run again: those named, or all that did not complete, or every one.
+    """Run tasks again: the named ones, all that did not complete, or all of them.
 
-    The answer is how many changes of the run there are then, how many tasks were asked for, and every task
-    that changed.
+    The answer is the new length of the run's `changes`, the number of tasks selected, and the tasks that changed.
 
-    `lost` has, for each named task, the attempt whose value a reader did not find. Then a task runs again only if that is
-    still its value, so that many readers cause one computation.
+    `lost` holds, for each named task, the attempt whose value a reader could not find. The task then
+    reruns only if that is
+    still its current value, so that many readers cause only one recomputation.
     """
 
     run: RunId
@@ -220,10 +239,11 @@ class ForgetRun(msgspec.Struct, frozen=True, tag="forget", array_like=True):
 
 
 class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=True):
-    """A worker offers its slots. A higher `epoch` is a new life: what the old one ran is lost.
+    """Register a worker and its slots. A higher `epoch` means a restart: the old epoch's attempts are lost.
 
-    `takes_batches` says that a slot can be given several brief tasks at once; see `batching`. `ahead` is set only in
-    logs of disk format 1; see `prefetch`.
+    `takes_batches` is whether a slot accepts several short tasks at once; see `batching`. `ahead` is set
+    only in logs of
+    disk format 1; see `prefetch`.
     """
 
     worker: NodeId
@@ -239,7 +259,7 @@ class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=Tru
 
 
 class WorkerLost(msgspec.Struct, frozen=True, tag="lost", array_like=True):
-    """The leader declares a worker dead: its heartbeats stopped, or it left."""
+    """Declare a worker dead, because its heartbeats stopped or its connection ended."""
 
     worker: NodeId
     epoch: int
@@ -247,21 +267,23 @@ class WorkerLost(msgspec.Struct, frozen=True, tag="lost", array_like=True):
 
 
 class DrainWorker(msgspec.Struct, frozen=True, tag="drain", array_like=True):
-    """The worker finishes what it runs and takes nothing new."""
+    """Stop assigning tasks to a worker, and let it finish its current ones."""
 
     worker: NodeId
 
 
 class RemoveWorker(msgspec.Struct, frozen=True, tag="remove", array_like=True):
-    """Forget a worker; what it still runs goes elsewhere."""
+    """Remove a worker and reassign its running tasks."""
 
     worker: NodeId
 
 
 class Grown(msgspec.Struct, frozen=True, array_like=True):
-    """Tasks that a task added while it ran: a workflow that it returned in the place of a value.
+    """The workflow that a task returned instead of a value.
 
-    Positions are the workflow's own; the value of its `ends` becomes the task's. The other fields are those of `SubmitRun`.
+    Positions are relative to this workflow. The value of its `ends` becomes the task's value. The other
+    fields are as in
+    `SubmitRun`.
     """
 
     ids: tuple[TaskId, ...]
@@ -278,11 +300,21 @@ class Grown(msgspec.Struct, frozen=True, array_like=True):
 class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     """A worker's report on one attempt.
 
-    `items` is the number of items an expander found, -1 for every other task. `lost` names dependencies
-    whose values were not there; the attempt failed for no other reason. `grown` are tasks that it added.
-    `pause` is how many seconds a postponed task waits. `is_unstored` says that the value never reached the store,
-    because a later task of the batch consumed it. `lost_values` has the attempts that made the values in `lost`; only
-    workers of a cluster of processes tell them, and logs of disk format 1 have none.
+    Attributes
+    ----------
+    items : int
+        The number of items that an expander found, or -1 for other tasks.
+    lost : tuple of int
+        The dependencies whose values were missing, if that is why the attempt failed.
+    grown : Grown or None
+        The workflow that the task returned.
+    pause : float
+        How many seconds a postponed task waits.
+    is_unstored : bool
+        Whether the value was never stored because a later task of the batch consumed it.
+    lost_values : tuple of int
+        The attempts that produced the values in `lost`. Only worker processes report them, and logs of
+        disk format 1 have none.
     """
 
     attempt: AttemptId
@@ -302,12 +334,12 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
 
     @property
     def has_value(self) -> bool:
-        """Whether the attempt returned a value, and not a workflow."""
+        """Whether the attempt returned a value rather than a workflow."""
         return self.settlement is _COMPLETED and self.grown is None
 
 
 class Report(msgspec.Struct, frozen=True, tag="report", array_like=True, gc=False):
-    """What a worker finished since it last heard an acknowledgement."""
+    """The attempts that a worker has finished and the leader has not acknowledged."""
 
     worker: NodeId
     epoch: int
@@ -315,9 +347,9 @@ class Report(msgspec.Struct, frozen=True, tag="report", array_like=True, gc=Fals
 
 
 class Waits(msgspec.Struct, frozen=True, tag="waits", array_like=True, gc=False):
-    """Which attempts of a worker wait for runs, each with the run: what they occupy is lent meanwhile.
+    """The attempts of a worker that are waiting for other runs, each with that run; see `lending`.
 
-    It tells all of them. Those that it does not name have come back.
+    The list is complete: any attempt that is not in it has resumed.
     """
 
     worker: NodeId
@@ -333,7 +365,7 @@ class KeySet(msgspec.Struct, frozen=True, tag="set", array_like=True):
 
 
 class KeyGet(msgspec.Struct, frozen=True, tag="get", array_like=True):
-    """Read a key. The leader answers from its tables, without a log entry: see `nodes.reading`."""
+    """Read a key. The leader answers without a log entry; see `nodes.pending_requests.KeyReads`."""
 
     key: str
 
@@ -353,9 +385,9 @@ ClientCommand: TypeAlias = LoggedCommand | KeyGet
 
 
 class ClientOp(msgspec.Struct, frozen=True, tag="client", array_like=True, gc=False):
-    """A client's numbered command; it takes effect once however often it is sent (thesis 6.3).
+    """A numbered client command. It takes effect once, however often it is sent (Raft thesis, section 6.3).
 
-    Answers to numbers below `floor` will not be asked for again and may be forgotten.
+    The client will not repeat commands numbered below `floor`, so their answers may be discarded.
     """
 
     client: NodeId
@@ -368,10 +400,11 @@ Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits | BeginE
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One log entry: the leader's time, and what happened by then.
+    """One log entry: the leader's time, and the operations collected since the previous entry.
 
-    `step` is the part of the time since the last batch that did not pass: a clock was set, or the leader has another one.
-    Logs of disk format 1 have no steps.
+    `step` is the part of the time since the previous batch that is due to a clock change or a new
+    leader's clock, rather
+    than to elapsed time. Logs of disk format 1 have no steps.
     """
 
     at: float
@@ -380,7 +413,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Denied(msgspec.Struct, frozen=True, array_like=True):
-    """A command was refused by the plane: the error's class name, its message and its facts."""
+    """The plane's refusal of a command: the error's class name, message and attributes."""
 
     error: str
     message: str
@@ -392,7 +425,7 @@ _decoder = msgspec.msgpack.Decoder(Batch)
 
 
 def encode(batch: Batch) -> bytes:
-    """Give the bytes that go into the log.
+    """Encode a batch for the log.
 
     Examples
     --------
@@ -403,7 +436,7 @@ def encode(batch: Batch) -> bytes:
 
 
 def check_writable(batch: Batch) -> None:
-    """Raise what would be raised if these bytes were written, or read back; nothing is kept of it."""
+    """Raise the error, if any, that encoding or decoding this batch would raise."""
     _decoder.decode(_encoder.encode(batch))
 
 
@@ -411,10 +444,11 @@ _read: deque[tuple[bytes, Batch]] = deque(maxlen=8)
 
 
 def decode(data: bytes) -> Batch:
-    """Read a log entry's bytes back.
+    """Decode a log entry.
 
-    The masters of one process apply the same bytes soon one after the other, and a batch cannot be changed:
-    what was read for one serves all.
+    Masters in one process apply the same bytes object in quick succession. Batches are immutable, so they
+    share the result
+    through a small cache.
     """
     for known, batch in tuple(_read):
         if known is data:
@@ -425,7 +459,7 @@ def decode(data: bytes) -> Batch:
 
 
 def in_words(command: ClientCommand) -> str:
-    """Say what a command asks.
+    """Return a short description of a command, for tables, diagrams and error messages.
 
     Examples
     --------
@@ -445,7 +479,7 @@ def in_words(command: ClientCommand) -> str:
 
 
 def key_call(command: ClientCommand) -> tuple[str, tuple[Any, ...]] | None:
-    """Give the method of a client that makes this command on a key, and its arguments; None for other commands.
+    """Return the client method and arguments that produce a key command, or None for other commands.
 
     Examples
     --------

@@ -1,8 +1,8 @@
-"""Which tasks that want locks may go to a worker.
+"""Keeps tasks that need a held lock in the queue, so that they do not occupy slots while they wait.
 
-Law: this decides what is worth a slot, never who holds a lock. A lock is taken by the worker around the attempt, from
-the locks' own database; what is known here is only which attempts of this cluster want the same one, and which
-workers came back because somebody else has it. So a task that waits for a lock waits in the queue, not in a slot.
+The gate never decides who holds a lock: the worker acquires it from the lock database around each
+attempt. The gate
+knows only which running attempts of this cluster need which locks, and which locks workers recently found held.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from agentflow.ids import AttemptId
 __all__ = ["ASK_AGAIN_SECS", "Gate", "HeldUp"]
 
 ASK_AGAIN_SECS = 0.5
-"""How long after a worker was turned away the lock is asked for again, by one of the tasks that want it."""
+"""How long after a worker found a lock held one of the waiting tasks tries again."""
 
 FORGET_SECS = 60.0
 
 
 class HeldUp(msgspec.Struct, frozen=True, array_like=True):
-    """Locks that somebody outside has: since when we know, when to ask again, and what the worker was told."""
+    """Locks held outside the cluster: since when, when to try again, and the worker's error message."""
 
     since: float
     until: float
@@ -30,14 +30,14 @@ class HeldUp(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gate:
-    """What attempts under way want, and what turned others away.
+    """Decides whether a task that needs locks may be assigned.
 
     Attributes
     ----------
     wanted : dict
-        Key of a lock to the attempt under way that takes it.
+        For each lock key, the running attempt that acquires it.
     held_up : dict
-        Locks of a task, all it wants together, to what its worker was told.
+        For each tuple of lock keys that a worker failed to acquire, a `HeldUp`.
     """
 
     __slots__ = ("held_up", "wanted")
@@ -47,42 +47,42 @@ class Gate:
         self.held_up: dict[tuple[str, ...], HeldUp] = {}
 
     def is_open(self, locks: tuple[str, ...], at: float) -> bool:
-        """Whether an attempt that wants these locks may be placed."""
+        """Return whether a task that needs these locks may be assigned."""
         held = self.held_up.get(locks)
         return (held is None or held.until <= at) and not any(key in self.wanted for key in locks)
 
     def enter(self, locks: tuple[str, ...], attempt: AttemptId) -> None:
-        """Count an attempt in that was placed."""
+        """Record that an assigned attempt needs these locks."""
         for key in locks:
             self.wanted[key] = attempt
 
     def leave(self, locks: tuple[str, ...]) -> None:
-        """Count an attempt out."""
+        """Record that the attempt that needed these locks has ended."""
         for key in locks:
             self.wanted.pop(key, None)
 
-    def served(self, locks: tuple[str, ...]) -> None:
-        """Forget what such a task had to wait for: one of them has run."""
+    def clear_delay(self, locks: tuple[str, ...]) -> None:
+        """Clear the delay on these locks, because a task that needs them has run."""
         self.held_up.pop(locks, None)
 
-    def turn_away(self, locks: tuple[str, ...], at: float, reason: str) -> None:
-        """Let nobody ask for these locks for a while."""
+    def delay(self, locks: tuple[str, ...], at: float, reason: str) -> None:
+        """Delay all tasks that need these locks, because a worker found them held."""
         known = self.held_up.get(locks)
         since = at if known is None else known.since
         self.held_up[locks] = HeldUp(since, at + ASK_AGAIN_SECS, reason)
 
     def due(self, at: float) -> Iterable[float]:
-        """When locks may be asked for again."""
+        """Return the times at which delayed locks may be tried again."""
         return [held.until for held in self.held_up.values() if held.until > at]
 
     def move(self, seconds: float) -> None:
-        """Move all times, when the plane's time steps."""
+        """Shift all times after a clock step."""
         self.held_up = {
             locks: HeldUp(held.since + seconds, held.until + seconds, held.reason)
             for locks, held in self.held_up.items()
         }
 
-    def tidy(self, at: float) -> None:
-        """Forget what nobody asked for again: the tasks that wanted it were cancelled."""
+    def prune(self, at: float) -> None:
+        """Drop old delays. They remain when the tasks that needed the locks were cancelled."""
         for locks in [each for each, held in self.held_up.items() if held.until + FORGET_SECS <= at]:
             del self.held_up[locks]

@@ -1,6 +1,11 @@
-"""What follows from the arrows of a graph alone: who waits for a task, and how long the longest chain behind it is.
+"""Values derived from a dependency graph alone: each task's dependents and its rank.
 
-Law: these are functions of a submission and of nothing else, so the masters of one process compute them once.
+A task's rank is its estimated duration plus that of the longest chain of its dependents (the upward rank of list
+scheduling; Topcuoglu et al. 2002). Ranks only break ties between equal scores, so they affect speed but
+not correctness.
+They are computed once per submission and shared by the masters of a process. Tasks added later derive
+their ranks from
+the task that added them, and a run without estimates has none.
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ from itertools import accumulate
 
 
 def dependents(dependencies: Sequence[Sequence[int]]) -> tuple[list[int], list[int]]:
-    """Turn the arrows round, by counting: offsets into one list of targets, in order of the tasks.
+    """Invert the dependencies: the dependents of task t are `targets[offsets[t] : offsets[t + 1]]`.
 
     Examples
     --------
@@ -36,25 +41,25 @@ def ranks(
     behind: list[int],
     led: Iterable[tuple[int, float]] = (),
 ) -> list[float]:
-    """Each task's duration and the longest chain of those that wait for it.
+    """Return each task's duration plus that of the longest chain of its dependents.
 
     Parameters
     ----------
     durations : sequence of float
-        Of each task.
+        The estimated duration of each task.
     needs : sequence of sequences of int
-        What each waits for.
+        The dependencies of each task.
     behind : list of int
-        How many arrows leave each; used up.
+        The number of dependents of each task. This list is overwritten.
     led : iterable of tuple
-        Tasks that lead out of the graph, with the longest chain there.
+        Tasks with dependents outside this graph, each with the longest chain there.
 
     Examples
     --------
     >>> ranks([1.0, 2.0, 4.0], [(), (0,), (0, 1)], [2, 1, 0])
     [7.0, 6.0, 4.0]
     """
-    # Until a task's turn comes, the longest chain behind it.
+    # Until a task is visited, its entry holds the longest chain of its dependents.
     found = [0.0] * len(needs)
     for task, rest in led:
         found[task] = max(found[task], rest)

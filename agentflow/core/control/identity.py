@@ -1,11 +1,14 @@
-"""The identity of a cluster's history. It is part of the control plane, so every log and every snapshot holds it.
+"""The identity of a cluster's history. It is part of the control plane, so every log and snapshot contains it.
 
-Law: an attempt's number is used once, also if the masters' disks are replaced by older copies. The number is the key of the
-attempt's value, so no task can read the value of a history that was rolled back.
+Invariant: an attempt number is never reused, even if the masters' disks are replaced by older copies. The
+number is the
+key of the attempt's value, so no task can read a value from a history that was rolled back.
 
-Disks cannot tell that they were all copied back. So every new leader begins an *era*: it logs a random token, and moves the
-attempt numbers past all that an earlier leader can have used. Two nodes whose eras differ at one index of the log have different
-histories.
+Masters cannot detect that all disks were rolled back together. Every new leader therefore begins an
+*era*: it logs a
+random token and advances the attempt counter past any number that an earlier leader could have used. Two
+nodes whose
+eras differ at the same log index have different histories.
 """
 
 from __future__ import annotations
@@ -23,13 +26,13 @@ ERAS_KEPT: Final = 64
 """How many of the newest eras are remembered."""
 
 ATTEMPTS_PER_SEC: Final = 1 << 23
-"""Attempt numbers reserved for each second of a cluster's age. Far more than it can use; below 2**53 for 34 years."""
+"""Attempt numbers reserved per second of cluster age: far more than needed, yet below 2**53 for 34 years."""
 
 _LEAP_BITS: Final = 36
 
 
 class Incarnation(msgspec.Struct, frozen=True, array_like=True):
-    """How often a history was restored or recovered, plus one. `token` tells two restores of one backup apart."""
+    """One plus the number of restores and recoveries of a history. `token` distinguishes restores of one backup."""
 
     number: int = 1
     token: str = ""
@@ -44,7 +47,7 @@ class DiskMark(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BeginEra(msgspec.Struct, frozen=True, tag="era", array_like=True, gc=False):
-    """A new leader's first op; the first one in a log founds the history. See `draw_era`."""
+    """A new leader's first operation. The first one in a log founds the history. See `draw_era`."""
 
     index: Index
     token: str
@@ -55,7 +58,9 @@ class BeginEra(msgspec.Struct, frozen=True, tag="era", array_like=True, gc=False
     def attempts_after(self, made: AttemptId, *, is_founding: bool) -> AttemptId:
         """Return the number after which this era's attempts begin.
 
-        The clock is ahead of every number in use, whatever the log has lost. If it was set back, a long random leap takes its place.
+        The clock-based number exceeds every number in use, whatever the log has lost. If the clock was
+        set back, a large random
+        increment is used instead.
         """
         if is_founding and self.is_store_empty:
             return made
@@ -63,21 +68,21 @@ class BeginEra(msgspec.Struct, frozen=True, tag="era", array_like=True, gc=False
 
 
 class DiskSeen(msgspec.Struct, frozen=True, tag="disk", array_like=True, gc=False):
-    """A member takes part with this disk. `mark` is None when the master has left the members."""
+    """Records the disk that a master started from. `mark` is None when the master is no longer a member."""
 
     master: NodeId
     mark: DiskMark | None
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """Which history a control plane belongs to.
+    """Identifies the history that a control plane belongs to.
 
     Parameters
     ----------
     id : str
-        Drawn by the first leader; it never changes.
+        A random id chosen by the first leader. It never changes.
     folder : str
-        The subfolder of `--objects` that has the values. Empty for a history that began before it had an id.
+        The subfolder of `--objects` that holds the values. Empty for a history that began before it had an id.
     incarnation : Incarnation
         Changes when the history is restored or recovered.
     eras : tuple
@@ -97,32 +102,32 @@ class ClusterIdentity(msgspec.Struct, frozen=True, array_like=True):
         return f"history {self.id}" + (f" (incarnation {number}, {token})" if token else "")
 
     def after(self, op: BeginEra | DiskSeen) -> ClusterIdentity:
-        """Return the identity after an op of the log."""
+        """Return the identity after applying an operation."""
         if isinstance(op, BeginEra):
             return msgspec.structs.replace(self, eras=(*self.eras, (op.index, op.token))[-ERAS_KEPT:])
         others = {name: mark for name, mark in self.disks.items() if name != op.master}
         return msgspec.structs.replace(self, disks=others | ({op.master: op.mark} if op.mark else {}))
 
     def next_incarnation(self, token: str) -> ClusterIdentity:
-        """Return the identity of this history once it is restored or recovered; every member may then start with an empty disk."""
+        """Return the identity after a restore or recovery. Any member may then start with an empty disk."""
         return ClusterIdentity(self.id, self.folder, Incarnation(self.incarnation.number + 1, token))
 
     def era_at(self, index: Index) -> str | None:
-        """Return the token of the era that an index of the log belongs to; None if that is not remembered."""
+        """Return the token of the era that contains a log index, or None if it is too old."""
         return next((token for first, token in reversed(self.eras) if first <= index), None)
 
 
 def draw_era(age_secs: float, rng: random.Random, *, is_store_empty: bool) -> BeginEra:
-    """Make the op with which a leader begins; its `index` is set when it is proposed.
+    """Create a new leader's first operation. Its `index` is set when it is proposed.
 
     Parameters
     ----------
     age_secs : float
         The cluster's age by the wall clock.
     rng : Random
-        Must not repeat itself after a restart.
+        Must not produce the same numbers after a restart.
     is_store_empty : bool
-        Whether a history that is founded now finds no values; its attempts are then numbered from 1.
+        Whether the object store is empty. If so, a new history numbers its attempts from 1.
     """
     # The random part is for a virtual machine whose clock was restored together with its disk.
     by_clock = int(age_secs * ATTEMPTS_PER_SEC) + rng.randrange(ATTEMPTS_PER_SEC // 8)
@@ -130,7 +135,7 @@ def draw_era(age_secs: float, rng: random.Random, *, is_store_empty: bool) -> Be
 
 
 def values_url(objects: str, identity: ClusterIdentity) -> str:
-    """Return where a history keeps its values under the URL of `--objects`.
+    """Return the location of a history's values under the `--objects` URL.
 
     Examples
     --------

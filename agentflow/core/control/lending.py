@@ -42,13 +42,13 @@ def lend_slots(tables: Tables, waits: Waits) -> None:
     worker = tables.workers.get(waits.worker)
     if worker is None or worker.epoch != waits.epoch or not worker.alive:
         return
-    told = lent_levels(tables, worker, waits.runs)
-    reclaim_slots(tables, worker, [attempt for attempt in worker.lent if attempt not in told])
-    for attempt in [each for each in told if each not in worker.lent]:
+    levels = lent_levels(tables, worker, waits.runs)
+    reclaim_slots(tables, worker, [attempt for attempt in worker.lent if attempt not in levels])
+    for attempt in [each for each in levels if each not in worker.lent]:
         live = tables.live[attempt]
         for name, amount in live.run.option(live.task).resources:
             worker.free[name] += amount
-    worker.lent = told
+    worker.lent = levels
 
 
 def reclaim_slots(tables: Tables, worker: WorkerState, attempts: Iterable[AttemptId]) -> None:

@@ -1,18 +1,24 @@
-"""Which ready task goes to which worker.
+"""The ready queue, and the choice of a worker for each task.
 
-Law (tasks): of the tasks that some worker can take, the one with the highest score goes first; of those
-that tie, which is to say that became ready in one instant, the one with the longest chain of estimated
-seconds before it, and of those the first to enter. All tasks age at one rate, so the order of two tasks is
-fixed when they enter: one lane a (demand, priority, retries) and a choice among the heads serves any depth.
+Task order: among the tasks that some worker can take, the highest score goes first. Ties, which are tasks
+that became
+ready at the same instant, go to the highest rank and then to the first to enter. All tasks age at the
+same rate, so the
+order of two tasks is fixed when they enter. The queue therefore keeps one lane per (demand, priority,
+retries) and
+compares only the heads of the lanes.
 
-Law (order): the tasks of a run that has an order share their places in the queue. The score says which run is served,
-and the order which of its ready tasks. So a run finishes what it has started, and other runs wait no longer for that.
+Run order: the tasks of a run that has an `order` share their queue positions. The score decides which run
+is served, and
+the order decides which of its ready tasks. A run thus finishes the work that it has started without
+delaying other runs.
 
-Law (workers): of the workers that can take it, the least loaded one gets it, ties to the one with the
-fewest running, then by id.
+Worker choice: the least loaded eligible worker gets the task. Ties go to the fewest running tasks, then
+to the lowest id.
 
-Programs without a cluster have the same policy in `core.scheduling`: `PriorityTaskQueue` and `WorkerRegistry` serve the
-same tasks in the same order. `tests/core/test_policy.py` holds them to it.
+`PriorityTaskQueue` and `WorkerRegistry` in `core.scheduling` implement the same policy for programs
+without a cluster.
+`tests/core/test_policy.py` checks that the two agree.
 """
 
 from __future__ import annotations
@@ -28,7 +34,7 @@ from typing import TypeAlias
 import msgspec
 
 from agentflow.core.control.commands import RegisterWorker, TaskOptions
-from agentflow.core.control.prefetch import BRISK
+from agentflow.core.control.prefetch import PREFETCH_PACE
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, MEMORY_WEIGHT, TASKS_WEIGHT, entry_score
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -36,13 +42,13 @@ from agentflow.ids import AttemptId, NodeId, RunId
 READY = int(StateCode.READY)
 
 TOLERANCE = 1e-9
-"""Ten tenths of a GPU are a whole one."""
+"""The rounding error allowed in resource amounts, so that ten tasks that need 0.1 GPU fit on one."""
 
 POOLED = -1
-"""In place of a task in the queue: whichever of its run's ready tasks comes first in the run's order."""
+"""Marks a queue position that goes to whichever ready task of its run comes first in the run's order."""
 
 MAX_NESTING = 64
-"""How many levels of runs there may be that tasks of other runs submitted."""
+"""The maximum depth of runs submitted by tasks of other runs."""
 
 Demand: TypeAlias = tuple[
     str | None,
@@ -51,20 +57,22 @@ Demand: TypeAlias = tuple[
     tuple[str, ...],
     int,
 ]
-"""What a worker must offer: its group, free resources, and attributes; the locks that the task wants; and its level."""
+"""What a task requires: a worker group, free resources, worker attributes, locks, and its run's nesting level."""
 
 
 def demand_of(options: TaskOptions, level: int = 0) -> Demand:
-    """What these options ask of a worker."""
+    """Return the demand of a task with these options."""
     return (options.group, options.resources, options.requires, options.locks, level)
 
 
 class WorkerState(msgspec.Struct):
     """A registered worker, as the plane sees it.
 
-    `lent` has those of its attempts that wait for runs, with the least level of what may have their places. `batches`
-    counts the unfinished attempts of each batch, and `queued` those of them that wait for their batch's slot. For `ahead`
-    and `pace` see `prefetch`.
+    `lent` maps the attempts that wait for other runs to the lowest level of task that may borrow their
+    slots. `batches`
+    counts the unfinished attempts of each batch, and `queued` counts those that wait for their turn in a
+    batch. For `ahead`
+    and `pace`, see `prefetch`.
     """
 
     id: NodeId
@@ -91,16 +99,16 @@ class WorkerState(msgspec.Struct):
 
     @property
     def active(self) -> int:
-        """How many attempts it executes at once: a batch counts as one."""
+        """The number of attempts that it runs concurrently. A batch counts as one."""
         return len(self.running) - self.queued
 
     @property
     def busy(self) -> int:
-        """How many of these do not wait for runs."""
+        """The number of active attempts that are not waiting for other runs."""
         return len(self.running) - self.queued - len(self.lent)
 
     def leave_batch(self, batch: AttemptId, count: int = 1) -> None:
-        """Count attempts out of a batch; its slot is free when none is left."""
+        """Remove attempts from a batch. Its slot is free when none is left."""
         left = self.batches[batch] = self.batches[batch] - count
         self.queued -= count
         if not left:
@@ -114,16 +122,16 @@ class WorkerState(msgspec.Struct):
 
     @property
     def limit(self) -> int:
-        """How many attempts or batches it is given; more than its slots only by `prefetch`."""
-        return self.slots + self.ahead if self.pace >= BRISK else self.slots
+        """The number of attempts or batches that it may hold. Only `prefetch` raises this above its slots."""
+        return self.slots + self.ahead if self.pace >= PREFETCH_PACE else self.slots
 
     @property
     def open_slots(self) -> int:
-        """How many more attempts it takes now."""
+        """The number of further attempts that it can accept."""
         return self.limit - self.busy if self.alive and not self.draining else 0
 
     def admits(self, level: int) -> bool:
-        """Whether it takes tasks of this level, as far as those go that wait there; see `lending`."""
+        """Return whether its waiting attempts leave room for a task of this nesting level; see `lending`."""
         lent = self.lent
         return not lent or (
             sum(least > level for least in lent.values()) < self.slots
@@ -131,7 +139,7 @@ class WorkerState(msgspec.Struct):
         )
 
     def meets(self, demand: Demand) -> bool:
-        """Whether it could ever run such a task, were it idle."""
+        """Return whether it could run such a task if it were idle."""
         group, resources, requires, _, _ = demand
         if group is not None and group != self.group:
             return False
@@ -141,16 +149,16 @@ class WorkerState(msgspec.Struct):
         )
 
     def has_room(self, demand: Demand) -> bool:
-        """Whether the resources that a task asks for are free now."""
+        """Return whether the resources that a task needs are free."""
         return not self.short_of(demand[1])
 
     def short_of(self, resources: Iterable[tuple[str, float]]) -> list[tuple[str, float]]:
-        """Those of the resources that a task asks for of which less is free now."""
+        """Return the requested resources of which too little is free."""
         return [(name, amount) for name, amount in resources if self.free.get(name, 0.0) + TOLERANCE < amount]
 
 
 def enlist(command: RegisterWorker, at: float) -> WorkerState:
-    """A worker as it registers."""
+    """Return the state of a newly registered worker."""
     total = {"cpu": command.cpu_cores, **dict(command.resources)}
     return WorkerState(
         id=command.worker,
@@ -169,7 +177,7 @@ def enlist(command: RegisterWorker, at: float) -> WorkerState:
 
 
 class Waiting(msgspec.Struct, frozen=True, gc=False):
-    """A place in the queue, and its task or `POOLED`."""
+    """A queue position and its task, which may be `POOLED`."""
 
     at: float
     order: int
@@ -178,25 +186,26 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     rank: float
 
     def place(self) -> tuple[float, float, int]:
-        """Its place among those of its priority and retries: the least goes first."""
+        """Return its sort key within a lane. The lowest goes first."""
         return self.at, -self.rank, self.order
 
 
 class Lane(msgspec.Struct):
-    """Tasks that differ only in when they entered and in how much comes after them, in order of `place`.
+    """Queued tasks with the same demand, priority and retries, sorted by `Waiting.place`.
 
-    While a command is applied, those that entered at its instant may stand in any order. `pools` has, for each run with
-    `POOLED` places in `tasks`, as many tasks: a heap of (place in the run's order, task).
+    While a batch is being applied, the tasks that entered at its instant may be unsorted. For each run
+    with `POOLED`
+    positions in `tasks`, `pools` holds the same number of tasks as a heap of (place in the run's order, task).
     """
 
     priority: int
-    handicap: float
+    base_score: float
     tasks: deque[Waiting]
     is_sorted: bool = True
     pools: dict[RunId, list[tuple[int, int]]] = {}
 
     def head(self) -> Waiting | None:
-        """The first place, with the task that would be served there."""
+        """Return the first position, with the task that it would serve."""
         if not self.tasks:
             return None
         first = self.tasks[0]
@@ -216,7 +225,7 @@ class Lane(msgspec.Struct):
         return Waiting(first.at, first.order, first.run, task, first.rank)
 
     def entry(self, run: RunState, task: int, at: float, order: int) -> Waiting:
-        """Make the place of a task that enters; one that has a place in its run's order joins the run's pool."""
+        """Create the position of a new task. A task with a place in its run's order joins the run's pool."""
         place = run.order[task] if run.order else 0
         if not place:
             return Waiting(at, order, run, task, run.ranks[task] if run.ranks else 0.0)
@@ -224,14 +233,14 @@ class Lane(msgspec.Struct):
         return Waiting(at, order, run, POOLED, 0.0)
 
     def waiting(self) -> Iterator[Waiting]:
-        """Every place, with the task that would be served there if no other entered."""
+        """Yield every position, with the task that it would serve if no other task entered."""
         pools = {run: iter(sorted(pool)) for run, pool in self.pools.items()}
         for each in self.tasks:
             is_pooled = each.task == POOLED
             yield msgspec.structs.replace(each, task=next(pools[each.run.id])[1]) if is_pooled else each
 
     def purge(self) -> None:
-        """Drop the tasks that are not ready any more; a run keeps the oldest of its pooled places."""
+        """Drop the tasks that are no longer READY. A run keeps the oldest of its pooled positions."""
         kept: deque[Waiting] = deque()
         pools: dict[RunId, list[tuple[int, int]]] = {}
         room: dict[RunId, int] = {}
@@ -252,16 +261,16 @@ class Lane(msgspec.Struct):
 
 
 class ReadyQueue:
-    """Tasks that may run, by what they ask of a worker.
+    """The READY tasks, grouped by demand.
 
     Attributes
     ----------
     depth : list of int
-        Waiting tasks by priority; position 0 is unused.
+        The number of queued tasks by priority. Index 0 is unused.
     entered : int
-        Tasks that ever entered.
+        The number of tasks that have ever entered.
     unsorted : list of Lane
-        Those that `sort` has to look at before the next task is served.
+        The lanes that `sort` must reorder before the next task is served.
     """
 
     __slots__ = ("_lanes", "depth", "entered", "unsorted")
@@ -273,18 +282,18 @@ class ReadyQueue:
         self.unsorted: list[Lane] = []
 
     def enter(self, run: RunState, task: int, at: float) -> None:
-        """Add a task. Its score counts the waiting from `at`."""
+        """Add a task that starts to age at time `at`."""
         self.entered += 1
         retries = run.failures.get(task, 0) if run.failures else 0
         self.restore(run, task, at, self.entered, retries)
 
     def restore(self, run: RunState, task: int, at: float, order: int, retries: int) -> None:
-        """Put a task in as the one that entered `order`-th; those of earlier instants are in by then."""
+        """Add a task with a given sequence number. Tasks from earlier instants must have been added already."""
         lane = self._lane(run, task, retries)
         self._append(lane, lane.entry(run, task, at, order))
 
     def enter_all(self, run: RunState, tasks: Sequence[int], at: float) -> None:
-        """Add tasks in this order, as `enter` does one by one."""
+        """Add tasks in order. This is a faster equivalent of calling `enter` for each."""
         if run.failures or run.lifted:
             for task in tasks:
                 self.enter(run, task, at)
@@ -296,8 +305,8 @@ class ReadyQueue:
             option = option_of[task]
             lane = lanes.get(option)
             if lane is None:
-                asked = options[option]
-                lane = lanes[option] = self._lane_of(asked, asked.priority, 0, run.level)
+                shared = options[option]
+                lane = lanes[option] = self._lane_of(shared, shared.priority, 0, run.level)
             self._append(lane, lane.entry(run, task, at, order))
             depth[lane.priority] += 1
         self.entered = order
@@ -312,7 +321,7 @@ class ReadyQueue:
         tasks.append(entry)
 
     def sort(self) -> None:
-        """Put those that entered last, all in one instant, in order of their ranks."""
+        """Sort by rank the tasks that entered at the latest instant."""
         for lane in self.unsorted:
             tasks = lane.tasks
             batch: list[Waiting] = []
@@ -326,13 +335,13 @@ class ReadyQueue:
         self.unsorted.clear()
 
     def put_back(self, run: RunState, task: int, at: float, order: int) -> None:
-        """Put a task that did not begin where it was: before those that would have come after it."""
+        """Return a task that never started to its original position."""
         retries = run.failures.get(task, 0) if run.failures else 0
         lane = self._lane(run, task, retries)
         insort(lane.tasks, lane.entry(run, task, at, order), key=Waiting.place)
 
     def _lane(self, run: RunState, task: int, retries: int) -> Lane:
-        """The FIFO that a task enters; it is counted as waiting."""
+        """Return the lane for a task, and count the task in `depth`."""
         options = run.options[run.option_of[task]]
         priority = run.priority(task) if run.lifted else options.priority
         self.depth[priority] += 1
@@ -348,17 +357,17 @@ class ReadyQueue:
         return lane
 
     def lanes_of(self, demand: Demand) -> list[Lane]:
-        """The lanes of one demand in which tasks wait."""
+        """Return the non-empty lanes of a demand."""
         return [lane for lane in self._lanes[demand].values() if lane.tasks]
 
     def serve(self, waiting: Waiting, lane: Lane) -> None:
-        """Take the head of a lane out: it goes to a worker."""
+        """Remove the head of a lane, which is being assigned to a worker."""
         first = lane.pop()
         assert first.order == waiting.order, "a lane is served from its head"
         self.depth[lane.priority] -= 1
 
     def purge(self) -> None:
-        """Drop the tasks that are not to run any more: cancelled, or waiting for others again."""
+        """Drop the tasks that were cancelled or are waiting for dependencies again."""
         for lanes in self._lanes.values():
             for (priority, _), lane in lanes.items():
                 before = len(lane.tasks)
@@ -366,25 +375,25 @@ class ReadyQueue:
                 self.depth[priority] -= before - len(lane.tasks)
 
     def move(self, seconds: float) -> None:
-        """Move all times of entry, when the plane's time steps."""
+        """Shift all entry times after a clock step."""
         for lanes in self._lanes.values():
             for lane in lanes.values():
                 moved = [msgspec.structs.replace(each, at=each.at + seconds) for each in lane.tasks]
                 lane.tasks = deque(sorted(moved, key=Waiting.place))  # rounding may make two times equal
 
     def oldest(self) -> float:
-        """When the task entered that waits longest; `inf` if none waits."""
+        """Return the entry time of the task that has waited longest, or `inf` if the queue is empty."""
         first = self.eldest()
         return math.inf if first is None else first.at
 
     def eldest(self) -> Waiting | None:
-        """The task that waits longest; None if none waits."""
+        """Return the task that has waited longest, or None if the queue is empty."""
         heads = (lane.head() for lanes in self._lanes.values() for lane in lanes.values())
         waiting = [head for head in heads if head is not None]
         return min(waiting, key=lambda head: (head.at, head.order)) if waiting else None
 
     def demands(self) -> list[Demand]:
-        """Every kind of demand that some waiting task makes."""
+        """Return the distinct demands of the queued tasks."""
         found, empty = [], []
         for demand, lanes in self._lanes.items():
             for lane in lanes.values():
@@ -393,13 +402,13 @@ class ReadyQueue:
                     break
             else:
                 if demand[3] or demand[4]:
-                    empty.append(demand)  # of locks there may be as many as tasks
+                    empty.append(demand)  # each task may have different locks, so these would accumulate
         for demand in empty:
             del self._lanes[demand]
         return found
 
     def best(self, demands: Iterable[Demand]) -> tuple[Waiting, Demand, Lane] | None:
-        """The task that should go first among those with one of these demands."""
+        """Return the task that goes first among those with one of these demands."""
         heads = [
             (head, demand, lane)
             for demand in demands
@@ -408,8 +417,8 @@ class ReadyQueue:
         ]
         if len(heads) < 2:
             return heads[0] if heads else None
-        found = min(heads, key=_merit)
-        run, handicap = found[0].run, found[2].handicap
+        found = min(heads, key=_head_key)
+        run, base_score = found[0].run, found[2].base_score
         if not run.place(found[0].task):
             return found
         # The run's order also decides between its tasks that ask for different resources or workers.
@@ -417,33 +426,35 @@ class ReadyQueue:
             (
                 (head, demand, lane)
                 for head, demand, lane in heads
-                if head.run is run and lane.handicap == handicap and run.place(head.task)
+                if head.run is run and lane.base_score == base_score and run.place(head.task)
             ),
             key=lambda each: (run.place(each[0].task), each[0].task),
         )
 
     def overtaken_after(self, lane: Lane, worker: WorkerState) -> float:
-        """The latest time of entry at which a task of this lane goes before all others that the worker could take."""
+        """Return the latest entry time at which a task of this lane precedes all others that the worker could take."""
         rivals = [
-            other.handicap - AGEING_PER_SECOND * other.tasks[0].at
+            other.base_score - AGEING_PER_SECOND * other.tasks[0].at
             for demand, lanes in self._lanes.items()
             for other in lanes.values()
             if other.tasks and other is not lane and worker.meets(demand)
         ]
-        return (lane.handicap - max(rivals)) / AGEING_PER_SECOND if rivals else math.inf
+        return (lane.base_score - max(rivals)) / AGEING_PER_SECOND if rivals else math.inf
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two commands."""
-        assert not self.unsorted, "what entered is in order before anything is served"
+        """Assert the invariants that hold between any two commands."""
+        assert not self.unsorted, "lanes are sorted before they are served"
         for lanes in self._lanes.values():
             for lane in lanes.values():
                 places = [each.place() for each in lane.tasks]
                 assert places == sorted(places), "a lane is in order"
                 pooled = Counter(each.run.id for each in lane.tasks if each.task == POOLED)
-                assert pooled == {run: len(pool) for run, pool in lane.pools.items()}, "a task for each place"
+                assert pooled == {run: len(pool) for run, pool in lane.pools.items()}, (
+                    "each position has a task"
+                )
 
     def waiting(self) -> Iterator[tuple[Waiting, int, int]]:
-        """Every waiting task with its priority and retries, in no particular order."""
+        """Yield every queued task with its priority and retries, in no particular order."""
         for lanes in self._lanes.values():
             for (priority, retries), lane in lanes.items():
                 for entry in lane.waiting():
@@ -453,14 +464,14 @@ class ReadyQueue:
 _ORDER, _RANK = attrgetter("order"), attrgetter("rank")
 
 
-def _merit(candidate: tuple[Waiting, Demand, Lane]) -> tuple[float, float, int]:
-    """The least goes first: the highest score, then the highest rank, then the first to enter."""
+def _head_key(candidate: tuple[Waiting, Demand, Lane]) -> tuple[float, float, int]:
+    """Order the heads of lanes: highest score first, then highest rank, then first to enter."""
     head, _, lane = candidate
-    return -(lane.handicap - AGEING_PER_SECOND * head.at), -head.rank, head.order
+    return -(lane.base_score - AGEING_PER_SECOND * head.at), -head.rank, head.order
 
 
 def least_loaded(workers: Iterable[WorkerState], demand: Demand) -> WorkerState | None:
-    """The worker to give a task with this demand, or None if none has room."""
+    """Return the worker that should get a task with this demand, or None if none has room."""
     chosen: WorkerState | None = None
     rank: tuple[float, int, str] = (0.0, 0, "")
     group, resources, requires, _, level = demand

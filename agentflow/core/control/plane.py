@@ -1,11 +1,12 @@
-"""The control plane: the state machine under the log, and the only place where a task changes state.
+"""The replicated state machine: applies client commands and worker reports, and assigns tasks.
 
-Law: `apply` is deterministic. What it reads is the command and the plane; the time is the command's. So
-every master that has applied the same entries holds the same plane, and has decided the same placements:
-an assignment needs no entry of its own.
+Invariant: `Plane.apply` is deterministic. It reads only the batch and the tables, and takes the time from
+the batch.
+Masters that have applied the same entries therefore hold the same state and have made the same assignments.
 
-Law: a completion counts once. Attempts are numbered by the plane; a report on an attempt that is not
-running (late, repeated, or from a worker declared dead) changes nothing.
+Invariant: a completion counts once. The plane numbers the attempts, and ignores a report on one that is
+not running:
+a late or repeated report, or one from a worker that was declared dead.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ DONE = Settlement.COMPLETED
 
 NOTHING: frozenset[str] = frozenset()
 
-PATIENCE_SECS = 2.0
-"""A task that waits longer for resources has them kept free for it as they come back."""
+RESERVE_AFTER_SECS = 2.0
+"""After a task has waited this long for resources, they are reserved for it as they become free."""
 
 
 Applied: TypeAlias = tuple[NodeId, int, Any]
-"""What a batch answered to a client's command: whose it was, its number, and the result."""
+"""The answer to a client command: the client, the command's number, and the result."""
 
 
 class Plane:
@@ -94,7 +95,7 @@ class Plane:
 
     @property
     def deadline(self) -> float:
-        """When a back-off or a time-out next falls due, or a lock is asked for again; `inf` if none is."""
+        """The time at which the next backoff, timeout or lock retry is due, or `inf` if there is none."""
         tables = self.tables
         due = tables.delayed[0][0] if tables.delayed else math.inf
         if self.gate.held_up:
@@ -104,7 +105,7 @@ class Plane:
         return min(due, tables.timeouts[0][0]) if tables.timeouts else due
 
     def apply(self, batch: Batch) -> list[Applied]:
-        """Apply one log entry; give the answers to clients' commands."""
+        """Apply one log entry and return the answers to its client commands."""
         tables = self.tables
         if batch.step:
             tables.step_time(batch.step)
@@ -134,7 +135,7 @@ class Plane:
         return answers
 
     def take_effects(self) -> tuple[list[Start], list[Stop], dict[RunId, RunState]]:
-        """Hand over, and forget, what the commands since the last call ask of the leader."""
+        """Return and clear the attempts to start, the attempts to stop, and the runs that changed."""
         tables = self.tables
         effects = (tables.starts, tables.stops, tables.changed)
         tables.starts, tables.stops, tables.changed = [], [], {}
@@ -176,18 +177,18 @@ class Plane:
 
     @property
     def footprint(self) -> tuple[int, ...]:
-        """Numbers that are others as soon as anything came of a run: what was made, and what has settled."""
+        """Counters that change whenever any run makes progress."""
         return (*self.made, sum(len(run.changes) for run in self.runs.values()))
 
     def attempts_in_slots(self) -> list[Live]:
-        """Return one live attempt for each slot at work; for a batch, its first that has not been reported."""
+        """Return one running attempt per busy slot. For a batch, this is its first unreported attempt."""
         firsts: dict[AttemptId, Live] = {}
         for attempt, live in self.live.items():
             firsts.setdefault(live.batch or attempt, live)
         return list(firsts.values())
 
     def value_of(self, key: str) -> Any:
-        """The value of a key; None if it was never written."""
+        """Return the value of a key, or None if it was never written."""
         return self.keys.get(key)
 
     def reserved_worker(self, probe: Probe) -> WorkerState | None:
@@ -204,7 +205,8 @@ class Plane:
         return answer
 
     def _execute(self, client: NodeId, command: LoggedCommand) -> Any:
-        # Clients of keys ask for little else, and a pattern takes many times as long as a look at the type.
+        # Key-value clients send almost only these two commands, and `match` is many times slower than a type
+        # check.
         if type(command) is KeySet:
             self.keys[command.key] = command.value
             return None
@@ -233,7 +235,7 @@ class Plane:
             return refusal
         if command.key and command.key in self.run_of_key:
             known = self.runs[self.run_of_key[command.key]]
-            return known.id if known.begins_with(command.ids) else _other_work(command, known)
+            return known.id if known.begins_with(command.ids) else _key_conflict(command, known)
         for _, source, name in command.sources:
             if source not in self.runs:
                 return _unknown_run(source)
@@ -276,14 +278,14 @@ class Plane:
                 if name not in position:
                     return _unknown_task(run.id, name)
                 if run.state[position[name]] not in SETTLED and not command.lost:
-                    return Denied("Refused", f"{name!r} of {run.id} is under way; wait for its end")
+                    return Denied("Refused", f"{name!r} of {run.id} has not finished; wait for it")
             tasks = [position[name] for name in command.tasks]
             if command.lost:
                 tasks = still_lost(run, tasks, command.lost)
-                run.recomputed.clear()  # the limit is against loops, and a reader has one of its own
+                run.recomputed.clear()  # the limit guards against loops, and the reader has its own
                 task_life.recompute_sources(self.tables, run, tasks)
             for task in tasks:
-                keep_value(run, task)  # who names a task wants its value
+                keep_value(run, task)  # a task is retried by name to get its value
         else:
             tasks = unfinished(run, command.everything)
         before = len(run.changes)
@@ -369,7 +371,7 @@ class Plane:
             self._mark_dead(worker, command.reason, blame=True)
 
     def _mark_dead(self, worker: WorkerState, reason: str, *, blame: bool) -> None:
-        """Declare a worker dead: what it ran starts elsewhere, and what it still says is refused."""
+        """Declare a worker dead and requeue its tasks. Its later reports are ignored."""
         tables = self.tables
         worker.alive = False
         worker.lost_at = tables.at
@@ -435,7 +437,7 @@ class Plane:
             task_life.finish_attempt(tables, completion)
             if completion.is_unstored and live.task in live.run.keep:
                 wanted.append(live)
-            run = None  # it may be of another kind now
+            run = None  # the run may no longer be plain, so check it again
         if run is not None and ends:
             tables.complete_all(run, worker, ends)
         for live in wanted:
@@ -446,7 +448,7 @@ class Plane:
     # --- placing ------------------------------------------------------------------------------------------
 
     def _place(self) -> None:
-        """Give waiting tasks to workers until no task fits a free slot."""
+        """Assign queued tasks to workers until no task fits a free slot."""
         tables = self.tables
         queue = self.queue
         demands = queue.demands()
@@ -459,7 +461,7 @@ class Plane:
             return
         demands = self._admitted(demands)
         if len(demands) == 1 and not demands[0][1] and not demands[0][3]:
-            self._place_alike(demands[0], open_workers)
+            self._place_uniform(demands[0], open_workers)
             return
         reserved: dict[NodeId, frozenset[str]] = {}
         while demands:
@@ -472,7 +474,7 @@ class Plane:
             worker = least_loaded(free, demand)
             if worker is None:
                 demands.remove(demand)
-                if takes and waiting.at + PATIENCE_SECS <= tables.at:
+                if takes and waiting.at + RESERVE_AFTER_SECS <= tables.at:
                     self._reserve(demand, takes, reserved)
                 continue
             self._serve(waiting, demand, lane, worker)
@@ -480,16 +482,16 @@ class Plane:
                 demands = self._admitted(demands)
 
     def _reserve(self, demand: Demand, takes: frozenset[str], reserved: dict[NodeId, frozenset[str]]) -> None:
-        """Keep what a task asks for from those behind it, at one worker that could have it all some day.
+        """Reserve a task's resources on one worker that is large enough, so that later tasks cannot take them.
 
-        Otherwise small tasks would take each piece as it becomes free, and a large one would wait for ever.
+        Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
         """
         able = [each for each in self.workers.values() if each.alive and not each.draining]
         able = [
             each for each in able if each.meets(demand) and each.admits(demand[4]) and each.id not in reserved
         ]
         if able:
-            # The share of what it asks for that is free now; the first worker of those with the most.
+            # Choose the first worker on which the largest fraction of the request is already free.
             shares = [
                 min((each.free.get(name, 0.0) / amount for name, amount in demand[1] if amount), default=1.0)
                 for each in able
@@ -497,11 +499,14 @@ class Plane:
             reserved[able[shares.index(max(shares))].id] = takes
 
     def _admitted(self, demands: list[Demand]) -> list[Demand]:
-        """Those that want no lock, or one that may be asked for now."""
+        """Return the demands that need no locks, or whose locks may be tried now."""
         return [each for each in demands if not each[3] or self.gate.is_open(each[3], self.tables.at)]
 
-    def _place_alike(self, demand: Demand, workers: list[WorkerState]) -> None:
-        """Place tasks that all ask for the same and take no resources: the usual case, and the fast one."""
+    def _place_uniform(self, demand: Demand, workers: list[WorkerState]) -> None:
+        """Assign tasks that all have the same demand and use no resources.
+
+        This is the fast path for the usual case.
+        """
         queue = self.queue
         heap = [
             (worker.load, worker.busy, worker.id, worker)
@@ -523,7 +528,7 @@ class Plane:
                 heapq.heappop(heap)
 
     def _serve(self, waiting: Waiting, demand: Demand, lane: Lane, worker: WorkerState) -> None:
-        """Give the head of a lane to a free slot, alone or as the first task of a batch."""
+        """Assign the head of a lane to a free slot, alone or as the first task of a batch."""
         tables = self.tables
         self.queue.serve(waiting, lane)
         if worker.takes_batches and cost_of(waiting.run, waiting.task) is not None:
@@ -544,10 +549,10 @@ def _unknown_task(run_id: RunId, name: str) -> Denied:
     return Denied("NoSuchTask", f"there is no task {name!r} of a run {run_id!r}", {"task": name})
 
 
-def _other_work(command: SubmitRun, known: RunState) -> Denied:
+def _key_conflict(command: SubmitRun, known: RunState) -> Denied:
     return Denied(
         "InvalidConfig",
-        f"the idempotency key {command.key!r} belongs to {known.id} ({known.name!r}), which has other tasks than "
-        f"{command.name!r}; give other work another key",
+        f"the idempotency key {command.key!r} belongs to {known.id} ({known.name!r}), whose tasks differ from those of "
+        f"{command.name!r}; use a different key for different work",
         {"field": "idempotency_key"},
     )

@@ -1,7 +1,8 @@
-"""How logs of disk format 1 placed brief tasks: a worker was given `RegisterWorker.ahead` more than it had slots.
+"""The assignment rule of disk format 1: a worker with short tasks got `RegisterWorker.ahead` extra ones.
 
-Law: nothing here may change. Placements are not in the log, so an old log is replayed by the rule that it was written
-under. Workers now register without `ahead`; see `batching`.
+Nothing here may change. Assignments are not in the log, so an old log must be replayed with the rule
+under which it was
+written. Current workers register without `ahead` and use `batching`.
 """
 
 from __future__ import annotations
@@ -9,17 +10,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["BRIEF_SECS", "BRISK", "BRISKEST", "pace_after"]
+__all__ = ["BRIEF_SECS", "MAX_PACE", "PREFETCH_PACE", "pace_after"]
 
 BRIEF_SECS: Final = 0.002
-"""A task that takes less raises the pace of its worker."""
+"""A task shorter than this raises its worker's pace."""
 
-BRISK, BRISKEST = 16, 64
-"""From which pace on a worker is given tasks ahead, and the highest pace."""
+PREFETCH_PACE, MAX_PACE = 16, 64
+"""The pace from which a worker gets extra tasks, and the maximum pace."""
 
 
 def pace_after(pace: int, took: Iterable[float]) -> int:
-    """Return the pace of a worker after tasks that took so many seconds each: a long one halves it.
+    """Return a worker's pace after tasks of these durations. A short task adds one, and a long task halves it.
 
     Examples
     --------
@@ -29,6 +30,6 @@ def pace_after(pace: int, took: Iterable[float]) -> int:
     for seconds in took:
         if seconds >= BRIEF_SECS:
             pace >>= 1
-        elif pace < BRISKEST:
+        elif pace < MAX_PACE:
             pace += 1
     return pace

@@ -1,13 +1,14 @@
-"""Which values are still needed, and which may go.
+"""Reference counting of task values, to decide which ones can be released.
 
-Law: a value is released only when every task that takes it has settled, nobody asked to keep it, and the
-run holds more bytes of values that nobody needs than its budget allows; the one longest without need first.
+Invariant: a value is released only if all its readers have settled, it is not in `keep`, and the run's
+unneeded values
+exceed its budget. The value that has been unneeded longest goes first.
 
-Law: a task whose value was not stored goes on needing its own inputs until its readers have settled. If their batch is
-lost, only that batch is computed again.
+Invariant: a task whose value was not stored keeps its own inputs alive until its readers have settled. If
+their batch is
+lost, only that batch has to be recomputed.
 
-Counting who needs what costs something for every edge, so it begins when a run first holds more than its
-budget. Most never do.
+Counting has a cost per dependency, so it starts only when a run first exceeds its budget. Most runs never do.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ COMPLETED = int(StateCode.COMPLETED)
 
 
 def note_value(run: RunState, task: int, size: int) -> None:
-    """Count a value that was made, just before its task settles."""
+    """Account for a stored value. Call this just before its task settles."""
     run.held += size
     if run.needed:
         run.sizes[task] = size
@@ -29,23 +30,23 @@ def note_value(run: RunState, task: int, size: int) -> None:
 
 
 def note_unstored(run: RunState, task: int) -> None:
-    """Count a value that was made and not stored, just before its task settles."""
+    """Account for a value that was not stored. Call this just before its task settles."""
     run.released[task] = None
     if run.needed and run.needed[task]:
         run.unstored[task] = None
 
 
 def note_end(run: RunState, task: int) -> list[int]:
-    """Count a task that settled out of those that need values; give the tasks whose values are released."""
+    """Drop a settled task's references to its inputs, and return the tasks whose values are released."""
     if task not in run.unstored:
         drop_needs(run, task)
         if not run.needed[task]:
-            _spare(run, task)
+            _mark_idle(run, task)
     return _release(run) if run.spare > run.budget else []
 
 
 def drop_needs(run: RunState, task: int) -> None:
-    """Stop keeping values for a task, and for the unstored values that only it still needed."""
+    """Drop a task's references to its inputs, and those of unstored values that only this task needed."""
     needed, ended = run.needed, [task]
     while ended:
         for each in run.inputs(ended.pop()):
@@ -56,23 +57,23 @@ def drop_needs(run: RunState, task: int) -> None:
                 del run.unstored[each]
                 ended.append(each)
             else:
-                _spare(run, each)
+                _mark_idle(run, each)
 
 
 def note_need(run: RunState, task: int) -> None:
-    """Count a task that is to run, or to run again, among those that need values."""
-    if task in run.unstored:  # it never stopped needing them
+    """Add references to the inputs of a task that is going to run, or run again."""
+    if task in run.unstored:  # its references were never dropped
         del run.unstored[task]
     elif run.needed:
         for each in run.inputs(task):
             run.needed[each] += 1
-            _unspare(run, each)
-        _unspare(run, task)
+            _unmark_idle(run, each)
+        _unmark_idle(run, task)
         run.sizes.pop(task, None)
 
 
 def keep_value(run: RunState, task: int) -> None:
-    """Keep a task's value from now on, whoever needs it."""
+    """Exempt a task's value from release."""
     run.keep[task] = None
     if run.kind(task) is TaskKind.OPTIONAL_GATHER:
         run.kinds[task] = TaskKind.GATHER
@@ -80,7 +81,7 @@ def keep_value(run: RunState, task: int) -> None:
             note_need(run, task)
 
 
-def _spare(run: RunState, task: int) -> None:
+def _mark_idle(run: RunState, task: int) -> None:
     if (
         not run.needed[task]
         and run.state[task] == COMPLETED
@@ -92,7 +93,7 @@ def _spare(run: RunState, task: int) -> None:
         run.spare += run.sizes[task]
 
 
-def _unspare(run: RunState, task: int) -> None:
+def _unmark_idle(run: RunState, task: int) -> None:
     if task in run.idle:
         del run.idle[task]
         run.spare -= run.sizes[task]
@@ -124,4 +125,4 @@ def _begin_counting(run: RunState) -> None:
         if is_there and run.state[row.task] == COMPLETED:
             run.sizes[row.task] = row.bytes
     for task in run.changes:
-        _spare(run, task)
+        _mark_idle(run, task)

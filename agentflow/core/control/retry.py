@@ -1,8 +1,9 @@
-"""Tasks that have settled and are to run again: on request, or because a value is gone that others need.
+"""Rerunning settled tasks, on request or because a value that other tasks need was lost.
 
-Law: what is brought back takes only values that are there; the tasks that made those that are not come back
-with it, as far up as need be. Each task is computed again for the sake of others at most `LINEAGE_LIMIT`
-times: a value that will not stay is an error, not a loop.
+Invariant: a rerun task reads only values that exist. Missing inputs are recomputed too, as far upstream
+as necessary.
+A lost value is recomputed at most `LINEAGE_LIMIT` times, so one that keeps disappearing causes an error
+and not a loop.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
 
 LINEAGE_LIMIT = 3
-"""How often the value of a task is computed again because it was lost."""
+"""The maximum number of times that a lost value is recomputed."""
 
 FAILED_STATES = frozenset({StateCode.FAILED, StateCode.CANCELLED})
 
 
 def unfinished(run: RunState, everything: bool) -> list[int]:
-    """The tasks that a retry brings back."""
+    """Return the settled tasks that did not complete, or with `everything` all settled tasks."""
     wanted = SETTLED if everything else SETTLED - {StateCode.COMPLETED}
     return [task for task, state in enumerate(run.state) if state in wanted]
 
@@ -30,22 +31,21 @@ def unfinished(run: RunState, everything: bool) -> list[int]:
 def reopen(
     run: RunState, tasks: Iterable[int], at: float, attempts: AttemptId
 ) -> tuple[list[int], list[tuple[int, Decision]]]:
-    """Bring tasks back, with those whose values they take and that are gone.
+    """Reset tasks to PENDING, together with the tasks whose released values they need.
 
     Parameters
     ----------
     run : RunState
-        Whose.
+        The run.
     tasks : iterable of int
-        Which, by position; none of them is under way.
+        The tasks, by position. None may have a running attempt.
     at, attempts : float, int
-        The time, and how many attempts there have been: when this was, for those who judge.
+        The time and the attempt counter. They are recorded in `run.reopened` for the checkers.
 
     Returns
     -------
     tuple
-        The tasks that wait in the queue and must leave it, and for each that comes back what its trigger
-        rule says now.
+        The queued tasks that must leave the queue, and each reset task with the decision of its trigger rule.
     """
     back: dict[int, None] = {}
     stack = list(tasks)
@@ -88,7 +88,7 @@ def reopen(
 
 
 def recount(run: RunState, task: int) -> Decision:
-    """Count anew how a task's dependencies ended, and say what follows."""
+    """Recount the outcomes of a task's dependencies, and return the decision of its trigger rule."""
     needs = run.dependencies[task]
     if run.kind(task) is TaskKind.INPUT:
         return Decision.WAIT
@@ -110,24 +110,28 @@ def recount(run: RunState, task: int) -> Decision:
 
 
 def still_lost(run: RunState, tasks: Sequence[int], values: Sequence[AttemptId]) -> list[int]:
-    """Return those of the tasks that have completed and, if their lost `values` are known, have no newer one."""
+    """Return those of the tasks that are COMPLETED and, if the lost `values` are given, have no newer value."""
     if values:
         tasks = [task for task, value in zip(tasks, values, strict=False) if run.value[task] == value]
     return [task for task in tasks if run.state[task] == StateCode.COMPLETED]
 
 
-def beyond_recovery(run: RunState, lost: Iterable[int], *, asks_sources: bool) -> ErrorReport | None:
-    """Count another loss of these tasks' values; say so if it was one too many, or no other run is asked for its value."""
+def count_losses(run: RunState, lost: Iterable[int], *, asks_sources: bool) -> ErrorReport | None:
+    """Count one more loss of these values, and return an error if one of them cannot be recomputed.
+
+    That is the case after `LINEAGE_LIMIT` losses, and for a value from another run unless `asks_sources` is set.
+    """
     for task in lost:
         name = run.ids[task]
         if task in run.borrowed and not asks_sources:
             return ErrorReport(
-                "ObjectLost", f"the value of {name!r} came from another run and is gone; submit the work anew"
+                "ObjectLost",
+                f"the value of {name!r} came from another run and is gone; submit the work again",
             )
         times = run.recomputed[task] = run.recomputed.get(task, 0) + 1
         if times > LINEAGE_LIMIT:
             return ErrorReport(
                 "ObjectLost",
-                f"the value of {name!r} was lost {times} times; it was computed again {LINEAGE_LIMIT} times",
+                f"the value of {name!r} was lost {times} times; it was recomputed {LINEAGE_LIMIT} times",
             )
     return None

@@ -1,10 +1,12 @@
-"""One execution of a workflow, as the control plane keeps it.
+"""The state of one run in the control plane.
 
-Law: `changes` lists each task when it settles, when it is brought back to be run again, and when its value
-is released, in this order; so its length is the version that followers of a run ask from.
+Tasks are positions in parallel lists. A run of 100,000 tasks is a dozen lists rather than 100,000
+objects, and a command
+updates a few cells of each.
 
-Tasks are positions in parallel lists: a run of a hundred thousand tasks is a dozen lists, not as many
-objects, and one command's worth of work touches a few cells of each.
+Invariant: `RunState.changes` is append-only. It gains a task when the task settles, when it is reset to
+run again, and
+when its value is released. Its length is the version from which clients request progress.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ T = TypeVar("T")
 
 
 class StateCode(IntEnum):
-    """The state of a task, as the number that a run's columns hold. Users see the same names as strings."""
+    """The state of a task as stored in a run's columns. Users see the same names as `TaskState`."""
 
     PENDING = 0
     READY = 1
@@ -42,7 +44,7 @@ class StateCode(IntEnum):
 
 
 NO_COUNTS = [0] * len(StateCode)
-"""How many tasks of a run without any are in which state."""
+"""The number of tasks per state in an empty run."""
 
 SETTLED = frozenset({StateCode.COMPLETED, StateCode.FAILED, StateCode.CANCELLED, StateCode.SKIPPED})
 
@@ -50,7 +52,7 @@ _WITHOUT_INPUTS = (TaskKind.STREAMED_EXPAND, TaskKind.OPTIONAL_GATHER)
 
 
 class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One finished try at a task: a row of the attempts table. `batch` is as in `Live`."""
+    """One finished attempt: a row of the attempts table. `batch` is as in `Live`."""
 
     attempt: AttemptId
     task: int
@@ -68,7 +70,7 @@ class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Cost(msgspec.Struct, array_like=True, gc=False):
-    """What a call of one function costs in a run: moving averages over `count` calls."""
+    """The cost of calling one function in a run, as moving averages over `count` calls."""
 
     count: int = 0
     secs: float = 0.0
@@ -76,7 +78,7 @@ class Cost(msgspec.Struct, array_like=True, gc=False):
 
 
 class Tally(msgspec.Struct):
-    """How a task's settled dependencies ended; kept only where a trigger rule asks."""
+    """The outcomes of a task's settled dependencies. It is kept only for tasks with a non-default trigger rule."""
 
     succeeded: int = 0
     failed: int = 0
@@ -84,7 +86,7 @@ class Tally(msgspec.Struct):
 
 
 class Graft(msgspec.Struct, frozen=True, array_like=True):
-    """The workflow that a task returned: where its tasks begin, which attempt returned it, its ends."""
+    """The workflow that a task returned: its first position, the attempt that returned it, and its final tasks."""
 
     base: int
     attempt: AttemptId
@@ -94,25 +96,48 @@ class Graft(msgspec.Struct, frozen=True, array_like=True):
 class RunState(msgspec.Struct):
     """The tables of one run.
 
-    Per task, by position: `ids`, `dependencies`, `kinds` (only where not CALL), `option_of`, `waiting`
-    (dependencies not yet completed), `state`, `tries` (attempts so far), `value` (the attempt whose result is
-    the task's, -1 for none), `ready_at`, `settled_at`.
+    Sequences are indexed by task position. The columns that come from the submission (`ids`,
+    `dependencies`, `options`,
+    `option_of`, `offsets`, `targets`, `ranks`) are shared with the other masters of the process, so a run
+    that grows copies
+    them first; see `owned`. Fields that are not described here are as in `SubmitRun`.
 
-    The tasks that wait for task `t` are `targets[offsets[t] : offsets[t + 1]]`, and `later[t]` of those that
-    were added while the run went on: a list a task would be a burden to the garbage collector.
-
-    `ranks` are by position too, and empty where no duration was estimated; see `ranks.py`. `order`, `functions` and
-    `streams` are those of the submission; a task whose place in `order` is 0 has none. `costs` is by function.
-
-    What a submission tells (`ids`, `dependencies`, `options`, `option_of`, `offsets`, `targets`, `ranks`) is shared
-    with it, and with the other masters of the process; a run that grows makes it its own first: see `owned`.
-
-    `level` is how deep it is among runs that tasks of other runs submitted, `origin` the file and commit that its workflow
-    was read from.
-
-    `left` counts tasks that have not settled. `held` counts the bytes of values made and not released, and
-    `needed`, once there are more of them than `budget`, for each task those that still need its value.
-    `unstored` has the completed tasks whose values are in the hands of a batch; see `retention.py`.
+    Attributes
+    ----------
+    offsets, targets, later
+        The dependents of task t are `targets[offsets[t] : offsets[t + 1]]`, plus `later[t]` for tasks
+        added during the run.
+        One list per task would burden the garbage collector.
+    waiting, tries
+        The number of unsettled dependencies, and of attempts so far.
+    value
+        The attempt whose result is the task's value, or -1.
+    counts, left
+        The number of tasks per state, and of unsettled tasks.
+    kinds
+        The kind of each task that is not a CALL.
+    gather_of, item_of, item_options
+        For dynamic maps: each expander's gatherer, each item's expander and index, and each expander's
+        options for items.
+    failures, deaths
+        The number of failed attempts, and of worker deaths blamed on the task.
+    root
+        For a skipped task, the failed or cancelled task that caused the skip.
+    lifted
+        Priorities inherited from more urgent dependents.
+    held, spare
+        The bytes of all unreleased values, and of the `idle` ones, which no task needs.
+    needed
+        The number of tasks that still need each value. Empty until `held` first exceeds `budget`; see
+        `retention`.
+    unstored
+        Completed tasks whose values exist only inside a running batch.
+    borrowed, feeds
+        The placeholders for tasks of other runs, and the placeholders in other runs for tasks of this one.
+    grafts, within
+        The workflows that tasks returned: by task, and as (first position, end position, attempt).
+    costs
+        The cost estimates by function number.
     """
 
     id: RunId
@@ -180,78 +205,87 @@ class RunState(msgspec.Struct):
 
     @property
     def failed_with(self) -> dict[int, ErrorReport]:
-        """The errors of the tasks that failed; what `errors` has of a task that skipped itself is only its reason."""
+        """The errors of the failed tasks.
+
+        Unlike `errors`, this excludes the reasons of tasks that skipped themselves.
+        """
         return {task: error for task, error in self.errors.items() if self.state[task] != StateCode.SKIPPED}
 
     def begins_with(self, ids: tuple[TaskId, ...]) -> bool:
-        """Whether these are the tasks it was submitted with; it may have grown since."""
+        """Return whether the run was submitted with these tasks. It may have grown since."""
         return tuple(self.ids[: len(ids)]) == ids
 
     def priority(self, task: int) -> int:
-        """Its own priority, or that of a more urgent task which waits for it."""
+        """Return a task's priority, which may be inherited from a more urgent dependent."""
         if self.lifted and task in self.lifted:
             return self.lifted[task]
         return self.options[self.option_of[task]].priority
 
     def rank(self, task: int) -> float:
-        """The seconds that it and the longest chain of tasks behind it take; 0 where nothing is known."""
+        """Return a task's rank in seconds, or 0 if it is unknown; see `graph`."""
         return self.ranks[task] if self.ranks and not self.place(task) else 0.0
 
     def place(self, task: int) -> int:
-        """Its place in the run's order, where lower goes first; 0 if it has none."""
+        """Return a task's place in the run's order, or 0 if it has none. Lower places go first."""
         return self.order[task] if self.order else 0
 
     def function(self, task: int) -> int:
-        """The number of the function that it calls."""
+        """Return the number of the function that a task calls."""
         return self.functions[task] if self.functions else 0
 
     def inputs(self, task: int) -> Sequence[int]:
-        """The dependencies whose values are kept for it."""
+        """Return the dependencies whose values are retained for a task."""
         return () if self.kinds and self.kinds.get(task) in _WITHOUT_INPUTS else self.dependencies[task]
 
     def option(self, task: int) -> TaskOptions:
-        """What the task asks for."""
+        """Return a task's options."""
         return self.options[self.option_of[task]]
 
     def after(self, task: int) -> list[int]:
-        """The tasks that wait for this one."""
+        """Return the dependents of a task."""
         offsets = self.offsets
         found = self.targets[offsets[task] : offsets[task + 1]] if task + 1 < len(offsets) else []
         return found + self.later.get(task, []) if self.later else found
 
     def kind(self, task: int) -> TaskKind:
-        """What a worker does for the task."""
+        """Return a task's kind."""
         return self.kinds.get(task, TaskKind.CALL)
 
     def is_excused(self, task: int, before: int) -> bool:
-        """Whether a task may run although one before it failed: its rule has been asked already.
+        """Return whether a task may run even if the dependency `before` did not complete.
 
-        An item of a map needs no more than its first dependency then, and a task that returned a workflow the ends of that.
+        This applies once the trigger rule has been evaluated: a map item then needs only its first
+        dependency, and a task that
+        returned a workflow needs only the final tasks of that workflow.
         """
         if task in self.item_of:
             return self.dependencies[task][0] != before
         return task in self.grafts and before not in self.grafts[task].ends
 
     def move(self, task: int, state: StateCode) -> None:
-        """Put a task into a state; the counts follow."""
+        """Change a task's state and update the counts."""
         counts = self.counts
         counts[self.state[task]] -= 1
         counts[state] += 1
         self.state[task] = state
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two commands."""
+        """Assert the invariants that hold between any two commands."""
         size = len(self.ids)
         assert sum(self.counts) == size, "the counts cover every task once"
         for state in StateCode:
-            assert self.counts[state] == self.state.count(state), f"the count of {state.name} is true"
-        assert self.left == sum(1 for state in self.state if state not in SETTLED), "what is left is true"
+            assert self.counts[state] == self.state.count(state), f"the count of {state.name} is correct"
+        assert self.left == sum(1 for state in self.state if state not in SETTLED), (
+            "`left` counts the unsettled tasks"
+        )
         assert len(self.ranks) in (0, size), "all tasks are ranked, or none"
         assert len(self.order) in (0, size), "the order covers every task"
         assert len(self.functions) in (0, size), "every task has a function, or all have the same"
         assert self.unstored.keys() <= self.released.keys(), "an unstored value cannot be read"
-        told = set(self.changes)
-        assert all(task in told for task in range(size) if self.state[task] in SETTLED), "an end is told"
+        changed = set(self.changes)
+        assert all(task in changed for task in range(size) if self.state[task] in SETTLED), (
+            "settled tasks are in `changes`"
+        )
         assert all(self.state[task] == StateCode.COMPLETED for task in self.released), (
             "only values are released"
         )
@@ -261,19 +295,19 @@ class RunState(msgspec.Struct):
 
 
 def owned(column: Sequence[T]) -> list[T]:
-    """A column that may be changed: a list is the run's already, a tuple is shared."""
+    """Return a column that may be modified. A list already belongs to the run; a tuple is shared and is copied."""
     return column if isinstance(column, list) else list(column)
 
 
-def longer(column: Sequence[T], more: Iterable[T]) -> list[T]:
-    """The column, the run's own, with more at its end."""
+def extended(column: Sequence[T], more: Iterable[T]) -> list[T]:
+    """Extend a column and return it, copying it first if it is shared."""
     column = owned(column)
     column.extend(more)
     return column
 
 
 def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> RunState:
-    """Make the tables of a new run; no task is ready yet."""
+    """Create the tables of a new run, with all tasks PENDING."""
     size = len(command.ids)
     offsets, targets = command.dependents
     options = command.options
@@ -319,23 +353,23 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         if each.when != "all_success":
             run.tallies.update((task, Tally()) for task in range(size) if run.option(task).when == each.when)
     if size and len(options) > 1 and len({each.priority for each in options}) > 1:
-        _lift(run, range(size))
+        _inherit_priorities(run, range(size))
     return run
 
 
 def expand(run: RunState, expander: int, gather: int) -> None:
-    """Let one task list items and another gather what comes of them; locks and rule of the two are the items'."""
+    """Mark two tasks as the expander and gatherer of a dynamic map. The map's locks apply only to its items."""
     run.kinds[expander] = TaskKind.EXPAND
     run.kinds[gather] = TaskKind.GATHER
     run.gather_of[expander] = gather
     run.item_options[expander] = run.option_of[expander]
     change_options(run, expander, locks=())
-    # A list of results lacks none.
+    # The list of results must be complete, whatever the map's trigger rule.
     change_options(run, gather, locks=(), when="all_success")
 
 
 def change_options(run: RunState, task: int, **changes: Any) -> None:
-    """Let a task ask for something else."""
+    """Change the options of one task without affecting the tasks that share them."""
     changed = msgspec.structs.replace(run.option(task), **changes)
     if changed != run.option(task):
         options, option_of = owned(run.options), owned(run.option_of)
@@ -344,8 +378,8 @@ def change_options(run: RunState, task: int, **changes: Any) -> None:
         run.options, run.option_of = options, option_of
 
 
-def _lift(run: RunState, tasks: Iterable[int]) -> None:
-    """Let a task inherit the priority of the most urgent one that waits for it, however far behind it."""
+def _inherit_priorities(run: RunState, tasks: Iterable[int]) -> None:
+    """Raise each task's priority to that of its most urgent direct or indirect dependent."""
     urgent = sorted(tasks, key=lambda task: -run.option(task).priority)
     least = run.option(urgent[-1]).priority
     for task in urgent:
@@ -361,7 +395,7 @@ def _lift(run: RunState, tasks: Iterable[int]) -> None:
 
 
 def backdate(run: RunState, at: float) -> None:
-    """Date a finished run back so that it ends at `at`: it is to run again, and time has stepped back since its end."""
+    """Shift a finished run's timestamps so that it ends at `at`. A rerun after a backward clock step needs this."""
     back = run.finished_at - at
 
     def moved(time: float) -> float:

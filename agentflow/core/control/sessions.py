@@ -1,7 +1,8 @@
-"""Answers kept per client, so that a command sent twice takes effect once.
+"""Client sessions: cached answers that make a repeated command take effect only once.
 
-Law: a client's number names one command. Its answer is kept until the client says, by raising its floor,
-that it will not ask again (Raft thesis, section 6.3).
+Invariant: a client and a number identify one command. Its answer is kept until the client raises its
+floor above that
+number, which promises that it will not repeat the command (Raft thesis, section 6.3).
 """
 
 from __future__ import annotations
@@ -15,21 +16,21 @@ from agentflow.ids import NodeId
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """An answer, or the refusal in its place."""
+    """The result of a command, or its refusal."""
 
     value: Any = None
     denied: Denied | None = None
 
 
 class Session(msgspec.Struct):
-    """One client's answers, by number; everything below `floor` was forgotten on its word."""
+    """One client's answers by command number. Those below `floor` have been discarded."""
 
     floor: int = 0
     answers: dict[int, Answered] = {}
 
 
 class Sessions:
-    """Every client's session, in `of`.
+    """The sessions of all clients, by client id in `of`.
 
     Examples
     --------
@@ -47,18 +48,18 @@ class Sessions:
         self.of: dict[NodeId, Session] = {}
 
     def lookup(self, client: NodeId, number: int) -> tuple[bool, Any]:
-        """Say whether the command was applied before, and what it answered."""
+        """Return whether a command was already applied, and its answer."""
         session = self.of.get(client)
         if session is None:
             return False, None
         if number in session.answers:
             known = session.answers[number]
             return True, known.value if known.denied is None else known.denied
-        # Below the floor the client has its answer already: whoever repeats it must not act again.
+        # The client already has the answers below its floor, so this is a delayed duplicate and must not run.
         return number < session.floor, None
 
     def remember(self, client: NodeId, number: int, floor: int, answer: Any) -> None:
-        """Keep an answer, and forget those below `floor`."""
+        """Cache an answer and discard those below `floor`."""
         session = self.of.get(client)
         if session is None:
             session = self.of[client] = Session()
@@ -66,6 +67,6 @@ class Sessions:
         answers[number] = Answered(denied=answer) if type(answer) is Denied else Answered(answer)
         if floor > session.floor:
             session.floor = floor
-            # They are in the order in which they took effect, which is nearly that of their numbers.
+            # Answers are in the order of application, which is close enough to the order of their numbers.
             while answers and (oldest := next(iter(answers))) < floor:
                 del answers[oldest]

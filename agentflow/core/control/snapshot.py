@@ -1,6 +1,6 @@
-"""The whole control plane as bytes: what a snapshot of the log's state is.
+"""Serializes the control plane for Raft snapshots, and rebuilds it from a master's disk.
 
-Law: a plane made from an image is equal to the one it was taken of, and goes on like it.
+Invariant: a plane loaded from a snapshot equals the original and behaves identically from then on.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from agentflow.ids import AttemptId, NodeId, RunId
 VERSION = 4
 
 READABLE = (2, 3, VERSION)
-"""Format 3 lacks the identity, steps and ticks, format 2 also orders, costs and batches; their defaults say there are none."""
+"""Format 3 lacks the identity, steps and ticks; format 2 also lacks orders, costs and batches. Defaults fill in."""
 
 
 class PlaneImage(msgspec.Struct, frozen=True):
-    """A plane as plain data; runs and workers are named where the plane refers to them."""
+    """A plane as plain data. References to runs and workers are replaced by their ids."""
 
     version: int
     at: float
@@ -55,7 +55,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
 
 
 class _Version(msgspec.Struct, frozen=True):
-    """What every format begins with."""
+    """The field that all formats have in common."""
 
     version: int
 
@@ -66,7 +66,7 @@ _decoder = msgspec.msgpack.Decoder(PlaneImage)
 
 
 def save(plane: Plane) -> bytes:
-    """Give the plane as bytes."""
+    """Serialize a plane."""
     tables = plane.tables
     waiting = sorted(
         (entry.at, entry.order, entry.run.id, entry.task, retries)
@@ -89,7 +89,8 @@ def save(plane: Plane) -> bytes:
             refused_completions=tables.refused_completions,
             run_of_key=tables.run_of_key,
             made=tables.made,
-            # Heaps may hold what is no longer due in any order they like; images are alike when planes are.
+            # The heaps hold stale entries in arbitrary order. Filter and sort them so that equal planes have
+            # equal snapshots.
             delayed=sorted(
                 (at, order, run.id, task)
                 for at, order, run, task in tables.delayed
@@ -107,12 +108,12 @@ def save(plane: Plane) -> bytes:
 
 
 def load(data: bytes) -> Plane:
-    """Make the plane that an image was taken of.
+    """Deserialize a plane.
 
     Raises
     ------
     InvalidConfig
-        If another agentflow took it, whose format is another.
+        If the snapshot has a format that this release cannot read.
 
     Examples
     --------
@@ -165,7 +166,7 @@ def load(data: bytes) -> Plane:
 
 
 def replayed(stored: Stored) -> Plane:
-    """Return the control plane after all entries of a disk, also those that it does not know to be committed."""
+    """Return the plane after applying all entries on a disk, including those not known to be committed."""
     plane = load(stored.snapshot.data) if stored.snapshot.data else Plane()
     plane.directing = False
     for entry in stored.entries:
@@ -175,18 +176,18 @@ def replayed(stored: Stored) -> Plane:
 
 
 def new_incarnation(stored: Stored, members: Iterable[NodeId], token: str) -> Write:
-    """Return the write that starts a new incarnation: one snapshot with all that `stored` holds.
+    """Return the write that starts a new incarnation: one snapshot of everything in `stored`.
 
     Save it to the closed disk that `stored` came from, or to empty disks. The other members may start with empty disks.
 
     Parameters
     ----------
     stored : Stored
-        What a disk or a backup holds.
+        The contents of a disk or a backup.
     members : iterable of str
         The masters of the new incarnation.
     token : str
-        Random, and drawn once for all disks of the incarnation.
+        A random string, the same for all disks of the incarnation.
     """
     plane = replayed(stored)
     plane.tables.identity = (plane.identity or ClusterIdentity(token, folder="")).next_incarnation(token)

@@ -210,11 +210,11 @@ class Tables:
                     worker.leave_batch(batch, batched)
                 batch, batched = live.batch, 0
             batched += 1
-            asked = options[option_of[task]]
-            if asked.resources or asked.locks:
-                self.release_resources(asked, worker)
+            option = options[option_of[task]]
+            if option.resources or option.locks:
+                self.release_resources(option, worker)
                 if self.gate.held_up:
-                    self.gate.served(asked.locks)
+                    self.gate.clear_delay(option.locks)
             started, finished, size = completion.started, completion.finished, completion.bytes
             history.append(
                 AttemptRow(
@@ -318,12 +318,12 @@ class Tables:
         if self.directing:
             self.starts += [Start(worker.id, batch + i, run, task) for i, task in enumerate(tasks)]
 
-    def release_resources(self, asked: TaskOptions, worker: WorkerState) -> None:
+    def release_resources(self, option: TaskOptions, worker: WorkerState) -> None:
         """Release the resources and locks of an attempt."""
-        for name, amount in asked.resources:
+        for name, amount in option.resources:
             worker.free[name] += amount
-        if asked.locks:
-            self.gate.leave(asked.locks)
+        if option.locks:
+            self.gate.leave(option.locks)
 
     # --- clock steps ----------------------------------------------------------------------------------------
 
@@ -362,17 +362,17 @@ class Tables:
         running = sum(run.counts[StateCode.RUNNING] for run in self.runs.values())
         assert running == len(self.live), "every running task has one live attempt"
         for worker in self.workers.values():
-            assert worker.lent.keys() <= worker.running.keys(), "only what runs can wait"
+            assert worker.lent.keys() <= worker.running.keys(), "only running attempts can wait"
             most = (worker.slots + worker.ahead) * (1 + MAX_NESTING)
-            assert worker.active <= most, "a worker holds no more than it takes"
+            assert worker.active <= most, "a worker stays within its limit"
             batches = Counter(batch for each in worker.running if (batch := self.live[each].batch))
-            assert batches == worker.batches, "the sizes of its batches are true"
+            assert batches == worker.batches, "the batch sizes are correct"
             assert worker.queued == batches.total() - len(batches), "a batch takes one slot"
         wanted = [key for live in self.live.values() for key in live.run.option(live.task).locks]
-        assert sorted(wanted) == sorted(self.gate.wanted), "one attempt at most is under way for a lock"
+        assert sorted(wanted) == sorted(self.gate.wanted), "at most one attempt runs per lock"
         self.queue.check_invariants()
         queued = {(entry.run.id, entry.task) for entry, _, _ in self.queue.waiting()}
-        assert len(queued) == sum(self.queue.depth), "the depth of the queue is true"
+        assert len(queued) == sum(self.queue.depth), "the queue depth is correct"
         for run in self.runs.values():
             for task, state in enumerate(run.state):
                 if state == StateCode.READY:

@@ -29,7 +29,7 @@ from agentflow.core.control.lending import reclaim_slots
 from agentflow.core.control.poison import enqueue_or_isolate
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
-from agentflow.core.control.retry import FAILED_STATES, beyond_recovery, recount, reopen, still_lost
+from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally, backdate
 from agentflow.core.control.tables import COMPLETED, Live, Stop, Tables
 from agentflow.core.control.triggers import Decision, decide
@@ -45,7 +45,7 @@ def end_attempt(
     live = _detach(tables, attempt)
     run, task, number, worker, assigned = live.run, live.task, live.number, live.worker, live.assigned
     if tables.gate.held_up:
-        tables.gate.served(run.option(task).locks)
+        tables.gate.clear_delay(run.option(task).locks)
     if completion is None:
         row = AttemptRow(
             attempt, task, number, worker.id, state, assigned, assigned, tables.at, batch=live.batch
@@ -94,7 +94,7 @@ def _decline(tables: Tables, completion: Completion) -> None:
     tables.queue.put_back(run, task, tables.entered_at(run, task), live.order)
     reason = "" if completion.error is None else completion.error.message
     if locks := run.option(task).locks:
-        tables.gate.turn_away(locks, tables.at, reason)
+        tables.gate.delay(locks, tables.at, reason)
     if tables.directing:
         tables.changed[run.id] = run
 
@@ -110,16 +110,16 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
             live.worker.pace = pace_after(live.worker.pace, (took,))
         if live.worker.takes_batches and completion.grown is None:
             tables.record_costs(run, [(live, completion)])
-        trouble = ""
+        problem = ""
         if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:
-            trouble = add_items(run, task, completion.items)
+            problem = add_items(run, task, completion.items)
         elif completion.grown is not None:
-            trouble = _graft(tables, run, task, completion.attempt, completion.grown)
-            if not trouble:
+            problem = _graft(tables, run, task, completion.attempt, completion.grown)
+            if not problem:
                 return
-        if trouble:
+        if problem:
             run.value[task] = -1
-            run.errors[task] = ErrorReport("DuplicateTask", trouble)
+            run.errors[task] = ErrorReport("DuplicateTask", problem)
             settle(tables, run, task, StateCode.FAILED)
             return
         if run.streams and completion.bytes >= LARGE_BYTES and task in run.item_of:
@@ -177,9 +177,9 @@ def requeue_batched(tables: Tables, run: RunState, task: int) -> None:
 
 def _graft(tables: Tables, run: RunState, task: int, attempt: AttemptId, grown: Grown) -> str:
     """Make a task wait for the workflow that it returned. Return an error message, or "" on success."""
-    ready, trouble = graft(run, task, attempt, grown)
-    if trouble:
-        return trouble
+    ready, problem = graft(run, task, attempt, grown)
+    if problem:
+        return problem
     run.value[task] = -1
     run.move(task, StateCode.PENDING)
     for each in ready:
@@ -194,9 +194,7 @@ def _recover_inputs(
 ) -> None:
     """Recompute the input values that an attempt could not find, and then rerun its task."""
     gone = still_lost(run, lost, values)
-    error = beyond_recovery(
-        run, [each for each in gone if each not in run.released], asks_sources=bool(values)
-    )
+    error = count_losses(run, [each for each in gone if each not in run.released], asks_sources=bool(values))
     if error is not None:
         run.errors[task] = error
         settle(tables, run, task, StateCode.FAILED)
@@ -269,7 +267,7 @@ def fire_timers(tables: Tables, at: float) -> None:
         if run.state[task] == StateCode.RETRYING:
             requeue(tables, run, task)
     if tables.gate.held_up:
-        tables.gate.tidy(at)
+        tables.gate.prune(at)
     while tables.timeouts and tables.timeouts[0][0] <= at:
         _, attempt = heapq.heappop(tables.timeouts)
         if attempt not in tables.live:
@@ -278,8 +276,8 @@ def fire_timers(tables: Tables, at: float) -> None:
         if tables.directing:
             tables.stops.append(Stop(live.worker.id, attempt))
         options = live.run.option(live.task)
-        said = f"no result within its timeout of {options.timeout:g} s"
-        error = ErrorReport("TimedOut", said, retry=options.retry_late)
+        detail = f"no result within its timeout of {options.timeout:g} s"
+        error = ErrorReport("TimedOut", detail, retry=options.retry_late)
         live.run.history[-1] = msgspec.structs.replace(live.run.history[-1], error=error)
         _retry_or_fail(tables, live.run, live.task, error)
 
@@ -455,10 +453,10 @@ def forward_outcome(tables: Tables, source: RunState, task: int) -> None:
             continue
         why = f"it ended {StateCode(source.state[task]).name.lower()}"
         if task in source.released:
-            why = f"its value was let go, and retry(tasks=[{name!r}]) of that run makes it again"
+            why = f"its value was released; call retry(tasks=[{name!r}]) on that run to recompute it"
         reason = source.errors.get(task)
-        said = f": {reason.type}: {reason.message}" if reason is not None else ""
+        detail = f": {reason.type}: {reason.message}" if reason is not None else ""
         run.errors[place] = ErrorReport(
-            "UpstreamFailed", f"{name!r} of {source.id} gave nothing ({why}){said}"
+            "UpstreamFailed", f"{name!r} of {source.id} has no result ({why}){detail}"
         )
         settle(tables, run, place, StateCode.FAILED)

@@ -1,10 +1,10 @@
-"""When a task may run, given how its dependencies ended: the trigger rules.
+"""Trigger rules: when a task may run, given the outcomes of its dependencies.
 
-A dependency ends in one of three ways that matter here: it succeeded, it failed (or was cancelled, or
-never ran because something before it failed), or it was skipped by a rule.
+A dependency has one of three outcomes: succeeded, failed or skipped. It also counts as failed if it was
+cancelled, or
+was skipped because of an upstream failure.
 
-Law: how a task ends, and which of the three that is for those after it, does not depend on the order in which its
-dependencies ended.
+Invariant: a task's outcome does not depend on the order in which its dependencies settle.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from enum import IntEnum
 
 
 class Decision(IntEnum):
-    """What a rule says of a task while its dependencies settle."""
+    """The result of evaluating a trigger rule."""
 
     WAIT = 0
     RUN = 1
@@ -28,7 +28,7 @@ def decide(rule: str, total: int, succeeded: int, failed: int, skipped: int) -> 
     rule : str
         One of `RULES`.
     total, succeeded, failed, skipped : int
-        How many dependencies there are, and how many of them ended in which way.
+        The number of dependencies, and the number with each outcome.
 
     Examples
     --------
@@ -43,30 +43,31 @@ def decide(rule: str, total: int, succeeded: int, failed: int, skipped: int) -> 
     done = settled == total
     match rule:
         case "all_success":
-            # After a mere skip another dependency may still fail, and those after this task are to know.
-            hopeless, satisfied = failed > 0 or (done and succeeded < total), succeeded == total
+            # Keep waiting after a skip: another dependency may still fail, and this task must then count as
+            # failed.
+            impossible, satisfied = failed > 0 or (done and succeeded < total), succeeded == total
         case "all_done":
-            hopeless, satisfied = False, done
+            impossible, satisfied = False, done
         case "all_failed":
-            hopeless, satisfied = settled > failed, failed == total
+            impossible, satisfied = settled > failed, failed == total
         case "one_success":
-            hopeless, satisfied = done and not succeeded, succeeded > 0
+            impossible, satisfied = done and not succeeded, succeeded > 0
         case "one_failed":
-            hopeless, satisfied = done and not failed, failed > 0
+            impossible, satisfied = done and not failed, failed > 0
         case "none_failed":
-            hopeless, satisfied = failed > 0, done and not failed
+            impossible, satisfied = failed > 0, done and not failed
         case "none_failed_min_one_success":
-            hopeless, satisfied = (
+            impossible, satisfied = (
                 failed > 0 or (done and not succeeded),
                 done and not failed and succeeded > 0,
             )
         case "always":
-            hopeless, satisfied = False, True
+            impossible, satisfied = False, True
         case _:
             raise AssertionError(f"no such trigger rule: {rule!r}")
     if satisfied:
         return Decision.RUN
-    return Decision.SKIP if hopeless else Decision.WAIT
+    return Decision.SKIP if impossible else Decision.WAIT
 
 
 RULES = (

@@ -1,9 +1,13 @@
-"""What a follower knows to be committed and has not applied.
+"""Committed entries that a follower has not applied yet.
 
-Law: entries are applied in their order, and before anybody reads the plane or the master leads: see `Master.catch_up`.
+When all masters share a process, a follower that applies entries immediately takes CPU time from the
+leader, which
+clients and workers are waiting for. The follower therefore defers them until the log is idle. This is
+safe because the
+entries are already in its log.
 
-Where one process holds all masters, a follower that applies commands at once takes time from the leader, whom clients
-and workers wait for. So it leaves them until no more come. Nothing can be lost by that: they are in its log.
+Invariant: entries are applied in order, and before the plane is read or the master becomes leader; see
+`Master.catch_up`.
 """
 
 from __future__ import annotations
@@ -14,30 +18,30 @@ from collections.abc import Sequence
 from agentflow.core.control.commands import Batch, decode
 from agentflow.core.raft import Entry
 
-LULL_SECS = 0.05
-"""A follower applies what is left when nothing more was committed for so long."""
+IDLE_SECS = 0.05
+"""A follower applies its backlog when nothing has been committed for this long."""
 
-AT_ONCE = 16
-"""So many entries are applied in one turn, and then the other nodes have theirs."""
+ENTRIES_PER_TURN = 16
+"""The number of entries applied in one turn, after which the other nodes can run."""
 
 
 def batches_of(entries: Sequence[Entry]) -> list[Batch | None]:
-    """Read the commands of entries; None for an entry that has none for the plane."""
+    """Decode the batch of each entry, or None for an entry that is not for the plane."""
     return [decode(entry.data) if entry.data and not entry.kind else None for entry in entries]
 
 
 class Backlog:
-    """Committed entries that wait to be applied.
+    """Committed entries that are waiting to be applied.
 
     Parameters
     ----------
     patience : float
-        Seconds for which they wait at most; with 0 none waits.
+        The maximum delay in seconds. With 0, entries are never deferred.
 
     Attributes
     ----------
     due : float
-        When to apply some of them.
+        When to apply the next entries.
     """
 
     __slots__ = ("_batches", "_entries", "_latest", "_patience", "due")
@@ -52,19 +56,19 @@ class Backlog:
         return len(self._entries)
 
     def may_wait(self, entries: Sequence[Entry]) -> bool:
-        """Whether these may wait. A change of the members takes force when it is applied, so it may not."""
+        """Return whether these entries may be deferred. Membership changes may not: they take effect when applied."""
         return self._patience > 0 and not any(entry.kind for entry in entries)
 
     def put(self, entries: Sequence[Entry], now: float) -> None:
-        """Leave entries for later."""
+        """Defer entries."""
         if not self._entries:
             self._latest = now + self._patience
         self._entries += entries
-        self._batches += batches_of(entries)  # read already for the leader, and still known
-        self.due = min(now + LULL_SECS, self._latest)
+        self._batches += batches_of(entries)  # decode now, while the leader's result is still cached
+        self.due = min(now + IDLE_SECS, self._latest)
 
     def take(self, most: int | None = None) -> tuple[tuple[Entry, ...], list[Batch | None]]:
-        """Give the first entries, with what was read of them; more may be taken at once."""
+        """Remove and return the first `most` entries, or all of them, with their batches."""
         entries, batches = tuple(self._entries[:most]), self._batches[:most]
         del self._entries[:most], self._batches[:most]
         if not self._entries:

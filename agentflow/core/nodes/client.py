@@ -1,8 +1,8 @@
-"""A client: finds the leader, numbers its commands, and asks again until it knows.
+"""The client's state machine: finds the leader, numbers commands, and retries until it has an answer.
 
-Law: a command keeps its number however often it is sent, so it takes effect once. Its answer is one of
-three: the result; `Refused`, when every master that was asked said it did nothing; `Unknown`, when one
-may have.
+Invariant: a command keeps its number however often it is sent, so it takes effect once. It ends with its
+result, with
+`Refused` if every copy is known to have had no effect, or with `Unknown` if some copy may have had one.
 """
 
 from __future__ import annotations
@@ -45,12 +45,13 @@ from agentflow.ids import NodeId, RunId
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):
-    """A user's request: have this command take effect within `timeout` seconds.
+    """A user's request to execute a command within `timeout` seconds.
 
-    With `follow` from 0 up, the number of tasks that the user knows of, the run that it starts is watched
-    under the same token: the first answer is the run's id, and final only if the run is watched already.
-
-    One that `is_small` shares a message with others of its turn.
+    If `follow` is not negative, it is the number of tasks that the user already knows, and the run that
+    the command starts
+    is watched under the same token. The first answer is then the run's id, and is final only if the run
+    is already watched.
+    A command that `is_small` shares a message with others from the same turn.
     """
 
     command: ClientCommand
@@ -60,7 +61,7 @@ class Command(msgspec.Struct, frozen=True, gc=False):
 
 
 class Watch(msgspec.Struct, frozen=True):
-    """A user's request: answer with every `Progress` of this run from the `have`-th change on, until it is done."""
+    """A user's request for each `Progress` of a run, from change number `have` until the run is done."""
 
     run: RunId
     known: int
@@ -68,13 +69,13 @@ class Watch(msgspec.Struct, frozen=True):
 
 
 class Due(msgspec.Struct):
-    """Something that is to be looked at again at `due`; `inf` once it is settled."""
+    """An item with a timer. `due` is `inf` when the timer is not set."""
 
     due: float
 
 
 class DueTimes:
-    """The times of things, of which the earliest is known.
+    """A heap of timers. Rescheduling an item leaves a stale entry, which is dropped when it reaches the top.
 
     Examples
     --------
@@ -88,26 +89,26 @@ class DueTimes:
     5.0
     """
 
-    __slots__ = ("_heap", "_marks")
+    __slots__ = ("_heap", "_sequence")
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Due]] = []
-        self._marks = 0
+        self._sequence = 0
 
-    def set(self, thing: Due, due: float) -> None:
-        """Note when something is due, instead of when it was."""
-        thing.due = due
+    def set(self, item: Due, due: float) -> None:
+        """Set an item's timer, replacing its previous time."""
+        item.due = due
         if due < math.inf:
-            self._marks += 1
-            heappush(self._heap, (due, self._marks, thing))
+            self._sequence += 1
+            heappush(self._heap, (due, self._sequence, item))
 
     @property
     def first(self) -> float:
-        """The earliest time; `inf` if nothing is due."""
+        """The earliest time, or `inf` if no timer is set."""
         heap = self._heap
         while heap:
-            due, _, thing = heap[0]
-            if thing.due == due:
+            due, _, item = heap[0]
+            if item.due == due:
                 return due
             heappop(heap)
         return math.inf
@@ -122,14 +123,14 @@ class _Pending(Due):
     follow: int = -1
     is_small: bool = False
     in_doubt: bool = False
-    """Whether a master has said that it may have appended it."""
-    sendings: int = 0
+    """Whether a master has reported that it may have appended the command."""
+    copies_sent: int = 0
     open: set[int] = msgspec.field(default_factory=set)
-    """Those sendings of which nobody has said that they did nothing."""
+    """The numbers of the copies that are not known to have had no effect."""
 
     @property
-    def is_certain(self) -> bool:
-        """Whether it surely took no effect."""
+    def had_no_effect(self) -> bool:
+        """Whether the command is known to have had no effect."""
         return not (self.in_doubt or self.open)
 
 
@@ -140,18 +141,18 @@ class _Watching(Due):
 
 
 class Client:
-    """The client's machine.
+    """The client's state machine.
 
     Parameters
     ----------
     client_id : str
-        Its name; commands are numbered per name.
+        The client's name. Commands are numbered per name.
     masters : tuple of str
-        Whom to ask.
+        The masters to contact.
     retry : float
-        Seconds without an answer after which the next master is asked.
+        Seconds without an answer before the next master is tried.
     first : int
-        Number of the first command: above every number that an earlier life of this name used.
+        The number of the first command. It must exceed all numbers used under this name before a restart.
     """
 
     def __init__(self, client_id: NodeId, masters: tuple[NodeId, ...], retry: float, first: int = 1) -> None:
@@ -164,19 +165,19 @@ class Client:
         self._pending: dict[int, _Pending] = {}
         self._watching: dict[RunId, _Watching] = {}
         self._times = DueTimes()
-        self._turned_away = Due(math.inf)
-        """When to ask after all runs again, because a master that does not lead was asked."""
+        self._renew_watches = Due(math.inf)
+        """When to renew all watches, after a master that is not the leader rejected one."""
         self._small: dict[NodeId, list[Ask]] = {}
-        """What is to be sent together at the end of this turn, by master."""
+        """The commands to bundle at the end of this turn, by master."""
         self._effects: list[Effect] = []
 
     @property
     def deadline(self) -> float:
-        """When a command is to be sent again or given up, or a run asked after again."""
+        """The time of the next retry, timeout or watch renewal."""
         return self._times.first
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event."""
+        """Process one event."""
         if type(event) is Received:
             self._receive(event.source, event.message, now)
         elif type(event) is Local:
@@ -184,19 +185,19 @@ class Client:
         elif type(event) is Woken:
             self._wake(now)
         elif type(event) is Unreachable:
-            self._bounced(event, now)
+            self._on_unreachable(event, now)
         elif type(event) is Stalled:
             for pending in self._pending.values():
                 pending.deadline += event.seconds
                 self._times.set(pending, pending.due + event.seconds)
 
     def expire(self, now: float) -> None:
-        """Let every command be due to be sent again."""
+        """Make every pending command due for a retry."""
         for pending in self._pending.values():
             self._times.set(pending, now)
 
     def ready(self) -> list[Effect]:
-        """Hand out what must be done."""
+        """Return and clear the pending effects."""
         effects, self._effects = self._effects, []
         if self._small:
             for master, asks in self._small.items():
@@ -233,9 +234,9 @@ class Client:
 
     def _send(self, number: int, pending: _Pending, now: float) -> None:
         pending.target = self.leader
-        pending.sendings = sending = pending.sendings + 1
+        pending.copies_sent = sending = pending.copies_sent + 1
         pending.open.add(sending)
-        self._look_at(pending, now + self.retry)
+        self._schedule_retry(pending, now + self.retry)
         while self._floor not in self._pending:
             self._floor += 1
         ask = Ask(number, self._floor, pending.command, pending.follow, sending)
@@ -244,8 +245,8 @@ class Client:
         else:
             self._effects.append(Send(self.leader, ask))
 
-    def _look_at(self, pending: _Pending, when: float) -> None:
-        """Send a command again then, unless its time is over before."""
+    def _schedule_retry(self, pending: _Pending, when: float) -> None:
+        """Schedule a command's retry, or its timeout if that comes first."""
         self._times.set(pending, min(when, pending.deadline))
 
     def _follow(self, run: RunId, watching: _Watching, now: float) -> None:
@@ -273,8 +274,8 @@ class Client:
             if pending is not None:
                 pending.in_doubt = True
                 pending.open.clear()
-                self._move_on(source)
-                self._look_at(pending, now + self.retry / 4)
+                self._try_next_master(source)
+                self._schedule_retry(pending, now + self.retry / 4)
         elif type(message) is Gone:
             watching = self._unwatch(message.run)
             if watching is not None:
@@ -284,7 +285,7 @@ class Client:
                 self._effects.append(Answer(watching.token, error))
 
     def _greeted(self, source: NodeId, message: Greet, now: float) -> None:
-        """A new leader introduces itself: ask it about everything that is open."""
+        """Switch to a new leader, and send it all watches and pending commands."""
         if message.term < self._term:
             return
         self._term, self.leader = message.term, source
@@ -298,40 +299,41 @@ class Client:
         if message.leader is not None and message.leader != source:
             self.leader = message.leader
         elif self.leader == source:
-            self._move_on(source)
+            self._try_next_master(source)
         if message.number < 0:
-            # Not at once: each run that is watched is turned away by itself, and two masters may name one another.
+            # Wait before retrying: each watch gets its own redirect, and two masters may redirect to each
+            # other.
             pause = self.retry / (4 if message.leader in (None, source) else 100)
-            self._times.set(self._turned_away, min(self._turned_away.due, now + pause))
+            self._times.set(self._renew_watches, min(self._renew_watches.due, now + pause))
         pending = self._pending.get(message.number)
         if pending is not None:
             pending.open.discard(message.sending)
-            if message.sending != pending.sendings:
-                return  # a later sending is on its way
+            if message.sending != pending.copies_sent:
+                return  # a later copy is in flight
             if message.leader is not None and message.leader != source:
                 self._send(message.number, pending, now)
             else:
-                # No leader yet: an election takes a moment, and asking in a tight loop would not help it.
-                self._look_at(pending, now + self.retry / 4)
+                # There is no leader yet. Wait for the election rather than retry in a tight loop.
+                self._schedule_retry(pending, now + self.retry / 4)
 
-    def _bounced(self, event: Unreachable, now: float) -> None:
-        """Take the transport's word that nobody listens there: that sending did nothing."""
+    def _on_unreachable(self, event: Unreachable, now: float) -> None:
+        """Handle a message that the transport could not deliver, and that therefore had no effect."""
         if self.leader == event.peer:
-            self._move_on(event.peer)
+            self._try_next_master(event.peer)
         if type(event.message) is Ask:
-            self._not_heard(event.peer, event.message, now)
+            self._undelivered(event.peer, event.message, now)
         elif type(event.message) is Asks:
             for each in event.message.asks:
-                self._not_heard(event.peer, each, now)
+                self._undelivered(event.peer, each, now)
         elif type(event.message) is Follow and event.message.run in self._watching:
             self._times.set(self._watching[event.message.run], now + self.retry / 4)
 
-    def _not_heard(self, master: NodeId, ask: Ask, now: float) -> None:
+    def _undelivered(self, master: NodeId, ask: Ask, now: float) -> None:
         pending = self._pending.get(ask.number)
         if pending is not None:
             pending.open.discard(ask.sending)
             if pending.target == master:
-                self._look_at(pending, now + self.retry / 4)
+                self._schedule_retry(pending, now + self.retry / 4)
 
     def _resolve(self, message: Tell, now: float) -> None:
         pending = self._pending.pop(message.number, None)
@@ -344,7 +346,8 @@ class Client:
         follows = pending.follow >= 0 and denied is None and result not in self._watching
         self._effects.append(Answer(pending.token, result, final=not follows))
         if follows:
-            # Who told the result will tell how the run goes on; if that gets lost, it is asked after.
+            # The master that answered also sends the run's progress. The timer covers the loss of that
+            # message.
             self._watching[result] = watching = _Watching(now, pending.token, 0, pending.follow)
             self._times.set(watching, now + 2 * self.retry)
 
@@ -380,8 +383,8 @@ class Client:
 
     # --- time ---------------------------------------------------------------------------------------------
 
-    def _move_on(self, source: NodeId) -> None:
-        """Ask the next master; the order is everyone's own, so that not all ask the same one."""
+    def _try_next_master(self, source: NodeId) -> None:
+        """Switch to the next master. Each client has its own order, which spreads the retries."""
         if self.leader == source:
             at = self.masters.index(source) if source in self.masters else 0
             self.leader = self.masters[(at + 1) % len(self.masters)]
@@ -393,23 +396,24 @@ class Client:
                 self._give_up(number, pending)
             elif now >= pending.due:
                 if now + self.retry / 4 > pending.deadline:
-                    # The answer would come too late: asking could only leave in doubt what is certain now.
-                    self._look_at(pending, math.inf)
+                    # The answer would come too late, and another copy could only turn a definite failure into
+                    # an unknown outcome.
+                    self._schedule_retry(pending, math.inf)
                     continue
-                if pending.sendings in pending.open:
-                    self._move_on(pending.target)
+                if pending.copies_sent in pending.open:
+                    self._try_next_master(pending.target)
                 self._send(number, pending, now)
-        if was_turned_away := now >= self._turned_away.due:
-            self._turned_away.due = math.inf
+        if renews_all := now >= self._renew_watches.due:
+            self._renew_watches.due = math.inf
         for run, watching in self._watching.items():
-            if was_turned_away or now >= watching.due:
+            if renews_all or now >= watching.due:
                 self._follow(run, watching, now)
 
     def _give_up(self, number: int, pending: _Pending) -> None:
         del self._pending[number]
         what = in_words(pending.command)
         error: errors.AgentflowError
-        if not pending.is_certain:
+        if not pending.had_no_effect:
             error = errors.TimedOut(
                 f"{what}: no answer within {pending.timeout:g} s. {_timeout_advice(pending.command)}",
             )
@@ -422,7 +426,7 @@ class Client:
 
 
 def _timeout_advice(command: ClientCommand) -> str:
-    """Say what a command without an answer may have done, and how a person finds out."""
+    """Return advice on how to find out whether a command that timed out took effect."""
     if isinstance(command, KeyGet):
         return "Reading changes nothing, so ask again"
     if isinstance(command, KeySet | KeyCas):

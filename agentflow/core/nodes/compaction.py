@@ -1,7 +1,7 @@
-"""When a master saves its tables and drops the log before them (Raft thesis, section 5.1.2).
+"""Decides when a master takes a snapshot and truncates its log (Raft thesis, section 5.1.2).
 
-Law: the log since the last image is short in entries and in bytes, or it is small beside that image. The second case keeps
-the cost of saving large tables in proportion to what it saves.
+Invariant: the log since the last snapshot is either short, in entries and in bytes, or small compared with that
+snapshot. The second case keeps the cost of saving large tables proportional to the benefit.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from agentflow.core.raft.log import payload_size
 __all__ = ["COMPACT_AFTER", "Compaction"]
 
 COMPACT_AFTER: Final = 5_000
-"""Applied entries after which a master saves its tables, unless it is told otherwise."""
+"""The default number of applied entries between snapshots."""
 
 COMPACT_AFTER_BYTES: Final = 16 << 20
-"""The same for entries that are few and large."""
+"""The limit in bytes, which matters when entries are few and large."""
 
-IMAGE_BYTES_AN_ENTRY: Final = 1024
-"""To save so much of an image takes less time than a master needs for one entry, however short, when it starts again."""
+SNAPSHOT_BYTES_PER_ENTRY: Final = 1024
+"""Saving this many bytes of a snapshot takes less time than replaying even the shortest entry."""
 
 
 class Compaction:
-    """What a master has applied since its last image.
+    """Counts the entries that a master has applied since its last snapshot.
 
     Parameters
     ----------
     image_bytes : int
-        The size of that image.
+        The size of that snapshot.
 
     Examples
     --------
@@ -54,12 +54,12 @@ class Compaction:
         self._bytes += payload_size(entries)
 
     def is_due(self, after: int) -> bool:
-        """Whether it is time for a new image, for a master that makes one `after` so many entries."""
-        if self._entries >= max(after, COMPACT_AFTER, self.image_bytes // IMAGE_BYTES_AN_ENTRY):
+        """Return whether a snapshot is due, for a master configured to take one `after` this many entries."""
+        if self._entries >= max(after, COMPACT_AFTER, self.image_bytes // SNAPSHOT_BYTES_PER_ENTRY):
             return True
         is_long = self._entries >= after or self._bytes >= COMPACT_AFTER_BYTES
         return is_long and self._bytes >= 2 * self.image_bytes
 
     def keep(self, after: int) -> int:
-        """Return how many entries stay in the log, so that a follower that is a little behind needs no image."""
+        """Return how many entries to keep, so that a follower that is slightly behind needs no snapshot."""
         return min(after, self._entries) // 10

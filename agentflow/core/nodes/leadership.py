@@ -1,7 +1,8 @@
-"""What a leader knows and owes while it leads: who was heard when, what was ordered, who is to be told what.
+"""The leader's soft state: worker heartbeats, outgoing assignments, and the clients that follow runs.
 
-Law: this is soft state. It belongs to one leadership, is never replicated, and is thrown away with it; a new
-leader begins with every worker's heartbeat fresh and asks each what it runs.
+Invariant: this state belongs to one term of leadership. It is never replicated and is discarded when the
+term ends. A new
+leader resets every worker's heartbeat timer and asks each worker what it is running.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ from agentflow.core.nodes.orders import orders_for
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 
 QUEUE_SAMPLE_SECS = 0.02
-"""The trace gets a sample of the queue no more often than this; what changes sooner is in a later one."""
+"""The minimum interval between samples of the queue in the trace."""
 
-_NOBODY = (ClientOp, WorkerLost, Waits, BeginEra, DiskSeen)
-"""Ops that tell no worker anything."""
+_WITHOUT_GREETING = (ClientOp, WorkerLost, Waits, BeginEra, DiskSeen)
+"""Operations after which no worker is sent a `Greet`."""
 
 
 class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An attempt that a task of a run was given, and its worker: one of a batch, in the trace."""
+    """The trace record of one assignment: an attempt, its run and task, and its worker."""
 
     attempt: AttemptId
     run: RunId
@@ -53,13 +54,13 @@ class Placed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Departed(msgspec.Struct, frozen=True):
-    """What a master is told when a worker's connection has ended: it need not be waited for as long as one that is silent."""
+    """Notifies a master that a worker's connection has ended, so that a shorter timeout applies."""
 
     worker: NodeId
 
 
 class QueueSample(msgspec.Struct, frozen=True):
-    """The queue at one moment: waiting tasks by priority, when the oldest entered, how many ever did."""
+    """The queue at one instant: its depth by priority, the oldest entry time, and the total that ever entered."""
 
     low: int
     medium: int
@@ -70,22 +71,22 @@ class QueueSample(msgspec.Struct, frozen=True):
 
 
 class Leadership:
-    """The soft state of one leadership.
+    """The soft state of one term as leader.
 
     Attributes
     ----------
     term : int
-        The term in which it leads.
+        The term.
     serving : bool
-        Whether everything that earlier leaders committed is applied: nobody is told anything before.
+        Whether all entries of earlier terms are applied. Nothing is sent to workers or clients before that.
     followers : RunFollowers
-        Who follows which run.
+        The clients that follow each run.
     heard : dict
-        When each worker was heard last.
+        The time of each worker's last message.
     departed : dict
-        Since when workers have had no connection, as far as that is known, and were not heard.
+        For workers whose connection is known to have ended and that have sent nothing since, the time it ended.
     sample_due : float
-        When the trace has to get a sample of the queue, if the last one is out of date.
+        When to record the next sample of the queue; `inf` if the last one is current.
     """
 
     __slots__ = (
@@ -112,25 +113,25 @@ class Leadership:
         self.heard: dict[NodeId, float] = {}
         self.departed: dict[NodeId, float] = {}
         self._enrolling: dict[NodeId, int] = {}
-        """The latest life of each worker that asked to be registered; the log may not have it yet."""
+        """The latest epoch with which each worker asked to register. The log may not have it yet."""
         self._sent: dict[AttemptId, float] = {}
         self._orders: dict[NodeId, list[Order]] = {}
         self._stop: dict[NodeId, list[AttemptId]] = {}
         self._acknowledge: dict[NodeId, list[AttemptId]] = {}
 
-    # --- who lives ----------------------------------------------------------------------------------------
+    # --- worker liveness ------------------------------------------------------------------------------------
 
-    def hear(self, worker: NodeId, now: float) -> None:
-        """Note that a worker was heard."""
+    def record_heartbeat(self, worker: NodeId, now: float) -> None:
+        """Record a message from a worker."""
         self.heard[worker] = now
         self.departed.pop(worker, None)
 
     def stall(self, seconds: float) -> None:
-        """Discount time in which the host stood still: silence then proves nothing about workers."""
+        """Discount time during which this process was paused, because silence then says nothing about the workers."""
         self.heard = {worker: at + seconds for worker, at in self.heard.items()}
         self.departed = {worker: at + seconds for worker, at in self.departed.items()}
 
-    def silent(
+    def find_lost_workers(
         self,
         workers: Iterable[WorkerState],
         now: float,
@@ -139,10 +140,11 @@ class Leadership:
         *,
         sees_connections: bool,
     ) -> tuple[list[WorkerLost], float]:
-        """Name the workers that were not heard for too long, and say when to look again: no other can be before that.
+        """Return the workers that have timed out, and the earliest time at which another one can.
 
-        A silent process may be busy, so it has `patience` seconds. One that has departed has `grace` to connect again.
-        If the master `sees_connections`, a worker that has not departed is still connected.
+        A silent worker may just be busy, so it gets `patience` seconds. One whose connection has ended
+        gets `grace` seconds to
+        reconnect. If the master `sees_connections`, a worker that has not departed is known to be connected.
         """
         lost, due = [], now + patience
         for worker in workers:
@@ -161,9 +163,9 @@ class Leadership:
                 due = limit
         return lost, due
 
-    # --- what workers say ---------------------------------------------------------------------------------
+    # --- messages from workers ------------------------------------------------------------------------------
 
-    def listen(
+    def receive(
         self,
         plane: Plane,
         source: NodeId,
@@ -174,23 +176,24 @@ class Leadership:
         now: float,
         sent_before: float,
     ) -> None:
-        """Take what a worker says, and add to `ops` what the plane has to know of it.
+        """Handle a worker's message, and append any operations for the log to `ops`.
 
-        An order that was sent after `sent_before` may still be under way.
+        Assignments sent after `sent_before` may still be in flight, and are not resent.
         """
         worker = plane.workers.get(source)
         if type(message) is Enrol:
-            self.hear(source, now)
+            self.record_heartbeat(source, now)
             self._enrol(worker, message.registration, ops, effects)
             return
         if worker is None or not worker.alive or worker.epoch != message.epoch:
             newest = 0 if worker is None else worker.epoch
             if newest < message.epoch == self._enrolling.get(source):
-                # A stranger would begin yet another life, and what it was just given would count as lost.
+                # Its registration is still being committed. A `Stranger` reply would make it start another
+                # epoch and lose the tasks just assigned to it.
                 return
             effects.append(Send(source, Stranger(self.term, message.epoch, newest)))
             return
-        self.hear(source, now)
+        self.record_heartbeat(source, now)
         if type(message) is Report:
             ops.append(message)
             return
@@ -216,7 +219,7 @@ class Leadership:
     def _reconcile(
         self, plane: Plane, pulse: Pulse, source: NodeId, *, now: float, sent_before: float
     ) -> None:
-        """Compare what a worker says it has with what it should have, and set it right."""
+        """Compare a worker's attempts with the plane's: resend the missing ones and stop the unwanted ones."""
         running = plane.workers[source].running
         has = set(pulse.attempts)
         missing = [
@@ -229,10 +232,10 @@ class Leadership:
             if attempt not in running:
                 self._stop.setdefault(source, []).append(attempt)
 
-    # --- what is owed -------------------------------------------------------------------------------------
+    # --- outgoing messages ----------------------------------------------------------------------------------
 
     def _send_soon(self, plane: Plane, starts: Iterable[Start], now: float) -> None:
-        """Owe the workers the orders of live attempts; those of a batch follow one another."""
+        """Queue the `Order` of each running attempt for its worker. The attempts of a batch must be adjacent."""
         live = plane.live
         for _, group in groupby(starts, lambda start: live[start.attempt].batch or start.attempt):
             together = list(group)
@@ -241,18 +244,18 @@ class Leadership:
             self._orders.setdefault(first.worker, []).extend(orders_for(together, live[first.attempt].batch))
 
     def acknowledge(self, batch: Batch, effects: list[Effect]) -> None:
-        """Owe each worker the word that what it reported is kept."""
+        """Queue acknowledgements for the reports in an applied batch, and greet the workers that it registered."""
         for op in batch.ops:
             if type(op) is Report:
                 attempts = [completion.attempt for completion in op.completions]
                 self._acknowledge.setdefault(op.worker, []).extend(attempts)
                 for attempt in attempts:
                     self._sent.pop(attempt, None)
-            elif not isinstance(op, _NOBODY):
+            elif not isinstance(op, _WITHOUT_GREETING):
                 effects.append(Send(op.worker, Greet(self.term)))
 
-    def direct(self, plane: Plane, now: float, effects: list[Effect]) -> None:
-        """Tell workers and followers what the newly applied entries decided."""
+    def dispatch(self, plane: Plane, now: float, effects: list[Effect]) -> None:
+        """Send the effects of newly applied entries to workers and to the clients that follow runs."""
         tables, orders, stops = plane.tables, self._orders, self._stop
         if tables.starts or tables.changed or (tables.runs and self._queue_seen_at < 0):
             # A new leader begins with a sample: the last one of the old leader may be out of date.
@@ -273,7 +276,7 @@ class Leadership:
         if orders or stops or self._acknowledge:
             self._send_orders(plane, effects)
         if changed:
-            self.followers.tell(changed.values(), effects)
+            self.followers.notify(changed.values(), effects)
 
     def _send_orders(self, plane: Plane, effects: list[Effect]) -> None:
         starts, stops, acknowledged = self._orders, self._stop, self._acknowledge
@@ -290,7 +293,7 @@ class Leadership:
 
 
 def sample(plane: Plane) -> QueueSample:
-    """Look at the queue."""
+    """Return a sample of the queue."""
     oldest = plane.queue.oldest()
     _, low, medium, high, urgent = plane.queue.depth
     oldest_at = None if math.isinf(oldest) else oldest
@@ -298,7 +301,12 @@ def sample(plane: Plane) -> QueueSample:
 
 
 class RunFollowers:
-    """A leader's followers, by run."""
+    """The clients that follow each run.
+
+    A follower receives every change in order, from the position that it asked for. The leader stores only
+    that position; a
+    follower that misses a message asks again.
+    """
 
     __slots__ = ("_of",)
 
@@ -306,32 +314,32 @@ class RunFollowers:
         self._of: dict[RunId, dict[NodeId, tuple[int, int]]] = {}
 
     def follow(self, source: NodeId, run: RunState, asked: Follow, effects: list[Effect]) -> None:
-        """Tell a follower everything from where it stands, and go on telling."""
+        """Send a client all changes from its position on, and subscribe it to later ones."""
         message = progress_from(run, asked.have, asked.known)
-        self._note(source, run, effects, message)
+        self._send_progress(source, run, effects, message)
 
     def join(self, source: NodeId, run: RunState, known: int, effects: list[Effect]) -> None:
-        """Tell a follower how a run goes on that it started; of a run that has just begun there is nothing yet."""
+        """Subscribe a client to a run that it submitted. Nothing is sent if the run has no changes yet."""
         if run.changes or known < len(run.ids) or run.done:
-            self._note(source, run, effects, progress_from(run, 0, known))
+            self._send_progress(source, run, effects, progress_from(run, 0, known))
         else:
             self._of.setdefault(run.id, {})[source] = (0, known)
 
     def unfollow(self, source: NodeId, run: RunId) -> None:
-        """Stop telling a follower."""
+        """Unsubscribe a client."""
         self._of.get(run, {}).pop(source, None)
 
-    def tell(self, runs: Iterable[RunState], effects: list[Effect]) -> None:
-        """Tell the followers of these runs what is new."""
+    def notify(self, runs: Iterable[RunState], effects: list[Effect]) -> None:
+        """Send the new changes of these runs to their followers."""
         for run in runs:
             followers = self._of.get(run.id)
             if not followers:
                 continue
             for source, (have, known) in list(followers.items()):
                 if have < len(run.changes) or known < len(run.ids) or run.done:
-                    self._note(source, run, effects, progress_from(run, have, known))
+                    self._send_progress(source, run, effects, progress_from(run, have, known))
 
-    def _note(self, source: NodeId, run: RunState, effects: list[Effect], message: Progress) -> None:
+    def _send_progress(self, source: NodeId, run: RunState, effects: list[Effect], message: Progress) -> None:
         effects.append(Send(source, message))
         followers = self._of.setdefault(run.id, {})
         if message.done:
@@ -343,7 +351,7 @@ class RunFollowers:
 
 
 def progress_from(run: RunState, have: int, known: int) -> Progress:
-    """What changed from position `have` on, and which tasks were added from position `known` on."""
+    """Return the changes from position `have` on, and the tasks added from position `known` on."""
     tasks = tuple(run.changes[have:])
     return Progress(
         run=run.id,
@@ -361,10 +369,10 @@ def progress_from(run: RunState, have: int, known: int) -> Progress:
 
 
 def failures_of(run: RunState, tasks: Iterable[int]) -> dict[int, TaskFailure]:
-    """Say of each failed task which attempt it failed with, and where."""
+    """Return the last attempt, its worker and the error of each failed task."""
     wanted = dict.fromkeys(tasks)
     found: dict[int, TaskFailure] = {}
-    # The rows of what failed just now are at the end.
+    # Recent failures are at the end of the history.
     for row in reversed(run.history):
         if len(found) == len(wanted):
             break

@@ -1,7 +1,8 @@
-"""A master: Raft below, the control plane on top, and the leader's soft state between them.
+"""The master's state machine, which combines Raft, the control plane and the leader's soft state.
 
-Law: what the plane decided is told to nobody before the entry that decided it is committed; only the
-leader that has applied an entry of its own term tells it.
+Invariant: no decision of the plane is sent to a worker or client before its log entry is committed, and
+only a leader
+that has applied an entry of its own term sends it.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from agentflow.core.machine import (
     Unreachable,
     Woken,
 )
-from agentflow.core.nodes.backlog import AT_ONCE, Backlog, batches_of
+from agentflow.core.nodes.backlog import ENTRIES_PER_TURN, Backlog, batches_of
 from agentflow.core.nodes.compaction import COMPACT_AFTER, Compaction
 from agentflow.core.nodes.leadership import Departed, Leadership
 from agentflow.core.nodes.messages import (
@@ -78,29 +79,33 @@ from agentflow.ids import NodeId
 
 
 class MasterConfig(msgspec.Struct, frozen=True):
-    """What a master needs to know beside Raft's own settings.
+    """The settings of a master.
 
     Parameters
     ----------
     raft : RaftConfig
-        Elections and replication.
+        The settings for elections and replication.
     offline_after : float
         Seconds of silence after which a worker is declared dead.
     departed_after : float
         Seconds after which a worker is declared dead if its connection has ended.
     reorder_after : float
-        Seconds after which an order that the worker does not report is sent again.
+        Seconds after which an assignment that is missing from the worker's heartbeat is resent.
     compact_after : int
-        Applied entries after which the plane is saved and the log before it dropped.
+        The number of applied entries between snapshots.
     patience : float
-        Seconds for which a follower may leave committed commands unapplied while more come; see `backlog.py`.
+        Seconds for which a follower may defer committed entries while more arrive; see `backlog.py`.
     saves_members : bool
-        Whether the plane is saved as soon as it has an identity or the members change, and the log's first entry dropped. The
-        log holds only changes: where masters may be told different founders, each must begin from a snapshot, which names them.
+        Whether to take a snapshot and drop the first log entry as soon as the plane has an identity or
+        the membership
+        changes. The log holds only membership changes. If masters may be configured with different
+        founding members, each
+        must therefore start from a snapshot, which lists the members.
     sees_connections : bool
-        Whether the master is told of each worker whose connection has ended, and so can tell silence from death.
+        Whether the master is notified when a worker's connection ends, and so can distinguish silence from death.
     shares_clock : bool
-        Whether all nodes read one clock that outlives them. Processes do not; see `plane_clock.py`.
+        Whether all nodes read one clock that survives their restarts. Separate processes do not; see
+        `plane_clock.py`.
     """
 
     raft: RaftConfig
@@ -115,22 +120,22 @@ class MasterConfig(msgspec.Struct, frozen=True):
 
 
 class Master:
-    """The master's machine.
+    """The master's state machine.
 
     Parameters
     ----------
     node_id : str
-        Its name; one of the configuration's peers.
+        The master's name, which must be one of the configured peers.
     config : MasterConfig
-        Settings.
+        The settings.
     stored : Stored
-        What its disk held.
+        The contents of its disk.
     seed : int
-        Seed of its election time-outs.
+        The seed for its election timeouts.
     now : float
-        The instant it comes to life.
+        The time at which it starts.
     draw_era : callable, optional
-        Makes the op with which it begins to lead. Without it the history has no identity.
+        Creates its first operation as leader. Without it, the history has no identity.
     """
 
     def __init__(
@@ -158,11 +163,11 @@ class Master:
         self._reads = KeyReads()
         self._draw_era = draw_era
 
-    # --- the doors ----------------------------------------------------------------------------------------
+    # --- the Machine interface ------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> float:
-        """The earliest of Raft's, the plane's, the next sample's and the watch over workers and pending commands."""
+        """The earliest timer of Raft, the backlog, the plane, queue sampling, and worker and command timeouts."""
         due, lead = self.raft.due(), self.lead
         if lead is None:
             return due if due < self._backlog.due else self._backlog.due
@@ -174,7 +179,7 @@ class Master:
         return plane if plane < due else due
 
     def _plane_due(self) -> float:
-        """When to let the plane know the time: a batch that is under way tells it by itself."""
+        """Return when an empty batch must advance the plane's time. None is needed while another is in flight."""
         idle = self._proposals.idle_from
         if idle == math.inf or self.lead is None or not self.lead.serving:
             return math.inf
@@ -183,16 +188,16 @@ class Master:
 
     @property
     def is_serving(self) -> bool:
-        """Whether it leads and has applied an entry of its own term."""
+        """Whether it is the leader and has applied an entry of its own term."""
         return self.lead is not None and self.lead.serving
 
     @property
     def _knows_time(self) -> bool:
-        """Whether it can date a batch. With a clock of its own, it must have applied those of earlier leaders."""
+        """Whether it can timestamp a batch. Without a shared clock, it must first apply earlier leaders' batches."""
         return self.clock.is_shared or self.is_serving
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event."""
+        """Process one event."""
         self._now = now
         if type(event) is Received:
             message = event.message
@@ -204,7 +209,7 @@ class Master:
             self.raft.handle(event, now)
         elif type(event) is Woken:
             if now >= self._backlog.due:
-                self.catch_up(AT_ONCE)
+                self.catch_up(ENTRIES_PER_TURN)
             if now >= self.raft.due():
                 self.raft.handle(event, now)
             if now >= self._check_at:
@@ -215,15 +220,15 @@ class Master:
             if type(event.message) is Message:
                 self.raft.handle(UnreachableReported(event.peer), now)
         elif type(event) is Local:
-            self._manage(event)
+            self._handle_local(event)
         elif type(event) is Stalled:
             self.raft.handle(event, now)
             self.clock.stall(event.seconds)
             if self.lead is not None:
                 self.lead.stall(event.seconds)
 
-    def _manage(self, event: Local) -> None:
-        """Do what an operator asks (stand for election, hand leadership over, change who the masters are), or take note of a fact."""
+    def _handle_local(self, event: Local) -> None:
+        """Handle a notification from the host, or an operator's election, transfer or membership change."""
         request = event.request
         try:
             if isinstance(request, Departed):
@@ -241,13 +246,13 @@ class Master:
                 assert isinstance(request, Transfer | Campaign)
                 self.raft.handle(request, self._now)
         except Refused as error:
-            # A traceback would keep the host, and all it holds, alive for as long as the trace has the answer.
+            # The trace retains this answer, and a traceback would keep the host and all its objects alive.
             self._effects.append(Answer(event.token, error.with_traceback(None)))
         else:
             self._effects.append(Answer(event.token, None))
 
     def ready(self) -> list[Effect]:
-        """Hand out what must be done: Raft's effects, then what was newly applied asks for."""
+        """Return and clear the pending effects: first Raft's, then those of newly applied entries."""
         if self._proposals.waiting and self._proposals.has_room and self.raft.is_leader and self._knows_time:
             self._propose()
         raft = self.raft
@@ -255,22 +260,22 @@ class Master:
             self._perform(ready)
         lead = self.lead
         if lead is not None and lead.serving:
-            lead.direct(self.plane, self._now, self._effects)
+            lead.dispatch(self.plane, self._now, self._effects)
         effects, self._effects = self._effects, []
         return effects
 
-    # --- Raft below ---------------------------------------------------------------------------------------
+    # --- Raft and the log -----------------------------------------------------------------------------------
 
     def _propose(self) -> None:
-        """Propose what waits; the sender of an op that cannot be put into the log is told."""
+        """Propose the queued operations, and report any that cannot be encoded."""
         waiting = self._proposals.waiting
         if waiting and type(waiting[0]) is BeginEra:
             waiting[0] = msgspec.structs.replace(waiting[0], index=self.raft.last_index + 1)
-        for op, flaw in self._proposals.propose(self.raft, self.plane, self.clock, self._now):
+        for op, error in self._proposals.propose(self.raft, self.plane, self.clock, self._now):
             if isinstance(op, ClientOp):
                 self._commands.pop(op.client, op.number)
-                denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(flaw)}")
-                self._effects.append(Send(op.client, tell(op.number, denied)))
+                denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(error)}")
+                self._effects.append(Send(op.client, _reply(op.number, denied)))
             elif not isinstance(op, BeginEra | DiskSeen):
                 self._effects.append(Note("unfit", (op.worker, type(op).__name__)))
 
@@ -298,12 +303,12 @@ class Master:
                 self.catch_up()
                 self._apply(ready.committed, batches_of(ready.committed))
         if ready.reads:
-            self._reads.proved(ready.reads)
+            self._reads.confirm(ready.reads)
         if self._reads.due:
             self._reads.answer(self.plane, self.raft.applied, effects)
 
     def _install(self, snapshot: Snapshot) -> Plane:
-        """Give the plane that a snapshot holds; an empty one holds a new plane."""
+        """Return the plane that a snapshot holds, or a new plane if the snapshot is empty."""
         plane = load(snapshot.data) if snapshot.data else Plane()
         plane.directing = False
         self.clock.follow(plane, self._now)
@@ -311,7 +316,7 @@ class Master:
         return plane
 
     def _compact(self, entries: tuple[Entry, ...]) -> None:
-        """Save the plane, and drop the log behind it, when that has grown long or no snapshot names the members yet."""
+        """Take a snapshot and truncate the log if it has grown long, or if no snapshot lists the members yet."""
         since, after, last = self.compaction, self.config.compact_after, entries[-1].index
         since.add(entries)
         if since.is_due(after):
@@ -330,7 +335,7 @@ class Master:
         self._effects.append(Note("compact", (last, len(image))))
 
     def catch_up(self, most: int | None = None) -> None:
-        """Apply what it left for later, or the first so many entries; do so before you read its plane."""
+        """Apply the deferred entries, or the first `most` of them. Call this before reading a follower's plane."""
         if self._backlog:
             self._apply(*self._backlog.take(most))
 
@@ -357,29 +362,29 @@ class Master:
         self._compact(entries)
 
     def _answer(self, answers: list[tuple[NodeId, int, Any]]) -> None:
-        """Tell clients what came of the commands that this master took."""
+        """Send clients the results of the commands that this master accepted."""
         together: dict[NodeId, list[Tell]] = {}
         for client, number, result in answers:
             taken = self._commands.pop(client, number)
             if taken is None:
                 continue
             if taken.is_bundled:
-                together.setdefault(client, []).append(tell(number, result))
+                together.setdefault(client, []).append(_reply(number, result))
             else:
-                self._effects.append(Send(client, tell(number, result)))
-                self._let_follow(client, result, taken.follow)
+                self._effects.append(Send(client, _reply(number, result)))
+                self._subscribe(client, result, taken.follow)
         for client, tells in together.items():
             self._effects += [Send(client, each) for each in bundled(tells, Tells)]
 
     def _note_losses(self, batch: Batch) -> None:
-        """Tell the trace which workers this batch buries, and how much they ran."""
+        """Record in the trace each worker that this batch declares dead, with its number of attempts."""
         for op in batch.ops:
             worker = self.plane.workers.get(op.worker) if type(op) is WorkerLost else None
             if worker is not None and worker.alive:
                 self._effects.append(Note("lost", (worker.id, len(worker.running))))
 
     def _change_leadership(self) -> None:
-        """Begin a leadership, or answer for what the old one left undecided."""
+        """Start a term as leader, or end one and answer the requests that are still pending."""
         if self.raft.is_leader:
             self.catch_up()
             self.lead = Leadership(self.raft.term)
@@ -398,22 +403,22 @@ class Master:
         self._proposals.clear()
 
     def _serve(self, lead: Leadership) -> None:
-        """Begin to direct the workers: everything that earlier leaders committed is applied now."""
+        """Start sending assignments. All entries of earlier terms have been applied."""
         lead.serving = True
         if self._proposals.waiting and not self.clock.is_shared:
-            self._check_at = self._now  # for another turn, which proposes what has waited
+            self._check_at = self._now  # trigger another turn to propose the queued operations
         self._commands.settle()
         self.plane.directing = True
         for worker in self.plane.workers.values():
             if worker.alive:
-                lead.hear(worker.id, self._now)
+                lead.record_heartbeat(worker.id, self._now)
                 self._effects.append(Send(worker.id, Greet(self.raft.term)))
-        # Clients with work under way need not find out by waiting in vain.
+        # Notify the clients with unfinished runs, so that they need not time out to find the new leader.
         for client in {run.client: None for run in self.plane.runs.values() if not run.done}:
             self._effects.append(Send(client, Greet(self.raft.term)))
         self._effects.append(Note("serve", self.raft.term))
 
-    # --- what others say ----------------------------------------------------------------------------------
+    # --- messages from clients and workers ------------------------------------------------------------------
 
     def _receive(self, source: NodeId, message: Any) -> None:
         lead = self.lead
@@ -433,10 +438,10 @@ class Master:
             if lead is not None:
                 lead.followers.unfollow(source, message.run)
         elif type(message) in (Report, Pulse, Enrol):
-            self._listen(source, message)
+            self._receive_from_worker(source, message)
 
-    def _listen(self, source: NodeId, message: Report | Pulse | Enrol) -> None:
-        """Take what a worker says, if it speaks for itself."""
+    def _receive_from_worker(self, source: NodeId, message: Report | Pulse | Enrol) -> None:
+        """Handle a worker's message, unless it claims to come from a different worker."""
         lead = self.lead
         worker = source
         if type(message) is Report:
@@ -451,7 +456,7 @@ class Master:
             if type(message) is Report:
                 message = self.clock.dated(message, self.plane, self._now)
             old = self._now - self.config.reorder_after
-            lead.listen(
+            lead.receive(
                 self.plane,
                 source,
                 message,
@@ -463,8 +468,8 @@ class Master:
 
     def _ask(self, source: NodeId, message: Ask, is_bundled: bool = False) -> None:
         if self.lead is None or not self.raft.is_leader:
-            self.catch_up()  # what took effect must not be denied
-            answer = self._commands.elsewhere(source, message, self.raft.leader, self.plane.sessions)
+            self.catch_up()  # a command that took effect must not be reported as having had none
+            answer = self._commands.redirect(source, message, self.raft.leader, self.plane.sessions)
             self._effects.append(Send(source, answer))
             return
         if isinstance(message.command, KeyGet):
@@ -474,16 +479,16 @@ class Master:
             return
         known, answer = self.plane.sessions.lookup(source, message.number)
         if known and self.lead.serving:
-            self._effects.append(Send(source, tell(message.number, answer)))
-            self._let_follow(source, answer, message.follow)
+            self._effects.append(Send(source, _reply(message.number, answer)))
+            self._subscribe(source, answer, message.follow)
             return
         limit = self._now + self.config.raft.replication_timeout_ms / 1000
         self._commands.take(source, message, limit, is_bundled)
         self._check_at = min(self._check_at, limit)
         self._proposals.waiting.append(ClientOp(source, message.number, message.floor, message.command))
 
-    def _let_follow(self, client: NodeId, answer: Any, known: int) -> None:
-        """Tell a client how its run goes on, if it asked for that with the command that starts it."""
+    def _subscribe(self, client: NodeId, answer: Any, known: int) -> None:
+        """Subscribe a client to the run that its command started, if it asked for that."""
         lead = self.lead
         if known >= 0 and lead is not None and lead.serving and isinstance(answer, str):
             run = self.plane.runs.get(answer)
@@ -491,31 +496,31 @@ class Master:
                 lead.followers.join(client, run, known, self._effects)
 
     def _check(self) -> None:
-        """Look for silent workers and for commands that could not be committed in time."""
+        """Time out silent workers, and commands that were not committed in time."""
         lead = self.lead
         assert lead is not None
         now = self._now
         due = now + self.config.offline_after
         if lead.serving:
-            buried = {op.worker for op in self._proposals.waiting if type(op) is WorkerLost}
-            lost, due = lead.silent(
+            already_lost = {op.worker for op in self._proposals.waiting if type(op) is WorkerLost}
+            lost, due = lead.find_lost_workers(
                 self.plane.workers.values(),
                 now,
                 self.config.offline_after,
                 self.config.departed_after,
                 sees_connections=self.config.sees_connections,
             )
-            self._proposals.waiting.extend(each for each in lost if each.worker not in buried)
+            self._proposals.waiting.extend(each for each in lost if each.worker not in already_lost)
         self._check_at = min([due, *self._commands.expire(now, self._effects)])
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the invariants that hold between any two events."""
         self.raft.check_invariants()
         self.plane.check_invariants()
-        assert self.raft.touched or (self.lead is not None) == self.raft.is_leader, "who leads has that state"
-        assert self.lead is None or not self._backlog, "who leads has applied what is committed"
+        assert self.raft.touched or (self.lead is not None) == self.raft.is_leader, "only a leader has `lead`"
+        assert self.lead is None or not self._backlog, "a leader has no backlog"
 
 
-def tell(number: int, answer: Any) -> Tell:
-    """Put the plane's answer into a message."""
+def _reply(number: int, answer: Any) -> Tell:
+    """Wrap the plane's answer in a message."""
     return Tell(number, denied=answer) if type(answer) is Denied else Tell(number, answer)

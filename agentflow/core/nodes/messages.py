@@ -1,4 +1,4 @@
-"""What clients, masters and workers say to one another. Masters among themselves speak Raft."""
+"""The messages between clients, masters and workers. Masters exchange Raft messages among themselves."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 
 
 class Ask(msgspec.Struct, frozen=True, tag="ask", array_like=True, gc=False):
-    """A client's numbered command, sent to whom it believes to lead.
+    """A client's numbered command, sent to the presumed leader.
 
-    With `follow` from 0 up it asks in the same breath to be told how the run goes on that the command starts,
-    from the `follow`-th task id. `sending` counts how often it was sent.
+    If `follow` is not negative, the client also subscribes to the run that the command starts, and
+    already knows that many
+    task ids. `sending` numbers the copies of the command.
     """
 
     number: int
@@ -32,7 +33,7 @@ class Ask(msgspec.Struct, frozen=True, tag="ask", array_like=True, gc=False):
 
 
 class Tell(msgspec.Struct, frozen=True, tag="tell", array_like=True, gc=False):
-    """The command was applied, and this is its answer; `denied` says that the plane refused it."""
+    """The answer to an applied command. `denied` is set if the plane refused it."""
 
     number: int
     result: Any = None
@@ -40,7 +41,7 @@ class Tell(msgspec.Struct, frozen=True, tag="tell", array_like=True, gc=False):
 
 
 class Asks(msgspec.Struct, frozen=True, tag="asks", array_like=True, gc=False):
-    """Several small commands in one message; each is a command of its own."""
+    """Several small, independent commands in one message."""
 
     asks: tuple[Ask, ...]
 
@@ -51,29 +52,29 @@ class Tells(msgspec.Struct, frozen=True, tag="tells", array_like=True, gc=False)
     tells: tuple[Tell, ...]
 
 
-TOGETHER: Final = 250
-"""So many commands or answers are in one message at most: the other end works on it while the next is made."""
+MAX_BUNDLE: Final = 250
+"""The maximum number of commands or answers per message. The receiver can work on one while the next is built."""
 
 _One = TypeVar("_One", Ask, Tell)
 
 
 def bundled(messages: Sequence[_One], bundle: Callable[[tuple[_One, ...]], Any]) -> Iterator[Any]:
-    """Give few messages that say what these say.
+    """Yield these messages in bundles of at most `MAX_BUNDLE`. A single message is not wrapped.
 
     Examples
     --------
     >>> [type(each).__name__ for each in bundled([Tell(number) for number in range(251)], Tells)]
     ['Tells', 'Tell']
     """
-    for at in range(0, len(messages), TOGETHER):
-        some = tuple(messages[at : at + TOGETHER])
+    for at in range(0, len(messages), MAX_BUNDLE):
+        some = tuple(messages[at : at + MAX_BUNDLE])
         yield bundle(some) if len(some) > 1 else some[0]
 
 
 class Redirect(msgspec.Struct, frozen=True, tag="redirect", array_like=True):
-    """Nothing was done: this master does not lead. `leader` is whom it follows.
+    """The reply of a master that is not the leader and did nothing. `leader` is the leader that it knows, if any.
 
-    That is said of one `sending` of the command; what became of others is not known here.
+    This applies only to the copy numbered `sending`. Other copies of the command may have taken effect.
     """
 
     number: int
@@ -82,13 +83,13 @@ class Redirect(msgspec.Struct, frozen=True, tag="redirect", array_like=True):
 
 
 class Unsure(msgspec.Struct, frozen=True, tag="unsure", array_like=True):
-    """The command was appended, and its fate is not known here: ask again under the same number."""
+    """The command was appended and its outcome is unknown. The client should resend it under the same number."""
 
     number: int
 
 
 class Follow(msgspec.Struct, frozen=True, tag="follow", array_like=True, gc=False):
-    """Tell me how the run goes on, from the `have`-th change and the `known`-th task id."""
+    """Subscribe to a run's progress, from change number `have` and task number `known`."""
 
     run: RunId
     have: int
@@ -96,13 +97,13 @@ class Follow(msgspec.Struct, frozen=True, tag="follow", array_like=True, gc=Fals
 
 
 class Unfollow(msgspec.Struct, frozen=True, tag="unfollow", array_like=True):
-    """No more of this run."""
+    """Unsubscribe from a run's progress."""
 
     run: RunId
 
 
 class TaskFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Why a task failed: its last attempt, the worker of that, and what was raised there."""
+    """A failed task's last attempt, the worker that ran it, and its error."""
 
     attempt: AttemptId
     worker: NodeId
@@ -110,10 +111,12 @@ class TaskFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=False):
-    """Tasks of a run that changed, in order, from position `start` of its list of changes.
+    """The tasks of a run that changed, in order, from position `start` of its list of changes.
 
-    `released` are those of them whose values may go. `states` and `values` run parallel to `tasks`; `errors` and `roots` hold only what failed.
-    `added` are ids from position `known` on, of tasks that were added while the run went on.
+    `states` and `values` are parallel to `tasks`. `errors` and `roots` cover only failures, and
+    `released` lists the tasks
+    whose values may be deleted. `added` holds the ids of the tasks added during the run, from position
+    `known` on.
     """
 
     run: RunId
@@ -130,21 +133,21 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
 
 
 class Gone(msgspec.Struct, frozen=True, tag="gone", array_like=True):
-    """There is no such run."""
+    """The requested run does not exist."""
 
     run: RunId
 
 
 class Enrol(msgspec.Struct, frozen=True, tag="enrol", array_like=True):
-    """A worker asks to be registered."""
+    """A worker's request to be registered."""
 
     registration: RegisterWorker
 
 
 class Pulse(msgspec.Struct, frozen=True, tag="pulse", array_like=True, gc=False):
-    """A worker's heartbeat: it lives, and these attempts it runs or has finished unacknowledged.
+    """A worker's heartbeat, with the attempts that it is running or has finished without acknowledgement.
 
-    `waits` pairs those whose functions wait for a run with that run.
+    `waits` lists the attempts that are waiting for other runs, each with that run.
     """
 
     epoch: int
@@ -153,21 +156,32 @@ class Pulse(msgspec.Struct, frozen=True, tag="pulse", array_like=True, gc=False)
 
 
 def growth_of(attempt: AttemptId) -> str:
-    """The key under which the calls of a workflow that this attempt returned are stored."""
+    """Return the object store key for the calls of the workflow that this attempt returned."""
     return f"//attempt/{attempt}"
 
 
 class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One attempt to start.
+    """The assignment of one attempt to a worker.
 
-    `inputs` pairs each completed dependency with the attempt that made its value; `missing` pairs each other
-    one with its state, for tasks whose trigger rule lets them run all the same. Positions count from `base`,
-    where the workflow begins that the task came with. `locks` are to be held around the attempt. `level` is
-    that of its run.
-
-    `batch` is the first attempt of the batch that it belongs to, or 0; a batch's orders are sent together and in order.
-    `expected_secs` is how long the whole batch should take, in its first order. `last` names the attempts among `inputs`
-    whose values are large, are not kept, and have no reader after this one: it may consume them.
+    Attributes
+    ----------
+    inputs : tuple
+        Each completed dependency, with the attempt that produced its value.
+    missing : tuple
+        Each other dependency with its state, if the task's trigger rule lets it run without them.
+    base : int
+        The first position of the task's workflow. Positions in `call`, `inputs` and `missing` are relative to it.
+    locks : tuple of str
+        The locks to hold during the attempt.
+    level : int
+        The nesting level of the run.
+    batch : int
+        The first attempt of its batch, or 0. The orders of a batch are sent together and in sequence.
+    expected_secs : float
+        The expected duration of the whole batch. It is set only in the batch's first order.
+    last : tuple of int
+        The attempts in `inputs` whose values are large, not kept, and have no later reader. This attempt
+        may consume them.
     """
 
     attempt: AttemptId
@@ -191,10 +205,9 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", array_like=True, gc=False):
-    """What a leader tells a worker: attempts to start, to stop, and reports it need not repeat.
+    """The leader's message to a worker: attempts to start, attempts to stop, and acknowledged reports.
 
-    They are for one life of the worker; one that comes late must not make the next life start again what
-    the last one ran.
+    It is valid for one epoch, so a delayed message cannot make a restarted worker repeat earlier attempts.
     """
 
     term: Term
@@ -205,22 +218,25 @@ class Orders(msgspec.Struct, frozen=True, tag="orders", array_like=True, gc=Fals
 
 
 class Greet(msgspec.Struct, frozen=True, tag="greet", array_like=True, gc=False):
-    """I lead in this term: report to me, and say what you are running."""
+    """A leader's announcement of its term. Workers reply with a heartbeat, and clients resend their requests."""
 
     term: Term
 
 
 class Stranger(msgspec.Struct, frozen=True, tag="stranger", array_like=True):
-    """You are not registered in this life: drop what you run and enrol again, with a life after `newest`."""
+    """The worker's epoch is not registered.
+
+    It must abandon its attempts and register with an epoch above `newest`.
+    """
 
     term: Term
     epoch: int
     newest: int = 0
-    """The last of your lives that the masters know. It can be ahead: a clock was set back between two of them."""
+    """The worker's highest epoch known to the masters. It can exceed the current one if a clock was set back."""
 
 
 def sendable(text: str) -> str:
-    r"""Give a text that can be sent and kept: what is no Unicode is spelled out.
+    r"""Return text that can be encoded as UTF-8, by escaping lone surrogates.
 
     Examples
     --------

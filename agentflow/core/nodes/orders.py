@@ -1,6 +1,6 @@
-"""What a leader tells a worker about an attempt to start.
+"""Builds the `Order` messages that assign attempts to workers.
 
-Law: positions in it count from the beginning of the workflow that the task came with; see `Order`.
+Positions in an order are relative to the start of the task's workflow, which another task may have returned.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CALL = TaskKind.CALL
 
 
 def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
-    """Describe the attempts of one slot: a single one, or those of a batch."""
+    """Return the orders for one slot: for a single attempt, or for those of a batch."""
     run = starts[0].run
     made_here = {each.task: each.attempt for each in starts} if batch and run.order else {}
     if run.kinds or run.within or run.tallies:
@@ -46,13 +46,13 @@ def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
 def _order(
     attempt: AttemptId, run: RunState, task: int, batch: AttemptId, made_here: Mapping[int, AttemptId]
 ) -> Order:
-    """Describe one attempt. Positions are those of the workflow that the task came with: a task may have returned it."""
+    """Return the order for one attempt of any kind."""
     kind = run.kind(task)
     base, maker = origin_of(run, task) if run.within else (0, -1)
     needs = run.dependencies[task]
     if kind is TaskKind.JOIN:
         base, maker, needs = (grafted := run.grafts[task]).base, grafted.attempt, grafted.ends
-    # A value that is being made again has no attempt: the worker finds nothing there, and says so.
+    # A value that is being recomputed has attempt -1. The worker then reports the input as lost.
     strict = kind is TaskKind.JOIN or run.option(task).when == "all_success"
     value = run.value
     if strict:
@@ -83,7 +83,7 @@ def _order(
 def _plain_orders(
     starts: Sequence[Start], run: RunState, batch: AttemptId, made_here: Mapping[int, AttemptId]
 ) -> list[Order]:
-    """Describe attempts of a run in which every task is a call with all its inputs: flat, for it is the usual one."""
+    """Return the orders for a run in which every task is a call with all its inputs. This is the fast path."""
     value, options, option_of, dependencies = run.value, run.options, run.option_of, run.dependencies
     orders = []
     for start in starts:
@@ -116,9 +116,10 @@ def _plain_orders(
 def _last_reads(
     starts: Sequence[Start], run: RunState, made_here: Mapping[int, AttemptId]
 ) -> dict[int, list[AttemptId]]:
-    """Find the large values that each of these attempts is the last to read, by the attempt's position.
+    """Return the large values that each attempt is the last to read, by the attempt's index in `starts`.
 
-    A reader that may well need the value again gets none: one with retries or a timeout, or on its second try.
+    Attempts that are likely to need the value again are excluded: those with retries or a timeout, and
+    second tries.
     """
     if run.held < LARGE_BYTES and all(cost.bytes < LARGE_BYTES for cost in run.costs.values()):
         return {}
@@ -135,25 +136,26 @@ def _last_reads(
             if each in made_here:
                 found.setdefault(at, []).append(made_here[each])
             elif run.sizes.get(each, 0) >= LARGE_BYTES and not run.deaths:
-                # Losing this attempt means computing all before it again, which a run should suffer only once.
+                # If this attempt is lost, everything upstream must be recomputed. A run should risk that only
+                # once.
                 found.setdefault(at, []).append(run.value[each])
     return found
 
 
 def missing_of(run: RunState, task: int, base: int) -> tuple[tuple[int, int], ...]:
-    """The states of the dependencies that have no value, of a task that runs all the same."""
+    """Return the states of the dependencies without a value, for a task that runs regardless."""
     return tuple((each - base, run.state[each]) for each in run.dependencies[task] if run.value[each] < 0)
 
 
 def order_again(plane: Plane, run_id: RunId, task: int) -> Order:
-    """The order for a task whose inputs are all there, whatever became of it."""
+    """Return an order to call a task again outside its run, whatever its state. Its inputs must exist."""
     run = plane.runs.get(run_id)
     if run is None:
         raise NoSuchTask(f"there is no run {run_id!r} any more; it was released", task=run_id)
     name = run.ids[task]
     if task in run.borrowed:
-        raise Refused(f"{name!r} stands for a task of another run; run it there")
+        raise Refused(f"{name!r} is a placeholder for a task of another run; run it there")
     waits = [run.ids[each] for each in run.dependencies[task] if run.value[each] < 0]
     if waits and run.option(task).when == "all_success":
-        raise Refused(f"{name!r} cannot be called: {waits[0]!r} before it has no value")
+        raise Refused(f"{name!r} cannot be called: its dependency {waits[0]!r} has no value")
     return _order(-1, run, task, 0, {})

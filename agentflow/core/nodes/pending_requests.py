@@ -1,7 +1,11 @@
-"""The clients' commands that a master has taken and not answered.
+"""Client requests that a master has accepted and not yet answered: commands, and reads that bypass the log.
 
-Law: a master says that nothing was done only of a command that it cannot have appended. Of every other it says
-`Unsure` until the plane holds the answer.
+Invariant: a master reports that a command had no effect only if it cannot have appended the command. Otherwise it
+replies `Unsure` until the plane has the answer.
+
+Invariant: a read sees everything that was committed when it arrived. It is answered by a leader whose
+leadership was
+confirmed after that, or that holds a lease (Raft thesis, section 6.4).
 """
 
 from __future__ import annotations
@@ -23,17 +27,17 @@ __all__ = ["KeyReads", "OpenCommands", "Taken"]
 
 
 class Taken(msgspec.Struct, frozen=True, gc=False):
-    """A command that a leader took: until when it has to be applied, and what its `Ask` said of itself."""
+    """A command that the leader accepted: its deadline, and the options of its `Ask`."""
 
     until: float
     follow: int
     sending: int
     is_bundled: bool
-    """Whether it came with others, and its answer may go with others."""
+    """Whether it arrived in a bundle, so that its answer may be bundled too."""
 
 
 class OpenCommands:
-    """Commands by client and number: those that a leader waits for, and those of which it does not know the end."""
+    """The commands that a master is waiting to apply, and those whose outcome it does not know."""
 
     __slots__ = ("_doubtful", "_taken")
 
@@ -48,19 +52,20 @@ class OpenCommands:
         return command in self._taken
 
     def take(self, client: NodeId, message: Ask, until: float, is_bundled: bool) -> None:
-        """Wait for a command to be applied."""
+        """Start waiting for a command to be applied."""
         self._taken[client, message.number] = Taken(until, message.follow, message.sending, is_bundled)
 
     def pop(self, client: NodeId, number: int) -> Taken | None:
-        """Wait for a command no more."""
+        """Stop waiting for a command."""
         return self._taken.pop((client, number), None)
 
-    def elsewhere(
+    def redirect(
         self, client: NodeId, message: Ask, leader: NodeId | None, sessions: Sessions
     ) -> Redirect | Unsure:
-        """Send a client on; but say that nothing was done only if that is so.
+        """Return a non-leader's reply: `Redirect` if the command cannot have taken effect, and otherwise `Unsure`.
 
-        The network may deliver a command twice, and once while this master led: that one may take effect yet.
+        The network may deliver a command twice. A copy that arrived while this master was the leader may
+        still take effect.
         """
         number = message.number
         if (client, number) in self._doubtful or sessions.lookup(client, number)[0]:
@@ -68,7 +73,7 @@ class OpenCommands:
         return Redirect(number, leader, message.sending)
 
     def expire(self, now: float, effects: list[Effect]) -> Iterable[float]:
-        """Tell the clients of overdue commands that their fate is open; give until when the others have time."""
+        """Reply `Unsure` to overdue commands, and return the deadlines of the others."""
         for (client, number), taken in list(self._taken.items()):
             if now >= taken.until:
                 del self._taken[client, number]
@@ -77,7 +82,7 @@ class OpenCommands:
         return [taken.until for taken in self._taken.values()]
 
     def give_up(self, unsent: Iterable[Op], leader: NodeId | None, effects: list[Effect]) -> None:
-        """Leadership is lost: nothing came of what was not proposed, and the rest may take effect yet."""
+        """Reply to all commands after losing leadership. Only those that were proposed may still take effect."""
         for op in unsent:
             if type(op) is ClientOp:
                 taken = self.pop(op.client, op.number)
@@ -89,69 +94,74 @@ class OpenCommands:
         self._taken.clear()
 
     def settle(self) -> None:
-        """Everything that was ever appended is applied, so the plane knows the fate of each command."""
+        """Forget the doubtful commands. Every appended entry has been applied, so the plane knows their outcomes."""
         self._doubtful.clear()
 
 
-class _Question(msgspec.Struct, frozen=True):
+class _PendingRead(msgspec.Struct, frozen=True):
     client: NodeId
     number: int
     key: str
     sending: int
     run: RunId = ""
-    """The run that is looked for, in the place of a key."""
+    """The run whose existence is checked, if this is not a key read."""
 
 
 class KeyReads:
-    """The reads that a leader has taken and not answered."""
+    """The reads that a leader has accepted and not answered: of keys, and of whether a run exists."""
 
     def __init__(self) -> None:
-        self._asked: dict[bytes, _Question] = {}
+        self._asked: dict[bytes, _PendingRead] = {}
         self._waiting: set[tuple[NodeId, int, RunId]] = set()
-        self.due: deque[tuple[Index, _Question]] = deque()
-        """Those that are proved, with the index from which on the tables may answer them."""
+        self.due: deque[tuple[Index, _PendingRead]] = deque()
+        """The confirmed reads, each with the log index that must be applied before it is answered."""
         self._made = 0
 
     def ask(self, raft: RaftMachine, client: NodeId, message: Ask, key: str, now: float) -> None:
-        """Take a question; one that is repeated before it is answered is the same question."""
-        self._take(raft, _Question(client, message.number, key, message.sending), now)
+        """Accept a key read. A duplicate of a pending read is ignored."""
+        self._take(raft, _PendingRead(client, message.number, key, message.sending), now)
 
     def deny(self, raft: RaftMachine, client: NodeId, run: RunId, now: float) -> None:
-        """Say that there is no such run, once that is proved: a later leader may have taken it."""
-        self._take(raft, _Question(client, -1, "", 1, run), now)
+        """Reply `Gone` for a run once leadership is confirmed.
 
-    def _take(self, raft: RaftMachine, question: _Question, now: float) -> None:
-        named = (question.client, question.number, question.run)
+        Without that, a newer leader might have started the run.
+        """
+        self._take(raft, _PendingRead(client, -1, "", 1, run), now)
+
+    def _take(self, raft: RaftMachine, pending: _PendingRead, now: float) -> None:
+        named = (pending.client, pending.number, pending.run)
         if named in self._waiting:
             return
         self._made += 1
         context = self._made.to_bytes(8, "big")
         self._waiting.add(named)
-        self._asked[context] = question
+        self._asked[context] = pending
         raft.handle(Read(context), now)
 
-    def proved(self, reads: Iterable[ReadState]) -> None:
-        """Raft says from which index on these reads may be served."""
+    def confirm(self, reads: Iterable[ReadState]) -> None:
+        """Record the indexes from which Raft allows these reads to be served."""
         for read in reads:
-            question = self._asked.pop(read.context, None)
-            if question is not None:
-                self.due.append((read.index, question))
+            pending = self._asked.pop(read.context, None)
+            if pending is not None:
+                self.due.append((read.index, pending))
 
     def answer(self, plane: Plane, applied: Index, effects: list[Effect]) -> None:
-        """Answer what the tables are fresh enough for; indexes never go back."""
+        """Answer the reads whose index has been applied. The indexes in `due` never decrease."""
         due = self.due
         while due and due[0][0] <= applied:
-            _, question = due.popleft()
-            self._waiting.discard((question.client, question.number, question.run))
-            if not question.run:
-                effects.append(Send(question.client, Tell(question.number, plane.value_of(question.key))))
-            elif question.run not in plane.runs:  # else it began meanwhile, and is asked for again
-                effects.append(Send(question.client, Gone(question.run)))
+            _, pending = due.popleft()
+            self._waiting.discard((pending.client, pending.number, pending.run))
+            if not pending.run:
+                effects.append(Send(pending.client, Tell(pending.number, plane.value_of(pending.key))))
+            elif (
+                pending.run not in plane.runs
+            ):  # otherwise it has started since, and the client will ask again
+                effects.append(Send(pending.client, Gone(pending.run)))
 
     def give_up(self, leader: NodeId | None, effects: list[Effect]) -> None:
-        """Leadership is lost: whoever waits asks elsewhere, and nothing has happened."""
-        open_questions = [*self._asked.values(), *(question for _, question in self.due)]
-        effects += [Send(each.client, Redirect(each.number, leader, each.sending)) for each in open_questions]
+        """Redirect all pending reads after losing leadership."""
+        unanswered = [*self._asked.values(), *(pending for _, pending in self.due)]
+        effects += [Send(each.client, Redirect(each.number, leader, each.sending)) for each in unanswered]
         self._asked.clear()
         self._waiting.clear()
         self.due.clear()

@@ -1,10 +1,13 @@
-"""The time that a master writes into the log, where every process has a clock of its own.
+"""The time that a master writes into the log when each process has its own clock.
 
-Law: a duration is measured by one monotonic clock at a time. The time of a batch is also the date of its events, so it
-follows the leader's wall clock; whatever it moves for that reason is marked as the batch's `step`, and no deadline counts it.
+Invariant: a duration is measured by one monotonic clock at a time. A batch's time is also the timestamp
+of its events,
+so it follows the leader's wall clock. Any adjustment for that reason is marked as the batch's `step`,
+which deadlines ignore.
 
-A master that does not lead continues from the last batch that it applied. That can only underestimate the time that has
-passed, so a deadline is never early. To limit the delay, a leader proposes empty batches while anything waits for a time.
+A follower continues from the time of the last batch that it applied. This can only underestimate the
+elapsed time, so a
+deadline never fires early. To limit the delay, the leader proposes empty batches while any timer is pending.
 """
 
 from __future__ import annotations
@@ -24,17 +27,17 @@ DRIFT_SECS: Final = 1.0
 """How far the plane's time may differ from the leader's wall clock before it is stepped."""
 
 CHECKPOINT_SECS: Final = (1.0, 10.0)
-"""The least and the most time between two batches while anything waits: a restart can add this much to a deadline."""
+"""The minimum and maximum interval between batches while a timer is pending. A restart can lose this much."""
 
 SUSPENDED_SECS: Final = 30.0
-"""A process that stood still this long was suspended. On some systems the monotonic clock runs on meanwhile."""
+"""A pause this long means that the process was suspended. On some systems the monotonic clock keeps running."""
 
 WORKER_SKEW_SECS: Final = 0.05
-"""How far the times in a worker's report may be from possible ones before they are corrected."""
+"""How far the times in a worker's report may lie outside the possible range before they are corrected."""
 
 
 class WallClock(msgspec.Struct, frozen=True):
-    """Tells a master by how many seconds the wall clock is ahead of the `now` of its events."""
+    """Notifies a master of how many seconds the wall clock is ahead of the `now` of its events."""
 
     ahead: float
 
@@ -61,7 +64,7 @@ class PlaneClock:
         self.is_shared = is_shared
         self.ahead = self.wall_ahead = 0.0
         self._is_new = True
-        """Whether it has proposed nothing since it followed another master."""
+        """Whether the master has proposed nothing since it was last a follower."""
         self._unapplied = 0.0
         """The sum of the steps that it has proposed and not applied."""
         self._workers_ahead: dict[NodeId, float] = {}
@@ -72,7 +75,7 @@ class PlaneClock:
             self.ahead, self._is_new = plane.at - now, True
 
     def stall(self, seconds: float) -> None:
-        """Leave out the time for which the process was suspended."""
+        """Discount the time for which the process was suspended."""
         if not self.is_shared and seconds >= SUSPENDED_SECS:
             self.ahead -= seconds
 
@@ -89,17 +92,17 @@ class PlaneClock:
         return 0.0
 
     def proposed(self, step: float) -> None:
-        """Note that a batch with this step is in the log."""
+        """Record that a batch with this step was appended to the log."""
         self.ahead += step
         self._unapplied += step
         self._is_new = False
 
     def applied(self, step: float) -> None:
-        """Note that a batch of its own, with this step, is applied."""
+        """Record that one of this master's batches, with this step, was applied."""
         self._unapplied -= step
 
     def resign(self) -> None:
-        """Take back the steps that are not applied, at the end of a leadership: the log may lose them."""
+        """Undo the unapplied steps when leadership ends, because the log may lose them."""
         self.ahead -= self._unapplied
         self._unapplied, self._is_new = 0.0, True
 

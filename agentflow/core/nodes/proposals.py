@@ -1,6 +1,7 @@
-"""What a leader has yet to propose, and the batches that it has proposed.
+"""The operations that a leader has yet to propose, and the batches that it has in flight.
 
-Law: ops enter the log in the order in which they came. One that cannot be written is left out, and the others go on.
+Invariant: operations enter the log in order of arrival. One that cannot be encoded is dropped without
+affecting the rest.
 """
 
 from __future__ import annotations
@@ -15,79 +16,79 @@ from agentflow.core.raft import Propose, RaftMachine
 from agentflow.errors import Refused
 from agentflow.ids import Index
 
-__all__ = ["MAX_BATCHES", "UNFIT", "Proposals"]
+__all__ = ["ENCODE_ERRORS", "MAX_BATCHES", "Proposals"]
 
-UNFIT = (TypeError, ValueError, OverflowError, RecursionError)
-"""What the encoder raises for what cannot be written: a lone surrogate, a number past 64 bits, an object."""
+ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError)
+"""What the encoder raises for unsupported data, such as a lone surrogate or an integer beyond 64 bits."""
 
 MAX_BATCHES = 2
-"""Batches proposed and not yet applied. What arrives meanwhile waits and goes out together."""
+"""The maximum number of batches proposed but not applied. Later operations wait and form one batch."""
 
 
 class Proposals:
-    """Gathers ops into batches.
+    """Collects operations into batches.
 
     Parameters
     ----------
     pause_s : float
-        How long nothing is due after Raft has refused a batch.
+        How long to wait before proposing an empty batch after Raft has refused one.
     """
 
-    __slots__ = ("_held_until", "_pause_s", "_under_way", "waiting")
+    __slots__ = ("_held_until", "_in_flight", "_pause_s", "waiting")
 
     def __init__(self, pause_s: float) -> None:
         self.waiting: list[Op] = []
-        self._under_way: deque[Index] = deque()
+        self._in_flight: deque[Index] = deque()
         self._pause_s = pause_s
         self._held_until = -math.inf
 
     @property
     def has_room(self) -> bool:
-        """Whether another batch may be under way."""
-        return len(self._under_way) < MAX_BATCHES
+        """Whether another batch may be proposed."""
+        return len(self._in_flight) < MAX_BATCHES
 
     @property
     def idle_from(self) -> float:
-        """From when a batch without ops may be proposed; never while there are others, which tell the time as well."""
-        return math.inf if self.waiting or self._under_way else self._held_until
+        """The earliest time for an empty batch, or `inf` while other batches will advance the plane's time."""
+        return math.inf if self.waiting or self._in_flight else self._held_until
 
     def propose(self, raft: RaftMachine, plane: Plane, clock: PlaneClock, now: float) -> list[tuple[Op, str]]:
-        """Propose what waits as one batch; return the ops that cannot be written, each with the reason."""
-        step = clock.step(plane, is_applied=not self._under_way)
+        """Propose the queued operations as one batch. Return those that cannot be encoded, each with the error."""
+        step = clock.step(plane, is_applied=not self._in_flight)
         at = max(now, plane.at) if clock.is_shared else now + clock.ahead + step
-        unfit: list[tuple[Op, str]] = []
+        rejected: list[tuple[Op, str]] = []
         try:
             data = encode(Batch(at, tuple(self.waiting), step))
-        except UNFIT:
-            flaws = [(op, _flaw_of(op)) for op in self.waiting]
-            unfit = [(op, flaw) for op, flaw in flaws if flaw is not None]
-            self.waiting = [op for op, flaw in flaws if flaw is None]
+        except ENCODE_ERRORS:
+            errors = [(op, _encode_error(op)) for op in self.waiting]
+            rejected = [(op, error) for op, error in errors if error is not None]
+            self.waiting = [op for op, error in errors if error is None]
             data = encode(Batch(at, tuple(self.waiting), step))
         try:
             raft.handle(Propose((data,)), now)
         except Refused:
-            # The uncommitted tail is full, or leadership is being handed over: the ops wait here.
+            # Raft's uncommitted tail is full, or leadership is being transferred. The operations stay queued.
             self._held_until = now + self._pause_s
         else:
             clock.proposed(step)
-            self._under_way.append(raft.last_index)
+            self._in_flight.append(raft.last_index)
             self.waiting = []
-        return unfit
+        return rejected
 
     def applied(self, index: Index) -> None:
-        """Note that the log is applied up to an index."""
-        while self._under_way and self._under_way[0] <= index:
-            self._under_way.popleft()
+        """Record that the log is applied up to an index."""
+        while self._in_flight and self._in_flight[0] <= index:
+            self._in_flight.popleft()
 
     def clear(self) -> None:
-        """Forget everything: the leadership has ended."""
+        """Discard everything when leadership ends."""
         self.waiting.clear()
-        self._under_way.clear()
+        self._in_flight.clear()
 
 
-def _flaw_of(op: Op) -> str | None:
+def _encode_error(op: Op) -> str | None:
     try:
         encode(Batch(0.0, (op,)))
-    except UNFIT as error:
+    except ENCODE_ERRORS as error:
         return str(error)
     return None

@@ -1,6 +1,6 @@
-"""The machine behind a `RaftNode`: Raft, and whoever waits for what it decides.
+"""The state machine behind a `RaftNode`: Raft, and the callers that wait for its decisions.
 
-Law: a proposal is answered when its place in the log is decided, and a vote when it is on disk.
+Invariant: a proposal is answered once its log index is decided, and a vote request once the vote is on disk.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ NORMAL = EntryKind.NORMAL
 
 
 class VoteRequest(msgspec.Struct, frozen=True):
-    """A candidate asks for a vote (paper, section 5.2; `pre_vote`: thesis 9.6)."""
+    """A candidate's request for a vote (Raft paper, section 5.2; for `pre_vote`, thesis section 9.6)."""
 
     term: Term
     candidate_id: NodeId
@@ -59,36 +59,36 @@ class VoteResponse(msgspec.Struct, frozen=True):
 
 
 class Committed(msgspec.Struct, frozen=True, gc=False):
-    """A command that a majority holds: it is at `index`, proposed in `term`."""
+    """A command that a majority has stored, at log position `index` in `term`."""
 
     index: Index
     term: Term
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """Commands of one client; the answer is a tuple with what became of each, in their order."""
+    """One client's commands. The answer is a tuple with the outcome of each, in order."""
 
     data: tuple[bytes, ...]
 
 
 class Nudge(msgspec.Struct, frozen=True):
-    """Ask the machine something that has no answer: an election, or heartbeats."""
+    """Passes Raft an event that has no result, such as starting an election or sending heartbeats."""
 
     event: Any
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Answer as soon as there is somebody to answer."""
+    """A request that does nothing. Its answer shows that the machine is running."""
 
 
 class Vote(msgspec.Struct, frozen=True):
-    """A candidate's request, put to this node by hand."""
+    """A vote request that is passed to this node directly instead of over the network."""
 
     request: VoteRequest
 
 
 class Member:
-    """The machine that the host runs: Raft, and whoever waits for what it decides."""
+    """The state machine that the host runs for a `RaftNode`."""
 
     def __init__(self, raft: RaftMachine, apply: Callable[[bytes], Any] | None) -> None:
         self.raft = raft
@@ -96,20 +96,20 @@ class Member:
         self._now = 0.0
         self._proposals: list[tuple[int, tuple[bytes, ...]]] = []
         self._waiting: deque[tuple[int, Index, Index, Term]] = deque()
-        """Token, first and last index, and term of what was appended and is not decided."""
+        """The appended but undecided proposals, as (token, first index, last index, term)."""
         self._asked: dict[NodeId, int] = {}
-        self._again: list[tuple[int, VoteRequest]] = []
-        """What a candidate asked once more before it had its answer: its turn comes after that."""
-        self._promised: deque[tuple[int, Answer]] = deque()
+        self._repeated: list[tuple[int, VoteRequest]] = []
+        """Vote requests from candidates whose previous request is still unanswered. They are handled afterwards."""
+        self._unsaved_votes: deque[tuple[int, Answer]] = deque()
         self._effects: list[Effect] = []
 
     @property
     def deadline(self) -> float:
-        """When Raft wants to be woken."""
+        """The time of Raft's next timer."""
         return self.raft.due()
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event; what is proposed in one turn is appended together, at its end."""
+        """Process one event. The proposals of one turn are appended together at its end."""
         self._now = now
         if type(event) is Received:
             if type(event.message) is Message:
@@ -120,10 +120,10 @@ class Member:
             self.raft.handle(UnreachableReported(event.peer), now)
         else:
             self.raft.handle(event, now)  # type: ignore[arg-type]
-            if self._promised and isinstance(event, Persisted | PersistFailed):
-                self._redeem(event)
+            if self._unsaved_votes and isinstance(event, Persisted | PersistFailed):
+                self._release_votes(event)
             if isinstance(event, PersistFailed):
-                self._despair(event.reason)
+                self._fail_proposals(event.reason)
 
     def _local(self, event: Local, now: float) -> None:
         request = event.request
@@ -144,7 +144,7 @@ class Member:
         self._effects.append(Answer(event.token, None))
 
     def _propose(self) -> None:
-        """Append what was proposed in this turn, in one step."""
+        """Append all proposals of this turn in one step."""
         proposals, self._proposals = self._proposals, []
         together = (
             proposals[0][1] if len(proposals) == 1 else tuple(each for _, data in proposals for each in data)
@@ -162,7 +162,7 @@ class Member:
 
     def _vote(self, token: int, request: VoteRequest, now: float) -> None:
         if request.candidate_id in self._asked:
-            self._again.append((token, request))
+            self._repeated.append((token, request))
             return
         kind = RaftMessageType.PRE_VOTE if request.pre_vote else RaftMessageType.VOTE
         self._asked[request.candidate_id] = token
@@ -181,12 +181,12 @@ class Member:
         )
 
     def ready(self) -> list[Effect]:
-        """Hand out what must be done."""
+        """Return and clear the pending effects."""
         if self._proposals:
             self._propose()
         if self.raft.touched:
             self._drain()
-        if self._asked or self._again:
+        if self._asked or self._repeated:
             self._answer_votes()
         effects, self._effects = self._effects, []
         return effects
@@ -197,15 +197,15 @@ class Member:
             self._perform(ready)
 
     def _answer_votes(self) -> None:
-        """Answer those whom no message did; then it is the turn of who asked twice."""
+        """Deny the vote requests that Raft ignored, and then handle the repeated ones."""
         while True:
             for token in self._asked.values():
-                # No answer is an answer: the vote was not even considered, for a leader is alive.
+                # Raft ignores a vote request while it has a live leader, which amounts to a denial.
                 self._effects.append(Answer(token, VoteResponse(self.raft.term, False)))
             self._asked.clear()
-            if not self._again:
+            if not self._repeated:
                 return
-            again, self._again = self._again, []
+            again, self._repeated = self._repeated, []
             for token, request in again:
                 self._vote(token, request, self._now)
             self._drain()
@@ -217,14 +217,14 @@ class Member:
         for message in ready.messages:
             effects.append(Send(message.to, message))
         if ready.messages_after:
-            assert ready.persist is not None, "what waits for the disk comes with a write"
+            assert ready.persist is not None, "deferred messages come with a write"
             for message in ready.messages_after:
                 effects.append(Send(message.to, message, ready.persist.id))
         if self._asked:
             for message in ready.messages:
-                self._vouch(message, None)
+                self._answer_vote(message, None)
             for message in ready.messages_after:
-                self._vouch(message, ready.persist)
+                self._answer_vote(message, ready.persist)
         for event in ready.events:
             effects.append(Note(str(event.__struct_config__.tag), event))
         if ready.committed:
@@ -237,8 +237,8 @@ class Member:
                 self._settle(last)
             self.raft.handle(Applied(last), self._now)
 
-    def _vouch(self, message: Message, persist: Persist | None) -> None:
-        """Answer who asked for the vote that this message brings, once it is durable."""
+    def _answer_vote(self, message: Message, persist: Persist | None) -> None:
+        """If this message answers a direct vote request, answer the caller once the vote is durable."""
         if (
             message.type in (RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP)
             and message.to in self._asked
@@ -248,42 +248,45 @@ class Member:
             if persist is None:
                 self._effects.append(answer)
             else:
-                self._promised.append((persist.id, answer))
+                self._unsaved_votes.append((persist.id, answer))
 
-    def _redeem(self, event: Persisted | PersistFailed) -> None:
-        """Give the votes whose write has ended."""
-        while self._promised and self._promised[0][0] <= event.id:
-            _, answer = self._promised.popleft()
+    def _release_votes(self, event: Persisted | PersistFailed) -> None:
+        """Answer the vote requests whose disk write has finished."""
+        while self._unsaved_votes and self._unsaved_votes[0][0] <= event.id:
+            _, answer = self._unsaved_votes.popleft()
             if isinstance(event, PersistFailed):
                 reason = f"{self.raft.id} cast no vote: its disk failed ({event.reason})"
                 answer = Answer(answer.token, Refused(reason))
             self._effects.append(answer)
 
-    def _despair(self, reason: str) -> None:
-        """Answer the proposals whose fate this node will not hear of: it is silent until it is restarted."""
+    def _fail_proposals(self, reason: str) -> None:
+        """Fail the waiting proposals after a disk failure.
+
+        The node stops until restarted and cannot learn their fate.
+        """
         for token, *_ in self._waiting:
-            words = (
+            message = (
                 f"{self.raft.id}: its disk failed ({reason}); the command may have taken effect, or may yet"
             )
-            self._effects.append(Answer(token, TimedOut(words)))
+            self._effects.append(Answer(token, TimedOut(message)))
         self._waiting.clear()
 
     def _settle(self, applied: Index) -> None:
-        """Answer the proposals whose places in the log are decided."""
+        """Answer the proposals whose log indexes are decided."""
         while self._waiting and self._waiting[0][2] <= applied:
             token, first, last, term = self._waiting.popleft()
             outcome: tuple[Committed | NotLeader, ...]
             if self.raft.log.term(last) == term:
-                # A leader of that term appended all of them, one after the other.
+                # One leader appended these entries consecutively, so if the last one survived, all did.
                 outcome = tuple([Committed(index, term) for index in range(first, last + 1)])
             else:
-                outcome = tuple([self._fate(index, term) for index in range(first, last + 1)])
+                outcome = tuple([self._outcome(index, term) for index in range(first, last + 1)])
             self._effects.append(Answer(token, outcome))
 
-    def _fate(self, index: Index, term: Term) -> Committed | NotLeader:
+    def _outcome(self, index: Index, term: Term) -> Committed | NotLeader:
         if self.raft.log.term(index) == term:
             return Committed(index, term)
         return NotLeader(
-            f"another leader's entry took place {index}; propose again at {self.raft.leader}",
+            f"another leader's entry was committed at index {index}; propose again at {self.raft.leader}",
             leader=self.raft.leader,
         )

@@ -1,10 +1,12 @@
-"""Which processes may listen to one another, judged by the history that each belongs to.
+"""Decides which processes may communicate, based on the history that each belongs to.
 
-Law: nobody is heard whose history differs from this process's. A master whose disk lacks what it once stored neither votes
-nor counts, because Raft relies on every member to remember its votes and its log.
+Invariant: messages from a process with a different history are ignored. A master whose disk has lost data
+neither votes
+nor counts towards a quorum, because Raft relies on every member to remember its votes and its log.
 
-Each process sends its `Standing` as the first frame after the hello, and a master sends it again whenever it changes. A
-process that is refused stays connected, so that clients can ask it what is wrong, and end it.
+Each process sends its `Standing` as the first frame after the handshake, and a master resends it whenever
+it changes. A
+refused process stays connected, so that clients can ask it for the reason and shut it down.
 """
 
 from __future__ import annotations
@@ -21,40 +23,40 @@ from agentflow.ids import Index, NodeId
 __all__ = ["Objection", "Standing", "Standings", "difference", "lost_disk", "next_starts"]
 
 STARTS_KEPT: Final = 32
-"""How many of its newest starts a disk remembers."""
+"""The number of recent starts that a disk records."""
 
 ELECTION_SECS: Final = 5.0
 """How long a worker or client waits for a leader of its own history while another history has one."""
 
 
 class Objection(msgspec.Struct, frozen=True, array_like=True):
-    """Why a process takes no part. `text` has no subject: it follows the name of that process."""
+    """The reason why a process is excluded. `text` is a predicate that follows the name of the process."""
 
     cause: Literal["other_history", "lost_disk", "other_founders", "waiting_for_masters", "other_objects"]
     text: str
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
-    """What a process knows of its history.
+    """A process's description of its history.
 
     Parameters
     ----------
     identity : ClusterIdentity or None
-        None with an empty log, and with one of a release that had no identities.
+        None if the log is empty, or was written by a release without identities.
     index : int
-        How far the log is applied.
+        The applied log index.
     has_runs : bool
         Whether the tables hold a run.
     objects : tuple of str
-        Where the registered workers keep values.
+        The object stores of the registered workers.
     is_led, was_led : bool
         Whether this master knows a leader, and whether it has known one since it started.
     members : tuple of str
-        The masters, as this one has them.
+        The masters in this master's configuration.
     starts : tuple of DiskMark
-        The newest starts of this master's disk, the oldest first.
+        The recent starts of this master's disk, oldest first.
     objection : Objection, optional
-        Why the process itself takes no part.
+        The reason why the process has excluded itself.
     """
 
     identity: ClusterIdentity | None = None
@@ -69,10 +71,10 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
 
 
 def difference(ours: Standing, theirs: Standing) -> str:
-    """Say how another process's history differs from ours; empty if one can be the beginning of the other."""
+    """Describe how another process's history differs from ours. Return "" if one can be a prefix of the other."""
     if ours.identity is None or theirs.identity is None:
         unnamed, named = (ours, theirs.identity) if ours.identity is None else (theirs, ours.identity)
-        # Runs without an identity are of an older release. They can continue only in a history that was migrated.
+        # Runs without an identity come from an older release, and can continue only in a migrated history.
         if not unnamed.has_runs or named is None or (not named.folder and not named.incarnation.token):
             return ""
     elif (ours.identity.id, ours.identity.incarnation) == (theirs.identity.id, theirs.identity.incarnation):
@@ -86,9 +88,9 @@ def difference(ours: Standing, theirs: Standing) -> str:
 
 
 def lost_disk(name: NodeId, its: Standing, newest: Standing) -> str:
-    """Say how a master's disk falls short of what the log knows of it; empty if it does not.
+    """Describe how a master's disk is missing data that the log records for it. Return "" if it is not.
 
-    A master that has applied as much as anybody is not judged: it may have left and joined again since the mark was made.
+    A fully caught-up master is not checked: it may have left and rejoined since its start was recorded.
     """
     mark = None if newest.identity is None else newest.identity.disks.get(name)
     if mark is None or its.index >= newest.index or mark in its.starts:
@@ -99,7 +101,7 @@ def lost_disk(name: NodeId, its: Standing, newest: Standing) -> str:
 
 
 def next_starts(starts: tuple[DiskMark, ...], token: str) -> tuple[DiskMark, ...]:
-    """Return the starts of a disk with one more; the token of its first start is the disk's id."""
+    """Return a disk's list of starts with one more. The token of the first start is the disk's id."""
     mark = DiskMark(starts[-1].disk, starts[-1].start + 1, token) if starts else DiskMark(token, 1, token)
     return (*starts, mark)[-STARTS_KEPT:]
 
@@ -110,15 +112,15 @@ class Standings:
     Attributes
     ----------
     own : Standing
-        That of this master; empty for a worker or a client.
+        This master's standing. It is empty for a worker or a client.
     newest : Standing
-        The most advanced standing that a master of this process's history has had, also one that is gone.
+        The most advanced standing seen from any master of this history, including disconnected ones.
     is_bound : bool
-        Whether that history was seen with a leader. Until then, another one that has a leader replaces it.
+        Whether this history was seen with a leader. Until then, another history that has a leader replaces it.
     masters, others : dict
-        What the connected masters said, and the workers and clients.
+        The standings of the connected masters, and of the workers and clients.
     refused : dict
-        Those that are not heard, and why.
+        The processes whose messages are ignored, with the reason.
     """
 
     def __init__(self) -> None:
@@ -131,23 +133,23 @@ class Standings:
         self._superseded_at = math.inf
 
     def hear(self, name: NodeId, standing: Standing, *, is_master: bool) -> None:
-        """Take what a process says of itself."""
+        """Record the standing that a process sent."""
         (self.masters if is_master else self.others)[name] = standing
-        self._judge()
+        self._update_refusals()
 
     def stand(self, own: Standing) -> None:
-        """Take this master's own standing."""
+        """Record this master's own standing."""
         self.own = own
         if difference(own, self.newest):
             self.newest, self.is_bound = own, False
-        self._judge()
+        self._update_refusals()
 
     def lose(self, name: NodeId) -> None:
         """Forget a process whose connection has ended."""
         for known in (self.masters, self.others, self.refused):
             known.pop(name, None)
 
-    def _judge(self) -> None:
+    def _update_refusals(self) -> None:
         for standing in (self.own, *self.masters.values()):
             if not difference(self.own, standing):
                 self._follow(standing)
@@ -182,21 +184,22 @@ class Standings:
 
     @property
     def accepted(self) -> dict[NodeId, Standing]:
-        """The connected masters that are heard."""
+        """The connected masters that are not refused."""
         return {name: standing for name, standing in self.masters.items() if name not in self.refused}
 
     @property
     def position(self) -> Standing:
-        """What a worker or a client tells the masters: how far it has seen its history go."""
+        """The standing that a worker or client sends to masters: the latest point of its history that it has seen."""
         return Standing(self.newest.identity, self.newest.index) if self.is_bound else Standing()
 
     def awaited(
         self, members: Iterable[NodeId], *, is_overdue: bool, needs_all_founders: bool
     ) -> tuple[NodeId, ...]:
-        """Return the other members that a starting master must hear first: one of them may hold more than the rest.
+        """Return the members that a starting master must still hear from, because one may have a longer log.
 
-        Once they are overdue it goes on without them, unless it would found a history although there may be one already.
-        It does not wait if it meets a master that has been following the log.
+        It stops waiting when they are overdue, unless it would found a new history although one may
+        already exist. It does not
+        wait at all once it meets a master that has been following a leader.
         """
         if any(standing.is_led or standing.was_led for standing in self.accepted.values()):
             return ()
@@ -206,7 +209,7 @@ class Standings:
         return tuple(name for name in members if name not in self.masters)
 
     def superseded(self, now: float) -> str:
-        """Say that the masters go on with another history than this worker's or client's; empty while they do not."""
+        """Describe how the masters have moved to a different history than this worker or client. Return "" if not."""
         own = [standing for standing in self.accepted.values() if standing.index]
         others = [name for name, standing in self.masters.items() if standing.is_led and name in self.refused]
         others = [name for name in others if self.refused[name].cause == "other_history"]

@@ -1,13 +1,13 @@
-"""A worker: takes orders from the leader, runs them, and reports until it is heard.
+"""The worker's state machine: runs the attempts that the leader assigns, and reports until acknowledged.
 
-Law: an attempt starts once. Orders may come twice (a leader that does not know whether the first arrived
-sends again); what is running, finished or already acknowledged is not started again.
+Invariants:
 
-Law: a batch starts once and as a whole, and the leader learns of its attempts' ends in their order.
-
-Law: orders are for one of its lives. What comes late for an earlier one is not carried out in this.
-
-Law: a worker obeys its masters alone, of them the highest term it has seen, and no lower one.
+* An attempt starts at most once. The leader may resend an assignment, so running, finished and
+  acknowledged attempts are
+  not started again.
+* A batch starts once and as a whole, and its completions reach the leader in order.
+* Assignments are valid for one epoch. Late ones for an earlier epoch are ignored.
+* A worker accepts messages only from its masters, and only from the highest term that it has seen.
 """
 
 from __future__ import annotations
@@ -40,32 +40,32 @@ from agentflow.errors import LockHeld
 from agentflow.ids import AttemptId, NodeId, RunId
 
 REMEMBERED = 4096
-"""Acknowledged attempts and batches kept, so that an order that was delayed on the way is not carried out again."""
+"""The number of acknowledged attempts and batches remembered, in order to ignore delayed duplicates."""
 
-_OF_A_LEADER = frozenset({Orders, Greet, Stranger})
-"""What is said in the name of a term."""
+_LEADER_MESSAGES = frozenset({Orders, Greet, Stranger})
+"""The messages that carry a leader's term."""
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """An attempt's function waits for a run, or goes on: then `run` is empty."""
+    """Notifies the worker that an attempt is waiting for `run`, or has resumed if `run` is empty."""
 
     attempt: AttemptId
     run: RunId = ""
 
 
 class Worker:
-    """The worker's machine.
+    """The worker's state machine.
 
     Parameters
     ----------
     registration : RegisterWorker
-        What it offers. Its epoch must grow from life to life.
+        Its slots and resources. The epoch must increase with every restart.
     masters : tuple of str
-        Whom to enrol with.
+        The masters to register with.
     heartbeat : float
-        Seconds between two heartbeats.
+        Seconds between heartbeats.
     now : float
-        The instant it comes to life.
+        The time at which it starts.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Worker:
         self.running: dict[AttemptId, Order] = {}
         self.finished: dict[AttemptId, Completion] = {}
         self.waits: dict[AttemptId, RunId] = {}
-        self._has_news = False
+        self._waits_changed = False
         self._unreported: list[Completion] = []
         self._batch_of: dict[AttemptId, AttemptId] = {}
         """The batch of each finished attempt that has one."""
@@ -88,64 +88,68 @@ class Worker:
         self._settled_order: deque[AttemptId] = deque()
         self._next_master = 0
         self._heard_at = now
-        self._beat_at = now
+        self._heartbeat_at = now
         self._effects: list[Effect] = []
 
     @property
     def deadline(self) -> float:
-        """The next heartbeat, or the next try to enrol."""
-        return self._beat_at
+        """The time of the next heartbeat or registration request."""
+        return self._heartbeat_at
 
     @property
     def slack(self) -> float:
-        """A heartbeat may be this late if the process then wakes once instead of twice."""
+        """How late a heartbeat may be if that saves the process a separate wakeup."""
         return self.heartbeat / 4
 
     @property
     def epoch(self) -> int:
-        """Which of its lives this is."""
+        """The number of the current registration. It increases with every restart."""
         return self.registration.epoch
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event."""
+        """Process one event."""
         if type(event) is Finished:
             self._finish(event, now)
         elif type(event) is Received:
             self._receive(event, now)
         elif type(event) is Woken:
-            if now >= self._beat_at:
-                self._beat(now)
+            if now >= self._heartbeat_at:
+                self._send_heartbeat(now)
         elif type(event) is Local:
             assert isinstance(event.request, Wait)
-            self._note(event.request)
+            self._record_wait(event.request)
             self._effects.append(Answer(event.token, None))
         elif type(event) is Stalled:
             self._heard_at += event.seconds
 
+    def expire(self, now: float) -> None:
+        """Make the next heartbeat due now."""
+        self._heartbeat_at = now
+
     def ready(self) -> list[Effect]:
-        """Hand out what must be done; completions of one turn leave as one report."""
+        """Return and clear the pending effects. The completions of one turn are sent as one report."""
         if self._unreported and self.leader is not None:
             self._effects.append(Send(self.leader, self._report(tuple(self._unreported))))
             self._unreported.clear()
-        if self._has_news and self.leader is not None:
+        if self._waits_changed and self.leader is not None:
             self._effects.append(Send(self.leader, self._pulse()))
-        self._has_news = False  # without a leader, the next beat says it
+        self._waits_changed = False  # without a leader, the next heartbeat reports the change
         effects, self._effects = self._effects, []
         return effects
 
-    # --- orders -------------------------------------------------------------------------------------------
+    # --- assignments ----------------------------------------------------------------------------------------
 
     def _receive(self, event: Received, now: float) -> None:
         message = event.message
         if event.source not in self.masters:
             self._effects.append(Note("forged", (event.source, type(message).__name__)))
             return
-        if type(message) in _OF_A_LEADER:
+        if type(message) in _LEADER_MESSAGES:
             if message.term < self.term:
                 self._effects.append(Note("stale-term", (event.source, message.term, self.term)))
                 return
             if message.term == self.term and self.leader not in (None, event.source):
-                # A term has one leader: whoever else speaks in its name is not to be believed.
+                # A term has only one leader, so a second sender in the same term is forged.
                 self._effects.append(Note("forged", (event.source, type(message).__name__)))
                 return
             self._heard_at = now
@@ -154,17 +158,17 @@ class Worker:
                 self._unreported = list(self.finished.values())
         if type(message) is Orders:
             if message.epoch == self.epoch:
-                self._obey(message)
+                self._handle_orders(message)
             else:
                 self._effects.append(Note("stale-epoch", (message.epoch, self.epoch)))
         elif type(message) is Greet:
-            self._beat(now)
+            self._send_heartbeat(now)
         elif type(message) is Stranger:
-            self._start_over(message, now)
+            self._register_again(message, now)
         elif type(message) is Redirect and self.leader is None and message.leader in self.masters:
             self._effects.append(Send(message.leader, Enrol(self.registration)))
 
-    def _obey(self, orders: Orders) -> None:
+    def _handle_orders(self, orders: Orders) -> None:
         running, finished, settled = self.running, self.finished, self._settled
         if orders.acknowledge:
             self._forget([each for each in orders.acknowledge if each in finished])
@@ -181,7 +185,7 @@ class Worker:
         along: list[AttemptId] = []
         for name, group in groupby(orders.start, lambda order: order.batch or order.attempt):
             first, *rest = group
-            # What remains of a batch may be sent again without its first attempt, which was acknowledged.
+            # The rest of a batch may be resent without its first attempt, if that was acknowledged.
             if first.attempt != name or name in running or name in finished or name in settled:
                 continue
             running[name] = first
@@ -192,7 +196,7 @@ class Worker:
             self._effects.append(Execute(tuple(works), tuple(along)))
 
     def _forget(self, attempts: list[AttemptId]) -> None:
-        """Drop the completions of finished attempts, and remember that these were started."""
+        """Discard the completions of finished attempts, but remember that they were started."""
         finished, batch_of = self.finished, self._batch_of
         for attempt in attempts:
             finished.pop(attempt, None)
@@ -232,7 +236,7 @@ class Worker:
             unreported.append(completion)
 
     def _repeat(self, batch: AttemptId) -> None:
-        """Report the unacknowledged ends of a batch again: the report that has them may be lost or overtaken."""
+        """Report a batch's unacknowledged completions again, because their report may be lost or overtaken."""
         earlier = [attempt for attempt, its in self._batch_of.items() if its == batch]
         if earlier:
             waiting = {each.attempt for each in self._unreported}
@@ -241,24 +245,24 @@ class Worker:
     def _report(self, completions: tuple[Completion, ...]) -> Report:
         return Report(self.id, self.epoch, completions)
 
-    def _note(self, wait: Wait) -> None:
-        """Tell the leader at once who waits: its place may be what it waits for."""
+    def _record_wait(self, wait: Wait) -> None:
+        """Record a wait and report it promptly: the awaited run may need this attempt's slot."""
         if wait.attempt in self.running:
             if wait.run:
                 self.waits[wait.attempt] = wait.run
             else:
                 self.waits.pop(wait.attempt, None)
-            self._has_news = True
+            self._waits_changed = True
 
     def _pulse(self) -> Pulse:
         return Pulse(self.epoch, (*self.running, *self.finished), tuple(self.waits.items()))
 
-    # --- being known --------------------------------------------------------------------------------------
+    # --- registration and heartbeats ------------------------------------------------------------------------
 
-    def _beat(self, now: float) -> None:
-        self._beat_at = now + self.heartbeat
+    def _send_heartbeat(self, now: float) -> None:
+        self._heartbeat_at = now + self.heartbeat
         if self.leader is not None and now - self._heard_at > 8 * self.heartbeat:
-            # Nobody answered for long: whoever leads now may not know this worker at all.
+            # The leader has been silent for a long time. A new leader may not know this worker at all.
             self.leader = None
         if self.leader is None:
             target = self.masters[self._next_master % len(self.masters)]
@@ -266,14 +270,14 @@ class Worker:
             self._effects.append(Send(target, Enrol(self.registration)))
             return
         self._effects.append(Send(self.leader, self._pulse()))
-        # A report may have been lost on the way; until it is acknowledged it goes out with every beat.
+        # Reports can be lost, so each is repeated with every heartbeat until it is acknowledged.
         waiting = {each.attempt for each in self._unreported}
         reported = [each for each in self.finished.values() if each.attempt not in waiting]
         if reported:
             self._effects.append(Send(self.leader, self._report(tuple(reported))))
 
-    def _start_over(self, message: Stranger, now: float) -> None:
-        """Begin a new life: what the old one ran has been given to others."""
+    def _register_again(self, message: Stranger, now: float) -> None:
+        """Register with a new epoch. The attempts of the old epoch have been reassigned."""
         if message.epoch != self.epoch:
             return
         for attempt in self.running:
@@ -285,20 +289,20 @@ class Worker:
         self._unreported.clear()
         epoch = max(self.epoch, message.newest) + 1
         self.registration = msgspec.structs.replace(self.registration, epoch=epoch)
-        self._beat_at = now + self.heartbeat
+        self._heartbeat_at = now + self.heartbeat
         assert self.leader is not None
         self._effects.append(Send(self.leader, Enrol(self.registration)))
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the invariants that hold between any two events."""
         assert not self.running.keys() & self.finished.keys(), "an attempt runs or has finished, not both"
-        assert self.waits.keys() <= self.running.keys(), "only what runs can wait"
+        assert self.waits.keys() <= self.running.keys(), "only running attempts can wait"
         assert len(self._settled) <= REMEMBERED
-        assert math.isfinite(self._beat_at)
+        assert math.isfinite(self._heartbeat_at)
 
 
 def never_ran(attempt: AttemptId, error: Any, now: float) -> Completion:
-    """What to report of an attempt that did not begin: a lock it wants is another's, or the executor refused it."""
+    """Return the completion of an attempt that could not start because a lock was held or the executor refused it."""
     if isinstance(error, LockHeld):
         report = ErrorReport(type(error).__name__, sendable(str(error)))
         return Completion(attempt, Settlement.DECLINED, now, now, error=report)

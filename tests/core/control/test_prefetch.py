@@ -1,10 +1,10 @@
 """Workers whose tasks are brief are given some ahead, and give back what they do not get to."""
 
 from agentflow.core.control.commands import RegisterWorker, Report, Settlement
-from agentflow.core.control.prefetch import BRIEF_SECS, BRISK
+from agentflow.core.control.prefetch import BRIEF_SECS, PREFETCH_PACE
 
 
-def brisk(bench, took=BRIEF_SECS / 2, tasks=BRISK + 4):
+def brisk(bench, took=BRIEF_SECS / 2, tasks=PREFETCH_PACE + 4):
     """A worker of two slots and six ahead that has done many tasks, each in this time."""
     bench.apply(RegisterWorker("worker-1", 1, slots=2, ahead=6))
     bench.submit({f"w{i}": [] for i in range(tasks)})

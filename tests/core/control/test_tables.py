@@ -40,7 +40,7 @@ class OneByOne(Plane):
             else:
                 finish_attempt(self.tables, completion)
 
-    def _place_alike(self, demand, workers):
+    def _place_uniform(self, demand, workers):
         heap = [(each.load, len(each.running), each.id, each) for each in workers if each.meets(demand)]
         heapq.heapify(heap)
         while heap and (best := self.queue.best((demand,))) is not None:

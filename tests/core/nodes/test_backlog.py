@@ -3,7 +3,7 @@
 import pytest
 
 from agentflow.core.control.snapshot import save
-from agentflow.core.nodes.backlog import LULL_SECS, Backlog
+from agentflow.core.nodes.backlog import IDLE_SECS, Backlog
 from agentflow.core.raft import Entry, EntryKind
 
 
@@ -12,9 +12,9 @@ def masters(council):
     """A leader with a run, and two followers that know of the commit and have not applied it."""
     masters = council("m1", "m2", "m3", patience=1.0)
     masters.elect()
-    masters.pass_time(2 * LULL_SECS)
+    masters.pass_time(2 * IDLE_SECS)
     masters.submit({"a": []})
-    masters.pass_time(LULL_SECS / 2)
+    masters.pass_time(IDLE_SECS / 2)
     return masters
 
 
@@ -29,7 +29,7 @@ def behind(master):
 def test_followers_apply_commands_when_no_more_come(masters):
     assert all(map(behind, followers(masters)))
     assert not behind(masters.masters[masters.leader])
-    masters.pass_time(2 * LULL_SECS)
+    masters.pass_time(2 * IDLE_SECS)
     assert not any(map(behind, masters.masters.values()))
     assert len({save(each.plane) for each in masters.masters.values()}) == 1
 
@@ -52,7 +52,7 @@ def test_a_follower_that_leads_next_has_applied_everything(masters):
 def test_entries_wait_no_longer_than_the_patience_though_more_come():
     backlog = Backlog(patience=1.0)
     for step in range(100):
-        backlog.put((Entry(step + 1, 1),), now=step * LULL_SECS / 2)
+        backlog.put((Entry(step + 1, 1),), now=step * IDLE_SECS / 2)
     assert backlog.due == 1.0
     assert [entry.index for entry in backlog.take(2)[0]] == [1, 2]
 

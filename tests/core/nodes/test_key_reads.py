@@ -72,7 +72,7 @@ def test_a_proved_read_waits_until_the_tables_hold_what_was_committed_when_it_wa
 
     raft, plane, reading, effects = Ear(), Plane(), KeyReads(), []
     reading.ask(raft, "c", Ask(1, 1, KeyGet("x")), "x", 0.0)
-    reading.proved([ReadState(raft.asked, 5)])
+    reading.confirm([ReadState(raft.asked, 5)])
     reading.answer(plane, 4, effects)
     assert effects == []
     plane.keys["x"] = "written by entry 5"

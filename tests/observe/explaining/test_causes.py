@@ -718,7 +718,7 @@ def test_a_run_that_takes_from_a_failure_is_told_which_to_mend_first(sim):
     run = sim.submit(flow).wait()
     said = run.explain("run-1/once")
     assert said == (
-        "'run-1/once' needs a value of another run, which has none: UpstreamFailed: 'once' of run-1 gave nothing (it ended "
+        "'run-1/once' needs a value of another run, which has none: UpstreamFailed: 'once' of run-1 has no result (it ended "
         "failed): ValueError: not yet. cluster.attach('run-1').retry() computes it again; then run.retry() takes it."
     )
     assert (said.source_run, said.source_task) == ("run-1", "once")
