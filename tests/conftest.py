@@ -350,8 +350,8 @@ def eager(monkeypatch):
             super().failed(now, jitter)
             Eager.failures += 1
 
-        def try_for_s(self, now):
-            return min(2.0, super().try_for_s(now))
+        def attempt_timeout_s(self, now):
+            return min(2.0, super().attempt_timeout_s(now))
 
     monkeypatch.setattr(renewal, "TrustWindow", Eager)
     return Eager

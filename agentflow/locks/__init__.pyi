@@ -1,9 +1,9 @@
 from .autorenew import AutoRenewLock as AutoRenewLock
-from .blocking import BlockingLock as BlockingLock
-from .blocking import hold_all as hold_all
+from .autorenew import BlockingLock as BlockingLock
+from .autorenew import hold_all as hold_all
 from .fenced import FencedFile as FencedFile
 from .fenced import FencedResource as FencedResource
 from .fenced import FencedTable as FencedTable
 from .info import LockInfo as LockInfo
 from .lock import DistributedLock as DistributedLock
-from .lock_table import LockTable as LockTable
+from .lock import LockTable as LockTable

@@ -1,7 +1,7 @@
-"""Coroutines that tell when `await` was forgotten.
+"""Coroutines that raise an error when `await` is forgotten.
 
-Law: code that forgot `await` must not believe that it holds a lock. A coroutine is true, so `if lock.acquire("etl"):`
-would let everybody in.
+A coroutine object is truthy, so without this `if lock.acquire("etl"):` would let every caller into the
+critical section.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ T = TypeVar("T")
 H = TypeVar("H", bound="AbstractAsyncContextManager[Any, Any]")
 
 
-class Awaited(Coroutine[Any, Any, T]):
-    """A coroutine that refuses to be taken for its result."""
+class _Awaited(Coroutine[Any, Any, T]):
+    """A coroutine that raises `TypeError` when it is used as a boolean."""
 
     __slots__ = ("_inner", "_name")
 
@@ -38,26 +38,26 @@ class Awaited(Coroutine[Any, Any, T]):
         )
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)  # by `cr_frame` and its like a task shows where it waits
+        return getattr(self._inner, name)  # asyncio reads `cr_frame` and others to print a task
 
     def __await__(self) -> Generator[Any, Any, T]:
         return self._inner.__await__()
 
     def send(self, value: Any, /) -> Any:
-        """Go on, as an event loop does."""
+        """Resume the coroutine."""
         return self._inner.send(value)
 
     def throw(self, *error: Any) -> Any:
-        """Raise an error where it waits."""
+        """Raise an exception inside the coroutine."""
         return self._inner.throw(*error)
 
     def close(self) -> None:
-        """End it."""
+        """Close the coroutine."""
         self._inner.close()
 
 
-class Entered(Awaited[H]):
-    """A coroutine whose result `async with` enters, with or without `await` before it."""
+class _Entered(_Awaited[H]):
+    """A coroutine that `async with` can use directly: it awaits the coroutine and enters the result."""
 
     __slots__ = ("_held",)
 
@@ -74,7 +74,7 @@ class Entered(Awaited[H]):
 
 
 def must_await(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Let the method's coroutine raise `TypeError` where it is taken for true or false.
+    """Decorate an async function so that its coroutine raises `TypeError` when it is used as a boolean.
 
     Examples
     --------
@@ -90,25 +90,25 @@ def must_await(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corou
 
     @functools.wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        return Awaited(method(*args, **kwargs), method.__name__)
+        return _Awaited(method(*args, **kwargs), method.__name__)
 
     _mark(call)
     return call
 
 
-def may_enter(method: Callable[P, Coroutine[Any, Any, H]]) -> Callable[P, Entered[H]]:
-    """`must_await`, and `async with` may enter the coroutine as it enters the result."""
+def may_enter(method: Callable[P, Coroutine[Any, Any, H]]) -> Callable[P, _Entered[H]]:
+    """Like `must_await`, and also allow the coroutine to be used directly in `async with`."""
 
     @functools.wraps(method)
-    def call(*args: P.args, **kwargs: P.kwargs) -> Entered[H]:
-        return Entered(method(*args, **kwargs), method.__name__)
+    def call(*args: P.args, **kwargs: P.kwargs) -> _Entered[H]:
+        return _Entered(method(*args, **kwargs), method.__name__)
 
     _mark(call)
     return call
 
 
 def _mark(call: Any) -> None:
-    # Mocks and frameworks ask whether it is a coroutine function.
+    """Mark a wrapper as a coroutine function, which mocks and frameworks check for."""
     if hasattr(inspect, "markcoroutinefunction"):
         inspect.markcoroutinefunction(call)
     else:  # Python 3.11

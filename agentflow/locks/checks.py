@@ -1,7 +1,7 @@
-"""Checks of keys, owners, durations and metadata before they are sent to a database.
+"""Validates keys, owners, durations and metadata before they are sent to a database.
 
-Law: two keys are the same lock only if their UTF-8 bytes are the same; a value that some database could not store
-unchanged is refused here.
+Two keys name the same lock only if their UTF-8 bytes are equal. A value is rejected if any supported
+database could not store it unchanged.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ SHORTEST_LEASE_S: Final = 0.1
 
 
 def checked_key(key: str) -> str:
-    """Return the key if it can name a lock.
+    """Validate the key of a lock and return it.
 
     Parameters
     ----------
     key : str
-        1 to 255 bytes of UTF-8. Case, trailing blanks and the composition of accents count.
+        1 to 255 bytes of UTF-8. Case, trailing spaces and Unicode normalization are significant.
 
     Raises
     ------
@@ -66,7 +66,7 @@ def checked_key(key: str) -> str:
 
 
 def checked_owner(owner: str) -> str:
-    """Return the owner's name if it can be stored.
+    """Validate the name of an owner and return it.
 
     Examples
     --------
@@ -75,20 +75,22 @@ def checked_owner(owner: str) -> str:
     """
     _text("an owner's name", owner, "owner")
     if not owner.strip():
-        raise InvalidConfig("an owner's name is empty; say who holds the lock", field="owner", value=owner)
+        raise InvalidConfig(
+            "an owner's name is empty; pass a name for the holder", field="owner", value=owner
+        )
     _fits("an owner's name", owner, OWNER_BYTES, "owner")
     return owner
 
 
 def checked_name(name: str, *, bounded: bool = True) -> str:
-    """Return the name of a fenced resource if it can be stored.
+    """Validate the name of a fenced resource and return it.
 
     Parameters
     ----------
     name : str
-        Case, accents and trailing blanks all count.
+        Case, accents and trailing spaces are significant.
     bounded : bool
-        Whether the column has a limit.
+        Whether the column has a maximum length.
 
     Examples
     --------
@@ -108,10 +110,10 @@ def checked_name(name: str, *, bounded: bool = True) -> str:
 
 
 def holder_name(owner: str) -> str:
-    """Make a unique name for one acquisition: `owner/pid/nonce`.
+    """Return a unique name for one acquisition: `owner/pid/nonce`.
 
-    With it a retry after a lost reply finds its own lock, and no other holder with the same owner's name can renew or
-    release it.
+    The name lets a retry recognize its own lease after a lost reply. It also keeps other holders with the
+    same owner from renewing or releasing the lease.
 
     Examples
     --------
@@ -122,13 +124,13 @@ def holder_name(owner: str) -> str:
 
 
 def owner_of(holder: str) -> str:
-    """The owner's name within a holder's name; other text is returned unchanged."""
+    """Return the owner in a holder name. Text in another format is returned unchanged."""
     parts = holder.rsplit("/", 2)
     return parts[0] if len(parts) == 3 else holder
 
 
 def checked_metadata(metadata: Any) -> str | None:
-    """Metadata as JSON text, or None.
+    """Validate metadata and return it as JSON text, or None.
 
     Examples
     --------
@@ -154,16 +156,16 @@ def checked_metadata(metadata: Any) -> str | None:
 
 
 def seconds(value: timedelta | float, field: str, *, shortest: float = 0.0) -> float:
-    """Return a duration in seconds.
+    """Validate a duration of at most a year and return it in seconds.
 
     Parameters
     ----------
     value : timedelta or float
-        The duration, or its seconds.
+        The duration; a number means seconds.
     field : str
         The argument's name, for the error.
     shortest : float
-        Durations below this are refused.
+        The minimum, in seconds.
 
     Examples
     --------

@@ -1,26 +1,28 @@
-"""Resources that check fencing tokens, and so refuse a holder that has lost its lock without noticing.
+"""Resources that check fencing tokens, to reject a holder that has lost its lock without noticing.
 
-Law: the tokens accepted for one name never decrease. A paused holder's write is accepted only if no later holder's
-came before it: fencing orders writes, it does not tell the time (Kleppmann, "How to do distributed locking", 2016).
+Invariant: the tokens accepted for one name never decrease. A write from a paused holder is accepted only
+if no later holder has written yet. Fencing orders writes; it does not detect that a lease has expired
+(Kleppmann, "How to do distributed locking", 2016).
 """
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 import stat
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from agentflow._util import numeric
 from agentflow._util.paths import path_of
 from agentflow._util.portable_files import locked, read_at, retry_in_use, write_at
 from agentflow.errors import InvalidConfig, StaleToken
-from agentflow.locks.checks import checked_name
-from agentflow.locks.fence_table import MYSQL, checked_connection, create_fence
+from agentflow.locks.checks import NAME_CHARACTERS, checked_name
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -31,6 +33,19 @@ T = TypeVar("T")
 
 DIGITS: Final = 20
 LARGEST_TOKEN: Final = 2**63 - 1  # what a BIGINT holds
+MYSQL: Final = frozenset({"mysql", "mariadb"})
+
+FORMAT: Final = 2
+"""The format of a `FencedTable` on MySQL and MariaDB, which is stored in the table's comment.
+
+Two names must share a row only if they are the same text. SQLite and PostgreSQL compare that way by
+default, but MySQL and MariaDB use the column's collation.
+
+1. No comment. The server's default collation applies, which may treat 'resume' and 'résumé' as equal.
+2. Names are compared character by character. Clients of format 1 can use the table too.
+"""
+
+COMMENT: Final = "agentflow fence, format"
 
 
 class FencedResource(Generic[T]):
@@ -39,9 +54,9 @@ class FencedResource(Generic[T]):
     Parameters
     ----------
     value
-        The first value.
+        The initial value.
     name : str
-        Its name in errors.
+        The name used in error messages.
 
     Examples
     --------
@@ -63,16 +78,23 @@ class FencedResource(Generic[T]):
         self._guard = threading.Lock()
 
     def read(self) -> T:
-        """The value; reading needs no token."""
+        """Return the value. Reading needs no token."""
         with self._guard:
             return self._value
 
     def write(self, value: T, token: int) -> None:
-        """Replace the value, unless a later token has been seen."""
+        """Replace the value, or raise `StaleToken` if a larger token has been seen."""
         self.change(lambda _: value, token)
 
     def change(self, edit: Callable[[T], T], token: int) -> T:
-        """Replace the value by `edit(value)`, unless a later token has been seen; returns the new value."""
+        """Replace the value with `edit(value)` and return it, or raise `StaleToken` if a larger token has been seen.
+
+        Examples
+        --------
+        >>> account = FencedResource(100)
+        >>> account.change(lambda balance: balance - 10, token=1)
+        90
+        """
         token = _checked_token(token)
         with self._guard:
             if token < self.token:
@@ -88,11 +110,12 @@ class FencedResource(Generic[T]):
 
 
 class FencedFile:
-    """A file that only the newest holder may replace; for the processes of one machine.
+    """A file that only the newest holder may replace, for the processes of one machine.
 
-    The token is stored in `<path>.token`. Both files are changed under a file lock, the token first: a crash between
-    them leaves old content with a newer token, never new content with an older one. Readers find the old content or the
-    new, never a part. The file keeps its owner and its rights, and a symbolic link to it stays a link.
+    The token is stored in `<path>.token`. Both files are updated under a file lock, the token first, so a
+    crash in between never leaves new content with an old token. Readers see either the old or the new
+    content, never a partial file. The file keeps its owner and permissions, and a symbolic link to it
+    stays a link.
 
     Examples
     --------
@@ -112,22 +135,22 @@ class FencedFile:
 
     @property
     def token(self) -> int:
-        """The newest token seen."""
+        """The largest token seen so far."""
         try:
             return int(retry_in_use(_token_path(self._target()).read_text, encoding="ascii") or "0")
         except FileNotFoundError:
             return 0
 
     def read(self) -> str:
-        """The content as text."""
+        """Return the content as text."""
         return retry_in_use(self.path.read_text, encoding="utf-8")
 
     def read_bytes(self) -> bytes:
-        """The content as bytes."""
+        """Return the content as bytes."""
         return retry_in_use(self.path.read_bytes)
 
     def write(self, content: str | bytes, token: int) -> None:
-        """Replace the content, unless a later token has been seen; text is stored as UTF-8."""
+        """Replace the content, or raise `StaleToken` if a larger token has been seen. Text is stored as UTF-8."""
         token = _checked_token(token)
         data = _bytes_of(content)
         target = self._target()
@@ -135,13 +158,13 @@ class FencedFile:
             current = int(read_at(seen, DIGITS, 0) or b"0")
             if token < current:
                 raise _stale(str(self.path), token, current)
-            # Overwritten in place and of one width: there is no instant at which the file is empty.
+            # The token has a fixed width and is overwritten in place, so the file is never empty.
             write_at(seen, b"%0*d" % (DIGITS, token), 0)
             os.fsync(seen)
             _replace(target, data)
 
     def _target(self) -> Path:
-        # Every name of the file must lead to one token.
+        # All paths to the file must share one token file.
         return Path(os.path.realpath(self.path))
 
 
@@ -150,13 +173,13 @@ def _token_path(target: Path) -> Path:
 
 
 def _replace(target: Path, data: bytes) -> None:
-    # Not `tempfile.mkstemp`, whose files only their owner may read. The caller's file lock makes one name enough, and
-    # what a crash leaves under it is removed by the next writer.
+    # `tempfile.mkstemp` would make the file readable only by its owner. A fixed name is safe because the
+    # caller holds the file lock, and the next writer removes what a crash leaves behind.
     new = target.with_name(target.name + ".token.new")
     new.unlink(missing_ok=True)
     try:
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666), "wb") as file:
-            _take_over_rights(file.fileno(), target)
+            _copy_permissions(file.fileno(), target)
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -166,21 +189,21 @@ def _replace(target: Path, data: bytes) -> None:
         raise
 
 
-def _take_over_rights(new: int, target: Path) -> None:
-    if sys.platform == "win32":  # there a file gets the rights of its folder
+def _copy_permissions(new: int, target: Path) -> None:
+    if sys.platform == "win32":  # a new file inherits the permissions of its folder
         return
     try:
         old = target.stat()
     except FileNotFoundError:
         return
     for user, group in ((old.st_uid, -1), (-1, old.st_gid)):
-        with suppress(PermissionError):  # only root may give files away
+        with suppress(PermissionError):  # only root may change a file's owner
             os.fchown(new, user, group)
     os.fchmod(new, stat.S_IMODE(old.st_mode))
 
 
 def _bytes_of(content: str | bytes) -> bytes:
-    # Before the token is stored: what cannot be written must not shut out earlier holders.
+    # Checked before the token is stored, so that an invalid write does not lock out earlier holders.
     if isinstance(content, str):
         return content.encode()
     if isinstance(content, bytes | bytearray | memoryview):
@@ -193,17 +216,17 @@ def _bytes_of(content: str | bytes) -> bytes:
 
 
 class FencedTable:
-    """The same rule in SQL, for a resource in a database: call `admit` inside your own transaction.
+    """Fencing for a resource in a SQL database: call `admit` inside your own transaction.
 
-    `admit` checks and stores the token in one statement and keeps the row locked until the transaction ends, so the
-    rest of the transaction is written by the newest holder or not at all. This holds at every isolation level, whatever
-    the transaction has read before. If the database ends a transaction by an error of its own (a deadlock, a failed
-    serialization), begin that transaction again.
+    `admit` checks and stores the token in one statement and keeps the row locked until the transaction
+    ends, so only the newest holder can commit. This holds at every isolation level, whatever the
+    transaction has read before. If the database aborts the transaction (a deadlock or a serialization
+    failure), retry the whole transaction.
 
     Parameters
     ----------
     table : str
-        A table of this shape, which `create` makes: `name` (primary key), `token`.
+        The name of the table, which `create` creates with the columns `name` (primary key) and `token`.
 
     Examples
     --------
@@ -234,36 +257,36 @@ class FencedTable:
 
         MySQL and MariaDB commit the transaction in which a table is created or changed.
         """
-        create_fence(checked_connection(conn), self.table)
+        _create_table(_checked_connection(conn), self.table)
 
     def token(self, conn: Connection, name: str) -> int:
-        """The newest token seen for `name`, as the connection's transaction sees it."""
+        """Return the largest token seen for `name`, as visible to the connection's transaction."""
         from sqlalchemy import text
 
-        found = checked_connection(conn).execute(
+        found = _checked_connection(conn).execute(
             text(f"SELECT token FROM {self.table} WHERE name = :name"), {"name": name}
         )
         return int(found.scalar() or 0)
 
     def admit(self, conn: Connection, name: str, token: int) -> None:
-        """Raise `StaleToken` if a later token has been seen, else remember this one."""
+        """Store the token, or raise `StaleToken` if a larger one has been seen for `name`."""
         from sqlalchemy import text
 
-        conn, token = checked_connection(conn), _checked_token(token)
+        conn, token = _checked_connection(conn), _checked_token(token)
         checked_name(name, bounded=conn.dialect.name != "sqlite")
-        # The upsert waits for earlier transactions and locks the row, even if it does not change it; what is read
-        # after it is the newest state. A plain SELECT would not do in InnoDB, which goes on showing what the
-        # transaction saw at first.
+        # The upsert waits for earlier transactions and locks the row even if it does not change it, so the
+        # SELECT reads the newest token. InnoDB also needs FOR UPDATE, or it would return the transaction's
+        # snapshot.
         insert = f"INSERT INTO {self.table} (name, token) VALUES (:name, :token)"
         if conn.dialect.name in MYSQL:
-            raising, locked = "ON DUPLICATE KEY UPDATE token = GREATEST(token, :token)", "FOR UPDATE"
+            on_conflict, locked = "ON DUPLICATE KEY UPDATE token = GREATEST(token, :token)", "FOR UPDATE"
         else:
-            raising, locked = (
+            on_conflict, locked = (
                 f"ON CONFLICT (name) DO UPDATE SET token = excluded.token "
                 f"WHERE {self.table}.token < excluded.token",
                 "",
             )
-        conn.execute(text(f"{insert} {raising}"), {"name": name, "token": token})
+        conn.execute(text(f"{insert} {on_conflict}"), {"name": name, "token": token})
         found = conn.execute(
             text(f"SELECT name, token FROM {self.table} WHERE name = :name {locked}"), {"name": name}
         )
@@ -275,8 +298,83 @@ class FencedTable:
             raise stale
 
 
+def _checked_connection(conn: Any) -> Connection:
+    """Return `conn` if it is a synchronous SQLAlchemy connection."""
+    from sqlalchemy import Connection
+
+    if isinstance(conn, Connection):
+        return conn
+    advice = "pass the one of `with engine.begin() as conn:`, or session.connection()"
+    if hasattr(conn, "run_sync"):
+        advice = "with an AsyncConnection, write `await conn.run_sync(fence.admit, name, token)`"
+    raise InvalidConfig(
+        f"a fenced table needs a SQLAlchemy Connection, not {type(conn).__name__}; {advice}", field="conn"
+    )
+
+
+def _create_table(conn: Connection, table: str) -> None:
+    """Create the table where it is missing, or migrate it."""
+    if conn.dialect.name not in MYSQL:
+        conn.exec_driver_sql(
+            f"CREATE TABLE IF NOT EXISTS {table} (name VARCHAR({NAME_CHARACTERS}) PRIMARY KEY, token BIGINT NOT NULL)"
+        )
+        return
+    found = conn.exec_driver_sql(
+        "SELECT t.TABLE_COMMENT, c.CHARACTER_MAXIMUM_LENGTH, c.COLLATION_NAME FROM information_schema.TABLES t "
+        "JOIN information_schema.COLUMNS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME "
+        f"WHERE t.TABLE_SCHEMA = DATABASE() AND t.TABLE_NAME = '{table}' AND c.COLUMN_NAME = 'name'"
+    ).one_or_none()
+    column = f"CHARACTER SET utf8mb4 COLLATE {_exact_collation(conn)} NOT NULL"
+    if found is None:
+        conn.exec_driver_sql(
+            f"CREATE TABLE IF NOT EXISTS {table} (name VARCHAR({NAME_CHARACTERS}) {column} PRIMARY KEY, "
+            f"token BIGINT NOT NULL) ENGINE=InnoDB ROW_FORMAT=DYNAMIC COMMENT='{COMMENT} {FORMAT}'"
+        )
+        return
+    comment, length, collation = found
+    number = re.fullmatch(rf"{COMMENT} (\d+)", comment)
+    if number and int(number[1]) > FORMAT:
+        raise InvalidConfig(
+            f"table {table} has format {number[1]}, and this agentflow supports up to {FORMAT}; upgrade agentflow",
+            field="table",
+            value=table,
+        )
+    if number is None and collation is not None:  # a binary column has no collation and compares exactly
+        _migrate(conn, table, f"VARCHAR({length}) {column}", collation)
+
+
+def _exact_collation(conn: Connection) -> str:
+    # The first two also distinguish trailing spaces. MySQL has one of them since 8.0.17, MariaDB since 10.2.
+    return str(
+        conn.exec_driver_sql(
+            "SELECT COLLATION_NAME FROM information_schema.COLLATIONS "
+            "WHERE COLLATION_NAME IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin', 'utf8mb4_bin') "
+            "ORDER BY COLLATION_NAME = 'utf8mb4_bin' LIMIT 1"
+        ).scalar_one()
+    )
+
+
+def _migrate(conn: Connection, table: str, column: str, collation: str) -> None:
+    from sqlalchemy.exc import DBAPIError
+
+    try:
+        conn.exec_driver_sql(
+            f"ALTER TABLE {table} MODIFY name {column}, ROW_FORMAT=DYNAMIC, COMMENT='{COMMENT} {FORMAT}'"
+        )
+    except DBAPIError as error:
+        # Format 1 can reject a valid write but never accepts a stale one, so it is safe to keep using it.
+        logging.getLogger("agentflow").warning(
+            "table %s compares names by %s, which treats some different names as equal; "
+            "let the table's owner call create(): %s",
+            table,
+            collation,
+            error.orig,
+            extra={"table": table, "collation": collation},
+        )
+
+
 def _checked_token(token: int) -> int:
-    """The token as an `int`: NumPy's and pandas' numbers are tokens too."""
+    """Validate a token and return it as an `int`. NumPy integers are accepted."""
     found = numeric.whole(token)
     if found is None or not 1 <= found <= LARGEST_TOKEN:
         raise InvalidConfig(

@@ -1,10 +1,10 @@
-"""Whether a file lies on a file system that other machines may share.
+"""Detects file systems that other machines may share.
 
-Law: SQLite's file locks and shared memory work only between processes of one machine, so a file system that is not
-known to be local is refused or warned of.
+SQLite's file locks and shared memory work only between processes of one machine. A lock database is
+therefore rejected on a shared file system, and causes a warning on one that is not known to be local.
 
-File systems on a disk or in the memory of this machine are local, and so are the layers that containers put over them.
-One that needs no disk, `nodev` in /proc/filesystems, may be shared.
+File systems on a local disk or in memory are local, as are the overlays that containers put on them. Any
+other that needs no block device (`nodev` in /proc/filesystems) may be shared.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from typing import Final
 
 __all__ = ["file_system", "is_shared", "private_folder"]
 
-OWN: Final = frozenset(
+LOCAL: Final = frozenset(
     {"tmpfs", "ramfs", "rootfs", "devtmpfs", "overlay", "aufs", "fuse.fuse-overlayfs", "zfs", "ecryptfs"}
 )
-# Made for several machines. Those that need a disk share it, so the rule above does not find them.
+# Network and cluster file systems. Some use a shared block device, so the `nodev` rule would miss them.
 SHARED: Final = frozenset(
     {
         "nfs",
@@ -41,12 +41,12 @@ SHARED: Final = frozenset(
 
 
 def is_shared(kind: str, known: str | None = None) -> bool | None:
-    r"""Whether other machines may write on a file system of this kind; None if that is unknown.
+    r"""Return whether other machines may write to this type of file system, or None if that is unknown.
 
     Parameters
     ----------
     kind : str
-        As `file_system` returns it.
+        The type that `file_system` returns.
     known : str, optional
         The text of /proc/filesystems.
 
@@ -58,7 +58,7 @@ def is_shared(kind: str, known: str | None = None) -> bool | None:
     """
     if kind in SHARED:
         return True
-    if kind in OWN or not kind:  # only on Linux is the kind known
+    if kind in LOCAL or not kind:  # only on Linux is the kind known
         return False
     if known is None:
         try:
@@ -69,7 +69,7 @@ def is_shared(kind: str, known: str | None = None) -> bool | None:
 
 
 def file_system(path: Path, mounts: str | None = None) -> str:
-    """The kind of file system a path lies on; '' except on Linux.
+    """Return the type of the file system that contains a path, or '' on systems other than Linux.
 
     Examples
     --------
@@ -78,7 +78,7 @@ def file_system(path: Path, mounts: str | None = None) -> str:
     """
     if mounts is None:
         path = path.resolve()
-        path.parent.exists()  # an automounter mounts it at the first look
+        path.parent.exists()  # triggers the automounter, if there is one
         try:
             mounts = Path("/proc/self/mounts").read_text(errors="replace")
         except OSError:
@@ -96,7 +96,7 @@ def file_system(path: Path, mounts: str | None = None) -> str:
 
 
 def private_folder() -> str | None:
-    """A folder for a database of this process alone; None means the usual temporary folder."""
+    """Return a local folder for a temporary database, or None if the default temporary folder will do."""
     usual = Path(tempfile.gettempdir())
     if is_shared(file_system(usual)) and os.access("/dev/shm", os.W_OK):
         return "/dev/shm"

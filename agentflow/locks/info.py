@@ -1,7 +1,4 @@
-"""`LockInfo`: the row of a held lock.
-
-Law: a `LockInfo` says who held the lock when the row was read; it does not promise that the lock is still held.
-"""
+"""`LockInfo`: a snapshot of the row of a held lock. The lock may have changed hands since it was read."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ __all__ = ["LockInfo", "instant"]
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-class _TwoNames(msgspec.StructMeta):
+class _LockKeyAlias(msgspec.StructMeta):
     """Accepts `lock_key`, the name of the column, in place of `key`."""
 
     def __call__(cls, *arguments: Any, **fields: Any) -> Any:
@@ -26,23 +23,23 @@ class _TwoNames(msgspec.StructMeta):
         return super().__call__(*arguments, **fields)
 
 
-class LockInfo(msgspec.Struct, frozen=True, kw_only=True, metaclass=_TwoNames):
-    """Who holds a lock, since when, until when, and with which token.
+class LockInfo(msgspec.Struct, frozen=True, kw_only=True, metaclass=_LockKeyAlias):
+    """The holder, token and lifetime of a lease.
 
     Attributes
     ----------
     key, owner : str
-        The lock, and the name of its holder. `lock_key`, the name of the column, is another name for `key`.
+        The lock and the name of its holder. `lock_key`, the name of the column, is an alias of `key`.
     token : int
         The fencing token: larger than that of every earlier lease of this key.
     acquired_at, expires_at : datetime
         In UTC, by the database's clock.
     metadata : Any
-        What the holder stored with the lock.
+        The JSON value that the holder stored with the lock.
     remaining_s : float
         Seconds of the lease left when the row was read, by the database's clock.
     holder : str
-        The unique name of this acquisition, which the table has in its `owner` column.
+        The unique name of this acquisition, as stored in the table's `owner` column.
 
     Examples
     --------
@@ -69,7 +66,7 @@ class LockInfo(msgspec.Struct, frozen=True, kw_only=True, metaclass=_TwoNames):
 
     @property
     def pid(self) -> int | None:
-        """The process that acquired it, on the owner's machine; None if another program wrote the row."""
+        """The id of the process that acquired the lock, or None if another program wrote the row."""
         found = self.holder.rsplit("/", 2)[1:2]
         return int(found[0]) if found and found[0].isdecimal() else None
 
@@ -80,7 +77,7 @@ class LockInfo(msgspec.Struct, frozen=True, kw_only=True, metaclass=_TwoNames):
 
 
 def instant(micros: int) -> datetime:
-    """A UTC datetime from microseconds since 1970, without the rounding of floats.
+    """Convert microseconds since 1970 to a UTC datetime, without floating-point rounding.
 
     Examples
     --------
@@ -93,7 +90,7 @@ def instant(micros: int) -> datetime:
 def info_of(
     key: str, holder: str, token: int, acquired_us: int, expires_us: int, remaining_us: int, metadata: Any
 ) -> LockInfo:
-    """A `LockInfo` from one row as every dialect returns it."""
+    """Build a `LockInfo` from a row in the format that all dialects return."""
     return LockInfo(
         key=key,
         owner=owner_of(holder),

@@ -1,7 +1,9 @@
-"""`DistributedLock`: a lock that processes on one or many machines share through a database.
+"""`DistributedLock`: locks that processes on one or many machines share through a database.
 
-Law: a lease is acquired, renewed and released by one statement each, which names the holder and its token; the
-database's clock decides; no row is deleted, so a key's token never decreases.
+A lease is acquired, renewed and released with one write each, which names the holder. Only the database's
+clock decides when a lease expires. Rows are never deleted, so the token of a key never decreases.
+
+The functions at the end are the internal interface for `agentflow.locks.autorenew` and for views.
 """
 
 from __future__ import annotations
@@ -9,42 +11,43 @@ from __future__ import annotations
 import os
 import random
 import socket
+import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+import msgspec
 
 from agentflow._util.views import Viewable
-from agentflow.locks.acquire import LockWaiter
+from agentflow.errors import Unknown
+from agentflow.locks.acquire import LockWaiter, local_waiters
 from agentflow.locks.awaited import must_await
 from agentflow.locks.checks import (
     SHORTEST_LEASE_S,
     checked_key,
     checked_metadata,
     checked_owner,
+    holder_name,
+    owner_of,
     seconds,
 )
+from agentflow.locks.database import Database, DatabaseCall, open_engine
+from agentflow.locks.dialects import dialect_for
+from agentflow.locks.dialects.base import Connection, Dialect
 from agentflow.locks.info import LockInfo
-from agentflow.locks.local_waiters import local_waiters
-from agentflow.locks.lock_table import LockTable
-from agentflow.locks.own_leases import OwnLeases
-from agentflow.locks.request import Busy, LockRequest, lease_clock, margin, releasing, renewing
+from agentflow.locks.renewal import Renewal
+from agentflow.locks.request import Busy, Grant, LockRequest, lease_clock, margin, releasing, renewing
 from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import finished, in_thread
 
-if TYPE_CHECKING:
-    from agentflow.locks.connection import Connection
-    from agentflow.locks.database import Database
-    from agentflow.locks.database_call import DatabaseCall
-    from agentflow.locks.dialects.base import Dialect
-    from agentflow.locks.renewal import Renewal
-
-__all__ = ["DistributedLock", "LockTable"]
+__all__ = ["DistributedLock", "LockTable", "acquiring", "own_leases", "start_renewal"]
 
 CALL_THREADS: Final = 4
-# Each has a connection. More would only contend, and take the connections that others need: with 64 of them, 300 locks
-# of MariaDB were lost on a busy machine where 8 lost none.
+# Each thread has a connection. More threads only add contention: on a busy machine, 300 locks in MariaDB were
+# lost with 64 threads and none with 8.
 RENEWAL_THREADS: Final = 8
 SCHEMA_S: Final = 15.0
 
@@ -52,28 +55,30 @@ SCHEMA_S: Final = 15.0
 class DistributedLock(Viewable):
     """Named locks in a database table, each with one holder at a time and a fencing token.
 
-    It is not re-entrant and not tied to a task: any code that has this object may release what it acquired, and a
-    second acquire of the same key finds it busy. Sent to another process, it connects to the same database there.
-    Waiters are served in no order unless `fair`. A lease that is not renewed expires; `AutoRenewLock` renews.
+    The locks are not reentrant and not tied to a task: any code that has this object may release what it
+    acquired, and a second `acquire` of the same key finds it busy. A lease expires unless it is renewed;
+    `AutoRenewLock` and `BlockingLock` do that for you. A pickled copy connects to the same database but
+    holds none of the leases.
 
     Parameters
     ----------
     url : str
-        'sqlite:///locks.db' (the processes of one machine), 'postgresql+psycopg://...' or 'mysql+pymysql://...'.
+        'sqlite:///locks.db' (for the processes of one machine), 'postgresql+psycopg://...' or
+        'mysql+pymysql://...'.
     owner : str, optional
-        Name that is shown as the holder; the host's name by default. It does not identify the holder: two objects
-        with the same owner cannot release each other's locks.
+        The name shown as the holder; by default the host name. It is only a label: two objects with the
+        same owner cannot release each other's locks.
     ttl_secs : float or timedelta
-        How long a lease lasts unless renewed.
+        How long a lease lasts unless it is renewed.
     fair : bool
-        Serve waiters in the order in which they came. It costs a write per waiter and poll. Clients without `fair`
-        do not wait for their turn.
+        Serve waiters in order of arrival. This costs one write per waiter and poll. Clients without
+        `fair` ignore the queue.
     timeout_secs : float or timedelta
-        How long one call may take, with its retries, before it raises `TimedOut` or `Disconnected`.
+        How long one call may take, including retries, before it raises `TimedOut` or `Disconnected`.
     poll_secs : float or timedelta
-        The longest pause between two tries of a waiter.
+        The longest pause between two attempts of a waiter.
     clock : callable, optional
-        A monotonic clock in seconds; it only tells how long a lease of this object's can be trusted.
+        A monotonic clock in seconds. It is used only to estimate how long this object's leases remain valid.
 
     Examples
     --------
@@ -81,12 +86,12 @@ class DistributedLock(Viewable):
     >>> async def main(folder):
     ...     async with DistributedLock(f"sqlite:///{folder}/locks.db", owner="w1", ttl_secs=30) as lock:
     ...         await lock.init_schema()
-    ...         first, again = await lock.acquire("etl", {"job": 7}), await lock.acquire("etl")
-    ...         info = await lock.check_lock("etl")
-    ...         return first, again, info.owner, info.token, info.metadata, await lock.release("etl")
+    ...         if await lock.acquire("etl"):
+    ...             print("holding the lock with token", lock.token("etl"))
+    ...             await lock.release("etl")
     >>> with tempfile.TemporaryDirectory() as folder:
     ...     asyncio.run(main(folder))
-    (True, False, 'w1', 1, {'job': 7}, True)
+    holding the lock with token 1
     """
 
     def __init__(
@@ -100,9 +105,6 @@ class DistributedLock(Viewable):
         poll_secs: timedelta | float = 0.25,
         clock: Callable[[], float] = lease_clock,
     ) -> None:
-        from agentflow.locks.database import Database, open_engine
-        from agentflow.locks.dialects import dialect_for
-
         self.owner = checked_owner(socket.gethostname() if owner is None else owner)
         self.ttl_s = seconds(ttl_secs, "ttl_secs", shortest=SHORTEST_LEASE_S)
         self.fair = fair
@@ -112,96 +114,152 @@ class DistributedLock(Viewable):
         dialect, parsed = dialect_for(url)
         self.url = parsed.render_as_string(hide_password=True)
         engine = open_engine(dialect, parsed, self.timeout_s)
-        # Renewals have connections of their own: no crowd of waiters may stand before them.
+        # Renewals have their own connections, so that waiters cannot delay them.
         self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS)
         self._renewals = Database(dialect, engine, self.url, threads=RENEWAL_THREADS)
-        self._place = parsed.render_as_string(hide_password=False)
+        self._full_url = parsed.render_as_string(hide_password=False)
         self._rng = random.Random()
         self._leases = OwnLeases()
         self._pid = os.getpid()
         self.tally = LockTally()
-        """What became of the requests made through this object."""
+        """Counts of the acquisitions made through this object."""
         self._running: weakref.WeakSet[Renewal] = weakref.WeakSet()
         self._dismiss = weakref.finalize(self, _dismiss, self._calls, self._renewals)
 
-    # --- for users -------------------------------------------------------------------------
+    # --- calls to the database ------------------------------------------------------------------------
 
     async def init_schema(self) -> None:
-        """Create tables and indexes where they are missing; any number of processes may do so at once."""
+        """Create the tables and indexes that are missing. Several processes may call this at once."""
         await self._schema_call().result()
 
     @must_await
     async def acquire(self, key: str, metadata: Any = None) -> bool:
-        """Take the lock if nobody holds it.
+        """Acquire the lock if it is free, without waiting.
 
         Parameters
         ----------
         key : str
-            1 to 255 bytes; case and trailing blanks count.
+            1 to 255 bytes. Case and trailing spaces are significant.
         metadata : Any
-            Any JSON value; `check_lock` shows it to others.
+            Any JSON value; other clients can read it with `check_lock`.
 
         Returns
         -------
         bool
-            False if it is held, even by this object.
+            False if the lock is held, even by this object.
 
         Raises
         ------
         Unknown
-            The database did not answer. Acquire again: if the lock was granted after all, that returns True.
+            If the database did not answer. Call `acquire` again: it returns True if the lock was granted
+            after all.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl")), af.run_sync(lock.acquire("etl"))
+        (True, False)
+        >>> lock.shutdown()
+        >>> folder.cleanup()
         """
-        waiter = self._waiter(key, metadata, limit_s=0.0)
-        with self._own().remembering(waiter):
-            answer = await waiter.ask_once()
+        with acquiring(self, key, metadata, limit_s=0.0) as waiter:
+            answer = await waiter.try_once()
         if isinstance(answer, Busy):
             return False
-        self._own().add(answer)
+        self._local_leases().add(answer)
         return True
 
     async def acquire_blocking(
         self, key: str, max_duration: timedelta | float | None = None, metadata: Any = None
     ) -> LockInfo:
-        """Wait for the lock, polling with jitter, at most `max_duration` (None: as long as it takes).
+        """Wait until the lock is acquired, and return the lease.
+
+        Parameters
+        ----------
+        key, metadata
+            As for `acquire`.
+        max_duration : timedelta or float, optional
+            How long to wait. None waits indefinitely.
 
         Raises
         ------
         LockHeld
-            It did not become free in time; `owner` and `expires_at` say who has it.
+            If the lock did not become free in time. Its `owner` and `expires_at` describe the current lease.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire_blocking("etl", max_duration=10)).token
+        1
+        >>> lock.shutdown()
+        >>> folder.cleanup()
         """
         limit_s = None if max_duration is None else seconds(max_duration, "max_duration")
-        waiter = self._waiter(key, metadata, limit_s=limit_s)
-        with self._own().remembering(waiter):
-            grant = await waiter.granted()
-        self._own().add(grant)
+        with acquiring(self, key, metadata, limit_s=limit_s) as waiter:
+            grant = await waiter.acquire()
+        self._local_leases().add(grant)
         return grant.info
 
     @must_await
     async def release(self, key: str) -> bool:
-        """Release a lock that this object acquired; False if this object does not hold it."""
-        grant = self._own().get(checked_key(key))
+        """Release a lock that this object acquired. Return False if this object does not hold it.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl"))
+        True
+        >>> af.run_sync(lock.release("etl")), af.run_sync(lock.release("etl"))
+        (True, False)
+        >>> lock.shutdown()
+        >>> folder.cleanup()
+        """
+        grant = self._local_leases().get(checked_key(key))
         if grant is None:
             return False
         released = await self._calls.submit(
             f"release of {key!r}", releasing(grant.info), self.timeout_s
         ).result()
-        self._own().drop(grant)
+        self._local_leases().drop(grant)
         self._wake_waiters(key)
         return released
 
     @must_await
     async def renew(self, key: str, extend_duration: timedelta | float | None = None) -> bool:
-        """Let this object's lease last at least `extend_duration` (the ttl by default) from now.
+        """Extend this object's lease so that it lasts at least `extend_duration` (by default the TTL) from now.
 
         Returns
         -------
         bool
-            False if the lease has expired or was taken away. The lock is then lost; `renew` does not acquire it again.
+            False if the lease has expired or was force-released. The lock is then lost; `renew` does not
+            acquire it again.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db", ttl_secs=60)
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl")), af.run_sync(lock.renew("etl", 600))
+        (True, True)
+        >>> lock.remaining("etl") > 60
+        True
+        >>> lock.shutdown()
+        >>> folder.cleanup()
         """
         span_s = self.ttl_s
         if extend_duration is not None:
             span_s = seconds(extend_duration, "extend_duration", shortest=SHORTEST_LEASE_S)
-        grant = self._own().get(checked_key(key))
+        grant = self._local_leases().get(checked_key(key))
         if grant is None:
             return False
         began = self.clock()
@@ -209,27 +267,56 @@ class DistributedLock(Viewable):
             f"renewal of {key!r}", renewing(grant.info, span_s), self.timeout_s
         ).result()
         if left_s is None:
-            self._own().drop(grant)
+            self._local_leases().drop(grant)
             return False
-        self._own().renew(grant, trusted_until=began + left_s - margin(span_s))
+        self._local_leases().renew(grant, trusted_until=began + left_s - margin(span_s))
         return True
 
     @must_await
     async def check_lock(self, key: str) -> LockInfo | None:
-        """Who holds the lock now, by the database's clock; None if nobody does."""
+        """Return the current lease of a lock, or None if the lock is free.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db", owner="w1")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl", {"job": 7}))
+        True
+        >>> info = af.run_sync(lock.check_lock("etl"))
+        >>> info.owner, info.token, info.metadata
+        ('w1', 1, {'job': 7})
+        >>> lock.shutdown()
+        >>> folder.cleanup()
+        """
         checked_key(key)
         return await self._calls.submit(
-            f"check of {key!r}", lambda dialect, conn, _: dialect.look(conn, key), self.timeout_s
+            f"check of {key!r}", lambda dialect, conn, _: dialect.read(conn, key), self.timeout_s
         ).result()
 
     async def list_locks(self) -> list[LockInfo]:
-        """Every lock that is held now, by key."""
+        """Return the leases of all locks that are held, sorted by key.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("report")), af.run_sync(lock.acquire("etl"))
+        (True, True)
+        >>> [info.key for info in af.run_sync(lock.list_locks())]
+        ['etl', 'report']
+        >>> lock.shutdown()
+        >>> folder.cleanup()
+        """
         return await self._list_call().result()
 
     async def cleanup_expired_locks(self) -> int:
-        """Clear the rows of expired leases, keeping their tokens; returns how many there were.
+        """Clear the rows of expired leases, keeping their tokens, and return how many there were.
 
-        Locks work without it: an expired lock can be acquired as it is. It only tidies the table for readers.
+        This is optional: an expired lock can be acquired without it. It only makes the table easier to read.
         """
         return await self._calls.submit(
             "cleanup of expired locks", lambda dialect, conn, _: dialect.cleanup(conn), self.timeout_s
@@ -237,45 +324,63 @@ class DistributedLock(Viewable):
 
     @must_await
     async def force_release(self, key: str, reason: str | None = None) -> bool:
-        """Take the lock away from its holder and make the holder's token stale; False if nobody held it.
+        """Release a lock regardless of its holder, and make the holder's token stale. Return False if it was free.
 
         Parameters
         ----------
+        key : str
+            The lock to release.
         reason : str, optional
             Stored in the row, with this object's owner, until the lock is acquired again.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl")), af.run_sync(lock.force_release("etl", reason="the job is stuck"))
+        (True, True)
+        >>> af.run_sync(lock.renew("etl"))
+        False
+        >>> lock.shutdown()
+        >>> folder.cleanup()
         """
         checked_key(key)
-        # After a lost reply the note in the row tells whether this call had taken effect; the connection may as well
-        # have been closed long before.
+        # After a connection error, this id in the row shows whether the call took effect. The error alone
+        # does not, because the connection may have been closed long before.
         call = os.urandom(8).hex()
         note = checked_metadata({"force_released": {"by": self.owner, "reason": reason, "call": call}})
         assert note is not None
 
-        def force(dialect: Dialect, conn: Connection, doubtful: bool) -> bool:
-            return dialect.force(conn, key, note) or (doubtful and dialect.was_forced(conn, key, call))
+        def force(dialect: Dialect, conn: Connection, maybe_applied: bool) -> bool:
+            return dialect.force(conn, key, note) or (maybe_applied and dialect.was_forced(conn, key, call))
 
         forced = await self._calls.submit(f"forced release of {key!r}", force, self.timeout_s).result()
         self._wake_waiters(key)
         return forced
 
     async def close(self) -> None:
-        """Release the self-renewing locks, end threads and connections. Other leases expire."""
+        """Release the self-renewing locks and close all threads and connections. Other leases are left to expire."""
         await finished(in_thread(self.shutdown))
 
-    # --- what only reads -----------------------------------------------------------------------------
+    # --- local state ----------------------------------------------------------------------------------
 
     def token(self, key: str) -> int | None:
-        """The fencing token of this object's lease, to be passed to the resource that the lock protects."""
-        grant = self._own().get(key)
+        """Return the fencing token of this object's lease, or None.
+
+        Pass it to the resource that the lock protects.
+        """
+        grant = self._local_leases().get(key)
         return None if grant is None else grant.info.token
 
     def remaining(self, key: str) -> float:
-        """Seconds for which this object can still trust its lease; 0 if it holds none."""
-        grant = self._own().get(key)
+        """Return the seconds for which this object's lease remains valid, or 0 if it holds none."""
+        grant = self._local_leases().get(key)
         return 0.0 if grant is None else max(0.0, grant.trusted_until - self.clock())
 
     def shutdown(self) -> None:
-        """`close` for code that may block."""
+        """Like `close`, for synchronous code."""
         if self._pid == os.getpid():
             running = list(self._running)
             for renewal in running:
@@ -304,48 +409,12 @@ class DistributedLock(Viewable):
         return self
 
     def __reduce__(self) -> Any:
-        # Another process gets connections of its own, and none of the leases.
+        # The copy gets its own connections and none of the leases.
         owner = None if self.owner == socket.gethostname() else self.owner
         settings = (self.fair, self.timeout_s, self.poll_s, self.clock)
-        return _remade, (type(self), self._place, owner, self.ttl_s, settings)
+        return _remade, (type(self), self._full_url, owner, self.ttl_s, settings)
 
-    # --- shared with AutoRenewLock and BlockingLock ---------------------------------------------------
-
-    def _waiter(
-        self,
-        key: str,
-        metadata: Any,
-        *,
-        limit_s: float | None,
-        owner: str | None = None,
-        holders: int = 1,
-        keep_s: float = 0.0,
-    ) -> LockWaiter:
-        checked_key(key)
-        text = checked_metadata(metadata)
-        holder = self._own().holder_for(key, self.owner if owner is None else owner)
-        request = LockRequest(
-            key=key,
-            holder=holder,
-            ttl_s=self.ttl_s,
-            metadata=text,
-            fair=self.fair,
-            clock=self.clock,
-            holders=holders,
-            keep_s=keep_s,
-        )
-        return LockWaiter(
-            self._calls,
-            request,
-            limit_s=limit_s,
-            place=(self._place, key),
-            budget_s=self.timeout_s,
-            poll_s=self.poll_s,
-            rng=self._rng,
-            tally=self.tally,
-        )
-
-    def _own(self) -> OwnLeases:
+    def _local_leases(self) -> OwnLeases:
         if self._pid != os.getpid():  # a forked child holds none of its parent's locks
             self._pid = os.getpid()
             self._leases = OwnLeases()
@@ -353,7 +422,7 @@ class DistributedLock(Viewable):
         return self._leases
 
     def _wake_waiters(self, key: str) -> None:
-        local_waiters.wake((self._place, key), everyone=self.fair)
+        local_waiters.wake((self._full_url, key), everyone=self.fair)
 
     def _schema_call(self) -> DatabaseCall[None]:
         return self._calls.submit(
@@ -362,8 +431,161 @@ class DistributedLock(Viewable):
 
     def _list_call(self) -> DatabaseCall[list[LockInfo]]:
         return self._calls.submit(
-            "listing of locks", lambda dialect, conn, _: dialect.rows(conn), self.timeout_s
+            "listing of locks", lambda dialect, conn, _: dialect.read_all(conn), self.timeout_s
         )
+
+
+class LockTable:
+    """Synchronous access to the table of a `DistributedLock`, for views and commands.
+
+    Examples
+    --------
+    >>> import tempfile
+    >>> with tempfile.TemporaryDirectory() as folder:
+    ...     lock = DistributedLock(f"sqlite:///{folder}/locks.db")
+    ...     table = LockTable(lock)
+    ...     table.init_schema()
+    ...     table.rows()
+    ...     lock.shutdown()
+    []
+    """
+
+    columns: Final = ("key", "owner", "token", "acquired_at", "expires_at", "metadata")
+
+    def __init__(self, lock: DistributedLock) -> None:
+        self._lock = lock
+
+    def init_schema(self) -> None:
+        """Create the tables and indexes that are missing."""
+        self._lock._schema_call().wait()
+
+    def list_locks(self) -> list[LockInfo]:
+        """Return the leases of all locks that are held, sorted by key."""
+        return self._lock._list_call().wait()
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Return one dict per held lock, with `columns` as keys."""
+        return [{name: getattr(info, name) for name in self.columns} for info in self.list_locks()]
+
+
+class OwnLeases:
+    """The leases that a `DistributedLock` acquired with its own methods, and its requests with an unknown outcome.
+
+    It is thread-safe. Self-renewing leases are not included.
+    """
+
+    def __init__(self) -> None:
+        self._guard = threading.Lock()
+        self._grants: dict[str, Grant] = {}
+        self._unconfirmed: dict[tuple[str, str], str] = {}
+
+    def get(self, key: str) -> Grant | None:
+        """Return the lease of a key, or None."""
+        with self._guard:
+            return self._grants.get(key)
+
+    def infos(self) -> list[LockInfo]:
+        """Return all leases as they were granted."""
+        with self._guard:
+            return [grant.info for grant in self._grants.values()]
+
+    def add(self, grant: Grant) -> None:
+        """Store a new lease."""
+        with self._guard:
+            self._grants[grant.info.key] = grant
+
+    def renew(self, grant: Grant, *, trusted_until: float) -> None:
+        """Update the expiry of a lease, unless it was dropped or replaced in the meantime."""
+        key = grant.info.key
+        with self._guard:
+            if self._grants.get(key) is grant:
+                self._grants[key] = msgspec.structs.replace(grant, trusted_until=trusted_until)
+
+    def drop(self, grant: Grant) -> None:
+        """Forget a lease, but not a later one of the same key."""
+        with self._guard:
+            if self._grants.get(grant.info.key) is grant:
+                del self._grants[grant.info.key]
+
+    def holder_for(self, key: str, owner: str) -> str:
+        """Return the holder name for a request: that of an earlier request with an unknown outcome, or a new one."""
+        with self._guard:
+            return self._unconfirmed.pop((key, owner), None) or holder_name(owner)
+
+    def remember_holder(self, request: LockRequest) -> None:
+        """Keep the holder name of a request whose outcome is unknown, for `holder_for`."""
+        with self._guard:
+            self._unconfirmed[request.key, owner_of(request.holder)] = request.holder
+
+
+@contextmanager
+def acquiring(
+    lock: DistributedLock,
+    key: str,
+    metadata: Any,
+    *,
+    limit_s: float | None,
+    owner: str | None = None,
+    holders: int = 1,
+    keep_s: float = 0.0,
+) -> Iterator[LockWaiter]:
+    """Yield the waiter for one acquisition; every kind of lock is acquired inside this block.
+
+    If the block raises `Unknown`, the next acquisition of the key by the same owner reuses the holder name, and so finds
+    the lease if it was granted after all.
+    """
+    checked_key(key)
+    text = checked_metadata(metadata)
+    leases = lock._local_leases()
+    request = LockRequest(
+        key=key,
+        holder=leases.holder_for(key, lock.owner if owner is None else owner),
+        ttl_s=lock.ttl_s,
+        metadata=text,
+        fair=lock.fair,
+        clock=lock.clock,
+        holders=holders,
+        keep_s=keep_s,
+    )
+    waiter = LockWaiter(
+        lock._calls,
+        request,
+        limit_s=limit_s,
+        channel=(lock._full_url, key),
+        budget_s=lock.timeout_s,
+        poll_s=lock.poll_s,
+        rng=lock._rng,
+        tally=lock.tally,
+    )
+    try:
+        yield waiter
+    except Unknown:
+        leases.remember_holder(waiter.request)
+        raise
+
+
+def start_renewal(lock: DistributedLock, grant: Grant) -> Renewal:
+    """Start the thread that renews a lease. Closing `lock` stops the thread and releases the lease."""
+    channel, fair = (lock._full_url, grant.wanted), lock.fair
+    renewal = Renewal(
+        lock._renewals,
+        grant,
+        ttl_s=lock.ttl_s,
+        timeout_s=lock.timeout_s,
+        clock=lock.clock,
+        on_release=lambda: local_waiters.wake(channel, everyone=fair),
+    )
+    lock.tally.hold(1)
+    renewal.listen(lambda _: lock.tally.lose())
+    renewal.released.add_done_callback(lambda _: lock.tally.hold(-1))
+    lock._running.add(renewal)
+    renewal.start()
+    return renewal
+
+
+def own_leases(lock: DistributedLock) -> list[LockInfo]:
+    """Return the leases that `lock` acquired with its own methods, without reading the database."""
+    return lock._local_leases().infos()
 
 
 def _remade(kind: type[DistributedLock], url: str, owner: str | None, ttl_s: float, settings: Any) -> Any:

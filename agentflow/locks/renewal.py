@@ -1,8 +1,8 @@
-"""The thread that renews one lease, and knows at every instant whether the lease can still be trusted.
+"""The thread that renews one lease and tracks how long the lease can be trusted.
 
-Law: a lease is trusted until `sent + ttl - margin` of the last renewal that succeeded, counted on our own clock from
-before it was sent; once lost it stays lost, whatever answers arrive later. After River's elector
-(internal/leadership) and its rule that a slow success does not lengthen trust.
+Invariant: a lease is trusted until `sent + ttl - margin` by the local clock, where `sent` is the time
+just before the last successful renewal was sent. A slow reply therefore cannot extend the trust, as in
+River's elector (internal/leadership). A lost lease stays lost, whatever replies arrive later.
 """
 
 from __future__ import annotations
@@ -16,35 +16,34 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from agentflow.errors import AgentflowError, LockLost
-from agentflow.locks.request import Grant, margin
+from agentflow.locks.database import Database
+from agentflow.locks.request import Grant, margin, releasing, renewing
 from agentflow.locks.thread_events import AwaitableEvent
-
-if TYPE_CHECKING:
-    from agentflow.locks.database import Database
-    from agentflow.locks.database_call import DatabaseCall
 
 __all__ = ["Renewal", "TrustWindow"]
 
 log = logging.getLogger("agentflow")
 
-TRY_AGAIN_S: Final = (0.02, 0.5)
+RETRY_S: Final = (0.02, 0.5)
+"""The first and the longest pause after a failed renewal."""
 EXIT_S: Final = 1.0
+"""How long the interpreter's exit waits for leases to be released."""
 
 
 class TrustWindow:
-    """When to renew a lease and until when to trust it: arithmetic on instants that are passed in.
+    """Computes when to renew a lease and until when to trust it. It reads no clock.
 
     Parameters
     ----------
     ttl_s : float
         How long each renewal extends the lease.
     trusted_until : float
-        The end of trust in the lease as it was granted.
+        The time until which the initial grant can be trusted.
     now : float
-        The instant of the grant.
+        The time of the grant.
 
     Examples
     --------
@@ -60,88 +59,91 @@ class TrustWindow:
         self.ttl_s = ttl_s
         self.trusted_until = trusted_until
         self.renew_at = now + ttl_s / 3
-        self._pause_s = TRY_AGAIN_S[0]
+        self._pause_s = RETRY_S[0]
 
     def is_trusted(self, now: float) -> bool:
-        """Whether the holder may continue."""
+        """Return whether the lease can be trusted at `now`."""
         return now < self.trusted_until
 
     def renewed(self, *, sent: float, left_s: float) -> None:
-        """A renewal sent at `sent` succeeded and left `left_s` by the database's clock."""
+        """Record that a renewal sent at `sent` succeeded, with `left_s` remaining by the database's clock."""
         self.trusted_until = max(self.trusted_until, sent + min(left_s, self.ttl_s) - margin(self.ttl_s))
         self.renew_at = sent + self.ttl_s / 3
-        self._pause_s = TRY_AGAIN_S[0]
+        self._pause_s = RETRY_S[0]
 
     def failed(self, now: float, jitter: float) -> None:
-        """A renewal got no answer: try again soon, within the window."""
+        """Schedule a retry, with backoff, after a renewal that got no reply."""
         self.renew_at = now + self._pause_s * jitter
-        self._pause_s = min(2 * self._pause_s, TRY_AGAIN_S[1], self.ttl_s / 6)
+        self._pause_s = min(2 * self._pause_s, RETRY_S[1], self.ttl_s / 6)
 
-    def try_for_s(self, now: float) -> float:
-        """How long one try may take: part of the window, so that there is time for another."""
+    def attempt_timeout_s(self, now: float) -> float:
+        """Return the timeout of one renewal, short enough to leave time for a retry."""
         return max(0.01, min(self.trusted_until - now, max(0.1, self.ttl_s / 4)))
 
 
 class Renewal:
-    """One lease kept alive from a daemon thread, until `stop` or loss.
+    """Renews one lease in a daemon thread until it is stopped or the lease is lost.
 
     Parameters
     ----------
     database : Database
-        For renewals only, so that waiters cannot delay them.
-    renew, release : callable
-        Submit the statement and return its call; `renew` is called with a time limit.
+        A pool that is used only for renewals, so that waiters cannot delay them.
     grant : Grant
         The lease.
     ttl_s : float
         How long each renewal extends the lease.
+    timeout_s : float
+        The timeout of the release.
     clock : callable
         The clock of `grant.trusted_until`.
+    on_release : callable
+        Called in the thread after the release, whether or not it succeeded.
     """
 
     def __init__(
         self,
         database: Database,
-        renew: Callable[[float], DatabaseCall[float | None]],
-        release: Callable[[], DatabaseCall[bool]],
         grant: Grant,
+        *,
         ttl_s: float,
+        timeout_s: float,
         clock: Callable[[], float],
+        on_release: Callable[[], None],
     ) -> None:
         self.info = grant.info
         self.lost = AwaitableEvent()
         self.reason = ""
         self.released: Future[bool] = Future()
-        self.on_end: Callable[[], None] | None = None
         self._listeners: list[Callable[[str], None]] = []
         self._database = database
-        self._renew = renew
-        self._release = release
+        self._keep_s = grant.keep_s
+        self._timeout_s = timeout_s
+        self._on_release = on_release
         self._clock = clock
         self._window = TrustWindow(ttl_s, trusted_until=grant.trusted_until, now=clock())
-        # Locks that were acquired together are not renewed together from then on.
+        # Jitter spreads out the renewals of locks that were acquired together.
         self._window.renew_at -= random.uniform(0.0, ttl_s / 6)
         self._guard = threading.Lock()
         self._stop = threading.Event()
-        self.forsaken = False
+        self.is_abandoned = False
         self._pid = os.getpid()
         self._thread = threading.Thread(
             target=self._run, name=f"agentflow-renew-{self.info.key}", daemon=True
         )
 
     @property
-    def is_here(self) -> bool:
+    def is_in_this_process(self) -> bool:
         """Whether this is the process that acquired the lease, and not a forked child of it."""
         return self._pid == os.getpid()
 
     def start(self) -> None:
-        """Begin to renew."""
+        """Start the thread."""
         self._database.retain()
         _alive.add(self)
         self._thread.start()
 
     def listen(self, listener: Callable[[str], None]) -> None:
-        """Call `listener(reason)` once when the lease is lost; at once if it is already."""
+        """Call `listener(reason)` once when the lease is lost, or immediately if it is already lost."""
         with self._guard:
             if not self.lost.is_set():
                 self._listeners.append(listener)
@@ -149,7 +151,7 @@ class Renewal:
         listener(self.reason)
 
     def ensure_held(self) -> None:
-        """Raise `LockLost` unless the lease can be trusted at this instant."""
+        """Raise `LockLost` unless the lease can be trusted now."""
         key, token = self.info.key, self.info.token
         if self._pid != os.getpid():
             raise LockLost(
@@ -159,7 +161,7 @@ class Renewal:
                 reason="forked",
             )
         if not self.lost.is_set():
-            if self._stop.is_set() and not self.forsaken:
+            if self._stop.is_set() and not self.is_abandoned:
                 raise LockLost(
                     f"{key!r} (token {token}) was released; acquire it again",
                     key=key,
@@ -172,7 +174,7 @@ class Renewal:
         raise self.loss()
 
     def loss(self) -> LockLost:
-        """The error of a lost lease."""
+        """Return the error that reports the loss of the lease."""
         return LockLost(
             f"{self.info.key!r} (token {self.info.token}) was lost: {self.reason}; "
             "stop the work that it protected, then acquire it again",
@@ -181,15 +183,21 @@ class Renewal:
             reason=self.reason,
         )
 
+    def mark_lost_at_release(self) -> None:
+        """Record that the release found the lease gone. Listeners are not called, because the work has ended."""
+        if not self.lost.is_set():
+            self.reason = "it was already gone when it was released"
+            self.lost.set()
+
     def remaining(self) -> float:
-        """Seconds for which the lease can be trusted without another renewal."""
-        over = self._stop.is_set() and not self.forsaken
+        """Return the seconds for which the lease can be trusted without another renewal."""
+        over = self._stop.is_set() and not self.is_abandoned
         if self.lost.is_set() or over or self._pid != os.getpid():
             return 0.0
         return max(0.0, self._window.trusted_until - self._clock())
 
     def stop(self) -> Future[bool]:
-        """Stop renewing, then release; the future tells whether the lock was still held."""
+        """Stop renewing and release the lease. The future's result is whether the lock was still held."""
         if self._pid != os.getpid():
             gone: Future[bool] = Future()
             gone.set_result(False)
@@ -197,9 +205,9 @@ class Renewal:
         self._stop.set()
         return self.released
 
-    def forsake(self) -> None:
-        """Stop renewing without releasing, as if this process had died: the lease expires."""
-        self.forsaken = True
+    def abandon(self) -> None:
+        """Stop renewing without releasing, so that the lease expires."""
+        self.is_abandoned = True
         self._stop.set()
 
     def join(self, limit_s: float | None = None) -> None:
@@ -212,17 +220,17 @@ class Renewal:
     def _run(self) -> None:
         try:
             while not self.lost.is_set() and not self._stop.is_set():
-                self._turn()
+                self._step()
             self._stop.wait()
-            if not self.forsaken:
-                self._give_back()
+            if not self.is_abandoned:
+                self._release()
         finally:
             _alive.discard(self)
             self._database.drop()
             if not self.released.done():
                 self.released.set_result(False)
 
-    def _turn(self) -> None:
+    def _step(self) -> None:
         now = self._clock()
         if not self._window.is_trusted(now):
             self._lose("no renewal succeeded in time")
@@ -233,7 +241,10 @@ class Renewal:
             return
         try:
             sent = self._clock()
-            call = self._renew(self._window.try_for_s(sent))
+            work = renewing(self.info, self._window.ttl_s)
+            call = self._database.submit(
+                f"renewal of {self.info.key!r}", work, self._window.attempt_timeout_s(sent)
+            )
             left_s = call.wait(self._window.trusted_until - sent)
         except AgentflowError as error:
             self._window.failed(self._clock(), random.uniform(0.5, 1.5))
@@ -266,16 +277,16 @@ class Renewal:
             except Exception:
                 log.exception("a listener for the loss of lock %r raised", self.info.key)
 
-    def _give_back(self) -> None:
+    def _release(self) -> None:
         # Also after a loss: if the row is still ours, others need not wait for the lease to expire.
         try:
-            mine = self._release().wait()
+            work = releasing(self.info, self._keep_s)
+            mine = self._database.submit(f"release of {self.info.key!r}", work, self._timeout_s).wait()
         except AgentflowError as error:
             self.released.set_exception(error)
         else:
             self.released.set_result(mine)
-        if self.on_end is not None:
-            self.on_end()
+        self._on_release()
 
 
 def _stop_all() -> None:

@@ -1,4 +1,4 @@
-"""How often locks were asked for, granted and lost, and how long that took."""
+"""Counters of granted, refused and lost locks, and a histogram of waiting times."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from agentflow._util.forks import free_in_children
 __all__ = ["WAITS", "LockTally"]
 
 WAITS: Final = (0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
-"""The bounds by which waiting is counted, in seconds."""
+"""The bucket bounds of the histogram, in seconds."""
 
 
 class LockTally:
-    """Counts what became of the requests for locks, from any thread.
+    """Thread-safe counters for lock requests.
 
     Examples
     --------
@@ -31,14 +31,14 @@ class LockTally:
         self._guard = free_in_children(threading.Lock())
 
     def settle(self, seconds: float, *, granted: bool) -> None:
-        """Count a request that was granted or given up after so long."""
+        """Count a request that was granted or refused after `seconds`."""
         with self._guard:
             self.granted += granted
             self.refused += not granted
             self.waits.add(seconds)
 
     def hold(self, more: int) -> None:
-        """Count a self-renewing lock that is held from now on, or no more."""
+        """Add `more`, which may be negative, to the number of self-renewing locks that are held."""
         with self._guard:
             self.held += more
 

@@ -1,9 +1,9 @@
-"""`AwaitableEvent`: the one way in which the locks wait for another thread, in a thread or on an event loop.
+"""Lets a coroutine on any event loop wait for another thread.
 
-Law: setting an event never blocks, whichever thread, loop or closed loop waits for it.
+Setting an event never blocks, even if a waiter's loop is closed.
 
-`asyncio.wrap_future` is not used: cancelling it cancels the work itself, which may already hold a lock, and it logs an
-error if its loop was closed meanwhile.
+`asyncio.wrap_future` is not used: cancelling it cancels the work itself, which may already hold a lock,
+and it logs an error if its loop has been closed.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class AwaitableEvent:
         self._wakes: list[Callable[[], None]] = []
 
     def set(self) -> None:
-        """Set it, and wake all that wait."""
+        """Set the event and wake all waiters."""
         with self._guard:
             self.event.set()
             wakes, self._wakes = self._wakes, []
@@ -50,15 +50,15 @@ class AwaitableEvent:
             wake()
 
     def clear(self) -> None:
-        """Reset it."""
+        """Reset the event."""
         self.event.clear()
 
     def is_set(self) -> bool:
-        """Whether it is set."""
+        """Return whether the event is set."""
         return self.event.is_set()
 
     async def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until it is set, or until the time is over; return whether it is set."""
+        """Wait until the event is set or the timeout passes, and return whether it is set."""
         loop = asyncio.get_running_loop()
         woken = asyncio.Event()
 
@@ -93,7 +93,7 @@ def call_soon(loop: asyncio.AbstractEventLoop, fn: Callable[..., object], *args:
 
 
 async def finished(future: Future[T]) -> T:
-    """Return the future's result, awaited on any loop; cancelling the wait leaves the future alone."""
+    """Await a concurrent future on any loop. Cancelling the wait does not cancel the future."""
     ended = AwaitableEvent()
     future.add_done_callback(lambda _: ended.set())
     await ended.wait()

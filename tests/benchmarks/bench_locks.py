@@ -27,7 +27,7 @@ from sqlalchemy.engine import make_url
 
 from agentflow.locks import DistributedLock
 from agentflow.locks.checks import holder_name
-from agentflow.locks.connection import DriverConnection
+from agentflow.locks.database import DriverConnection
 from agentflow.locks.dialects import dialect_for
 from tests.faults.lock_servers import MariaServer, Missing, PostgresServer
 
@@ -94,7 +94,7 @@ class Bare:
         cursor = self.conn.cursor()
         holder = holder_name("bare")
         named = {
-            "key": self.dialect.key(key),
+            "key": self.dialect.encode_key(key),
             "holder": holder,
             "ttl": self.dialect.units(30.0),
             "metadata": None,

@@ -53,7 +53,7 @@ def row_deleted_on_release(engine):
 def client_clock(engine):
     """The holder's own wall clock decides about expiry."""
     dialect = dialect_class(engine)
-    for name in ("acquire", "renew", "look"):
+    for name in ("acquire", "renew", "read"):
         edit(engine, **{name: lambda sql: sql.replace(NOW[engine], CLIENT_NOW[engine])})
         _through(dialect, name, lambda: {"client_us": int(time.time() * 1e6)})
     if engine == "mariadb":
@@ -167,7 +167,7 @@ def steal_of_the_living(engine):
         "mariadb": "expires_at <=",
     }
     edit(engine, acquire=lambda sql: sql.replace(conditions[engine] + f" {NOW[engine]}", "1 = 1"))
-    dialect.look = lambda self, conn, key: None
+    dialect.read = lambda self, conn, key: None
 
 
 def cleanup_deletes(engine):
@@ -181,7 +181,7 @@ def rowcount_decides(engine):
     dialect = dialect_class(engine)
 
     def acquire(self, conn, key, holder, ttl_s, metadata):
-        stored, ttl = self.key(key), self.units(ttl_s)
+        stored, ttl = self.encode_key(key), self.units(ttl_s)
         taken = self.statements.acquire
         if conn.change(taken, key=stored, holder=holder, ttl=ttl, metadata=metadata) == 0:
             return None
@@ -195,7 +195,7 @@ def rowcount_decides(engine):
         return info_of(key, holder, token, acquired or 0, expires, left, None)
 
     dialect.acquire = acquire
-    dialect.look = lambda self, conn, key: None
+    dialect.read = lambda self, conn, key: None
 
 
 def unlogged_table(engine):

@@ -21,7 +21,7 @@ from lock_resource import Resource
 
 from agentflow.errors import LockHeld, LockLost, StaleToken, Unknown
 from agentflow.locks import AutoRenewLock, DistributedLock
-from agentflow.locks.acquire import lease_clock
+from agentflow.locks.request import lease_clock
 
 
 class Worker:

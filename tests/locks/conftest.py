@@ -204,10 +204,9 @@ class Hurried:
 def hurried(monkeypatch):
     """Pauses between tries cost nothing, and the tries nothing of the time allowed."""
     clock = Hurried()
-    from agentflow.locks import database, database_call
+    from agentflow.locks import database
 
-    for module in (database, database_call):
-        monkeypatch.setattr(module, "time", clock)
+    monkeypatch.setattr(database, "time", clock)
     return clock
 
 

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from agentflow.errors import InvalidConfig, LockHeld, LockLost
 from agentflow.locks import AutoRenewLock, DistributedLock, LockTable, database
-from agentflow.locks.acquire import margin
 from agentflow.locks.lock import CALL_THREADS
 from agentflow.locks.renewal import TrustWindow
+from agentflow.locks.request import margin
 
 of_any_engine = pytest.mark.parametrize("engine", ["sqlite"])
 """For claims about our own threads, which no engine changes."""
@@ -530,7 +530,7 @@ def test_trust_never_outlives_the_lease_however_slow_the_replies(ttl, offset, tu
 @given(ttl=st.floats(0.1, 1000), left=st.floats(-10, 1000))
 def test_one_try_never_takes_longer_than_trust_lasts(ttl, left):
     window = TrustWindow(ttl, trusted_until=left, now=0.0)
-    assert 0 < window.try_for_s(0.0) <= max(0.01, left)
+    assert 0 < window.attempt_timeout_s(0.0) <= max(0.01, left)
 
 
 def test_a_failed_renewal_is_tried_again_soon_and_less_and_less_often():

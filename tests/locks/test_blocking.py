@@ -13,9 +13,8 @@ import pytest
 
 from agentflow.errors import InvalidConfig, LockHeld, LockLost
 from agentflow.locks import BlockingLock, DistributedLock, LockTable, hold_all
-from agentflow.locks.database import Database
-from agentflow.locks.database_call import DatabaseCall
-from agentflow.locks.local_waiters import local_waiters
+from agentflow.locks.acquire import local_waiters
+from agentflow.locks.database import Database, DatabaseCall
 
 
 @pytest.fixture(autouse=True)
@@ -76,7 +75,7 @@ def test_waiting_can_be_given_up(make, key):
     with BlockingLock(lock, key):
         threading.Timer(0.1, enough.set).start()
         with (
-            pytest.raises(LockHeld, match="given up"),
+            pytest.raises(LockHeld, match="was cancelled"),
             BlockingLock(other, key, max_duration=None, give_up=enough),
         ):
             pass

@@ -270,7 +270,7 @@ def test_a_waiter_sleeps_no_longer_than_the_lease_it_waits_for():
         None,
         request,
         limit_s=None,
-        place=("", "k"),
+        channel=("", "k"),
         budget_s=5.0,
         poll_s=60.0,
         rng=random.Random(1),
@@ -532,7 +532,7 @@ def test_no_call_blocks_the_loop(make, run, key, url, engine):
 @pytest.fixture
 def until_in_line(key, sql, engine, monkeypatch):
     """Wait until so many stand in line for the lock; and nobody loses the place because the machine was busy."""
-    monkeypatch.setattr(request, "PLACE_S", 600.0)
+    monkeypatch.setattr(request, "QUEUE_TTL_S", 600.0)
 
     def standing():
         return sql("SELECT id FROM distributed_lock_waiters WHERE lock_key = :k", k=stored(key, engine))

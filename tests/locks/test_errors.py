@@ -19,7 +19,7 @@ import pytest
 
 from agentflow._util.paths import sqlite_url
 from agentflow.errors import Closed, Disconnected, InvalidConfig, MissingExtra, Refused, TimedOut, Unknown
-from agentflow.locks import DistributedLock, LockTable, database_call, file_systems
+from agentflow.locks import DistributedLock, LockTable, database, file_systems
 from agentflow.locks.dialects import sqlite as sqlite_dialect
 
 AT_ONCE_S = 30.0
@@ -149,7 +149,7 @@ def test_a_missing_database_is_said_at_once(server):
 
 def test_a_server_that_is_not_there_is_given_up_within_the_time_out(server, promptly, monkeypatch):
     monkeypatch.setattr(
-        database_call, "GRACE_S", 30.0
+        database, "GRACE_S", 30.0
     )  # what the driver says of it comes, however busy the machine
     url = server.url.replace(str(server.port), "1")
     error, _ = promptly(lambda: fails(url, timeout_secs=0.5), within=3.0)
@@ -235,7 +235,7 @@ def test_a_file_that_may_only_be_read_is_named(servers):
 
 def test_a_network_file_system_is_refused(monkeypatch):
     monkeypatch.setattr(sqlite_dialect, "file_system", lambda path: "nfs4")
-    with pytest.raises(InvalidConfig, match="lies on nfs4"):
+    with pytest.raises(InvalidConfig, match="is on nfs4"):
         DistributedLock("sqlite:////mnt/share/locks.db")
 
 
@@ -243,7 +243,7 @@ def test_a_network_file_system_is_refused(monkeypatch):
 def test_a_file_system_for_many_machines_is_refused(monkeypatch, tmp_path, kind):
     monkeypatch.setattr(sqlite_dialect, "file_system", lambda path: kind)
     for url in (f"sqlite:///{tmp_path}/locks.db", f"sqlite:///file:{tmp_path}/locks.db?uri=true"):
-        with pytest.raises(InvalidConfig, match=f"lies on {kind}, which other machines may share"):
+        with pytest.raises(InvalidConfig, match=f"is on {kind}, which other machines may share"):
             DistributedLock(url)
 
 
@@ -264,7 +264,7 @@ def test_what_may_be_anybodys_disk_is_said_once(monkeypatch, tmp_path, kind, cap
     for _ in range(2):
         DistributedLock(f"sqlite:///{tmp_path}/locks.db")
     (said,) = caplog.messages
-    assert f"lies on {kind}" in said
+    assert f"is on {kind}" in said
     assert "two machines could then hold one lock" in said
 
 

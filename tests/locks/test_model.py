@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from sqlalchemy.pool import StaticPool
 
-from agentflow.locks.connection import DriverConnection
+from agentflow.locks.database import DriverConnection
 from agentflow.locks.dialects import sqlite
 from agentflow.locks.dialects.sqlite import Sqlite
 
@@ -143,16 +143,16 @@ class Locks(RuleBasedStateMachine):
     @invariant()
     def everybody_sees_what_the_cards_say(self):
         held = {key: card for key, card in self.cards.items() if card.is_held(self.now)}
-        shown = self.clock.dialect.rows(self.clock.conn)
+        shown = self.clock.dialect.read_all(self.clock.conn)
         assert [info.key for info in shown] == sorted(held)
         for info in shown:
             card = held[info.key]
             assert (info.holder, info.token, info.metadata) == (card.holder, card.token, card.metadata)
             assert info.remaining_s == (card.expires - self.now) / 1000
-            assert self.clock.dialect.look(self.clock.conn, info.key) == info
+            assert self.clock.dialect.read(self.clock.conn, info.key) == info
         for key in self.cards:
             if key not in held:
-                assert self.clock.dialect.look(self.clock.conn, key) is None
+                assert self.clock.dialect.read(self.clock.conn, key) is None
 
     @invariant()
     def no_two_acquisitions_share_a_token(self):
@@ -187,7 +187,7 @@ class Line(RuleBasedStateMachine):
     @rule(key=KEYS, who=PEOPLE)
     def stand(self, key, who):
         name = f"{key}/{who}"
-        self.clock.dialect.stand(self.clock.conn, key, name, 2.0)
+        self.clock.dialect.join_queue(self.clock.conn, key, name, 2.0)
         until = self.clock.ms + 2000
         for n, (k, w, old) in enumerate(self.line):
             if w == name and old > self.clock.ms:
@@ -198,7 +198,7 @@ class Line(RuleBasedStateMachine):
     @rule(key=KEYS, who=PEOPLE)
     def leave(self, key, who):
         name = f"{key}/{who}"
-        self.clock.dialect.leave(self.clock.conn, name)
+        self.clock.dialect.leave_queue(self.clock.conn, name)
         self.line = [entry for entry in self.line if entry[1] != name]
 
     @rule()
@@ -209,7 +209,7 @@ class Line(RuleBasedStateMachine):
     def the_head_is_who_came_first_and_still_comes(self):
         for key in ("a", "A", "a "):
             living = self.living(key)
-            assert self.clock.dialect.head(self.clock.conn, key) == (living[0][1] if living else None)
+            assert self.clock.dialect.queue_head(self.clock.conn, key) == (living[0][1] if living else None)
 
 
 quick = settings(

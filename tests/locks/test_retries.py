@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from agentflow.errors import Disconnected, InvalidConfig, LockHeld, TimedOut, Unknown
 from agentflow.locks import DistributedLock, LockTable
 from agentflow.locks.dialects import mysql, postgres
-from agentflow.locks.dialects.base import ErrorMeaning
+from agentflow.locks.dialects.base import ErrorKind
 from agentflow.locks.dialects.mysql import MySql
 from agentflow.locks.dialects.postgres import Postgres
 from agentflow.locks.dialects.sqlite import Sqlite
@@ -36,24 +36,24 @@ def wrapped(*, arguments=("said so",), **facts):
 @pytest.mark.parametrize(
     ("dialect", "error", "verdict"),
     [
-        (Postgres, wrapped(sqlstate="40001"), ErrorMeaning.AGAIN),
-        (Postgres, wrapped(sqlstate="40P01"), ErrorMeaning.AGAIN),
-        (Postgres, wrapped(sqlstate="55P03"), ErrorMeaning.AGAIN),
-        (Postgres, wrapped(sqlstate="57P01"), ErrorMeaning.LOST),
-        (Postgres, wrapped(sqlstate="57P03"), ErrorMeaning.LOST),
-        (Postgres, wrapped(sqlstate="53300"), ErrorMeaning.LOST),
-        (Postgres, wrapped(arguments=("server closed the connection unexpectedly",)), ErrorMeaning.LOST),
-        (MySql, wrapped(arguments=(1213, "Deadlock found")), ErrorMeaning.AGAIN),
-        (MySql, wrapped(arguments=(1205, "Lock wait timeout exceeded")), ErrorMeaning.AGAIN),
-        (MySql, wrapped(arguments=(1020, "Record has changed since last read")), ErrorMeaning.AGAIN),
-        (MySql, wrapped(arguments=(2013, "Lost connection")), ErrorMeaning.LOST),
-        (MySql, wrapped(arguments=(2006, "Server has gone away")), ErrorMeaning.LOST),
-        (MySql, wrapped(arguments=(1040, "Too many connections")), ErrorMeaning.LOST),
-        (MySql, wrapped(arguments=()), ErrorMeaning.LOST),
-        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_BUSY), ErrorMeaning.AGAIN),
-        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_BUSY | (2 << 8)), ErrorMeaning.AGAIN),
-        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_LOCKED), ErrorMeaning.AGAIN),
-        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_IOERR), ErrorMeaning.LOST),
+        (Postgres, wrapped(sqlstate="40001"), ErrorKind.CONFLICT),
+        (Postgres, wrapped(sqlstate="40P01"), ErrorKind.CONFLICT),
+        (Postgres, wrapped(sqlstate="55P03"), ErrorKind.CONFLICT),
+        (Postgres, wrapped(sqlstate="57P01"), ErrorKind.DISCONNECTED),
+        (Postgres, wrapped(sqlstate="57P03"), ErrorKind.DISCONNECTED),
+        (Postgres, wrapped(sqlstate="53300"), ErrorKind.DISCONNECTED),
+        (Postgres, wrapped(arguments=("server closed the connection unexpectedly",)), ErrorKind.DISCONNECTED),
+        (MySql, wrapped(arguments=(1213, "Deadlock found")), ErrorKind.CONFLICT),
+        (MySql, wrapped(arguments=(1205, "Lock wait timeout exceeded")), ErrorKind.CONFLICT),
+        (MySql, wrapped(arguments=(1020, "Record has changed since last read")), ErrorKind.CONFLICT),
+        (MySql, wrapped(arguments=(2013, "Lost connection")), ErrorKind.DISCONNECTED),
+        (MySql, wrapped(arguments=(2006, "Server has gone away")), ErrorKind.DISCONNECTED),
+        (MySql, wrapped(arguments=(1040, "Too many connections")), ErrorKind.DISCONNECTED),
+        (MySql, wrapped(arguments=()), ErrorKind.DISCONNECTED),
+        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_BUSY), ErrorKind.CONFLICT),
+        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_BUSY | (2 << 8)), ErrorKind.CONFLICT),
+        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_LOCKED), ErrorKind.CONFLICT),
+        (Sqlite, wrapped(sqlite_errorcode=sqlite3.SQLITE_IOERR), ErrorKind.DISCONNECTED),
     ],
 )
 def test_conflicts_are_told_from_lost_connections(dialect, error, verdict):
@@ -153,7 +153,7 @@ def test_asking_again_settles_an_acquire_whose_outcome_is_unknown(tmp_path, monk
     async def main():
         async with flaky.lock as lock:
             for _ in range(2):
-                with pytest.raises(Disconnected, match="may have happened"):
+                with pytest.raises(Disconnected, match="may have taken effect"):
                     await lock.acquire("k")
             down[0] = False
             assert await lock.acquire("k"), "the lease that was given after all is ours"
@@ -345,8 +345,8 @@ def test_a_dead_lock_and_a_lock_wait_time_out_are_tried_again(servers, monkeypat
             for end in "ab":
                 assert await lock.acquire(f"{key}-{end}")
 
-            def opposite(dialect, conn, doubtful):
-                if doubtful or seen:
+            def opposite(dialect, conn, maybe_applied):
+                if maybe_applied or seen:
                     return "again"
                 conn.run("BEGIN")
                 conn.change(update, k=f"{key}-a".encode())
@@ -531,7 +531,7 @@ def test_a_session_sees_fresh_rows_and_sane_settings(server, run):
         async with DistributedLock(server.url) as lock:
             await lock.init_schema()
 
-            def ask(dialect, conn, doubtful):
+            def ask(dialect, conn, maybe_applied):
                 if dialect.name == "postgresql":
                     return [
                         conn.run(f"SHOW {name}")[0][0]

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.locks import DistributedLock
 from agentflow.locks.dialects.mysql import MySql
-from agentflow.locks.dialects.postgres import turns_away
+from agentflow.locks.dialects.postgres import names_user_or_database
 
 
 @pytest.fixture
@@ -149,7 +149,7 @@ def test_a_holders_own_row_is_asked_of_the_server_that_wrote_it(servers, key):
         async with DistributedLock(servers.get("mariadb").url, timeout_secs=60) as lock:
             await lock.init_schema()
 
-            def term(dialect, conn, doubtful):
+            def term(dialect, conn, maybe_applied):
                 conn = Split(conn)
                 info = dialect.acquire(conn, key, "w1/1/a", 60, None)
                 left_s = dialect.renew(conn, key, "w1/1/a", info.token, 90)
@@ -180,7 +180,7 @@ def test_mysqls_default_login_names_its_package(monkeypatch):
     monkeypatch.setattr(_auth, "_have_cryptography", False)
     with pytest.raises(RuntimeError) as raised:
         _auth.sha2_rsa_encrypt(b"secret", b"salt", b"key")
-    error = MySql().unopened(raised.value, "mysql://host/db")
+    error = MySql().connect_error(raised.value, "mysql://host/db")
     assert isinstance(error, MissingExtra)
     assert "pip install 'PyMySQL[rsa]'" in str(error)
 
@@ -229,7 +229,7 @@ def test_whom_a_server_turns_away_is_understood_in_its_language(path):
         """As a host of the same name says it."""
         error = Exception(f'connection to server at "data" (10.0.0.7), port 5432 failed: FATAL:  {answer}')
         error.pgconn = SimpleNamespace(user=b"me", db=b"data")
-        return turns_away(error)
+        return names_user_or_database(error)
 
     assert all(told(translated(said) % ("data" if "database" in said else "me")) for said in TURNED_AWAY)
     assert not any(told(translated(said)) for said in LATER)
@@ -320,7 +320,7 @@ def test_who_may_neither_create_nor_write_is_told_what_to_ask_for(servers, engin
     error = error_of(limited)
     assert isinstance(error, InvalidConfig)
     assert "does not let this user write" in str(error)
-    assert "grant the missing rights" in str(error)
+    assert "grant the missing permissions" in str(error)
 
 
 @servers_only

@@ -1,6 +1,6 @@
-"""One module per database: its schema, its statements, its traps and what its errors mean.
+"""One module per database, with its schema, statements and error codes.
 
-Law: every database answers the same calls with the same rows, in integer microseconds by its own clock.
+All dialects return the same rows for the same calls, with times in integer microseconds by the database's clock.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ EXAMPLES: Final = (
 
 
 def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
-    """The database's dialect, and the URL with the driver named.
+    """Return the dialect for a URL, and the URL with its driver filled in.
 
     Raises
     ------
@@ -86,7 +86,8 @@ def _sqlite_file(url: str, parsed: str | None) -> str | None:
         return parsed
     if written.startswith("file:"):  # SQLite's own URI, which must be decoded only once
         return written
-    # f"sqlite:///{path}" is the usual way to write such a URL, whatever characters the path has.
+    # URLs are usually written as f"sqlite:///{path}" without escaping, so a '%' may be part of the folder's
+    # name.
     decoded_folder, written_folder = (os.path.dirname(os.path.expanduser(each)) for each in (parsed, written))
     return written if os.path.isdir(written_folder) and not os.path.isdir(decoded_folder) else parsed
 

@@ -1,7 +1,7 @@
-"""What the three databases have in common: the calls, and how their statements are run.
+"""The interface and the shared implementation of all dialects.
 
-Law: the holder's name in the row decides who holds a lock, never a count of changed rows, which drivers define in
-different ways; the count is used only for updates that name holder and token.
+The holder name in the row decides who holds a lock. Drivers count changed rows in different ways, so that
+count is used only for updates whose condition names the holder and the token.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import json
 import socket
 from abc import ABC, abstractmethod
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol
 
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.locks.info import LockInfo, info_of
@@ -21,20 +21,32 @@ if TYPE_CHECKING:
     from sqlalchemy.sql.elements import TextClause
 
     from agentflow.errors import AgentflowError
-    from agentflow.locks.connection import Connection
 
-__all__ = ["LONGEST_WAIT_S", "Dialect", "ErrorMeaning", "Statements"]
+__all__ = ["LONGEST_WAIT_S", "Connection", "Dialect", "ErrorKind", "Statements"]
 
-# Servers and drivers have limits of their own for a wait (PostgreSQL 24 days, PyMySQL a year). A longer wait is
-# interrupted after a day and begun again.
+# Servers and drivers limit their timeouts (PostgreSQL to 24 days, PyMySQL to a year). A longer wait is
+# interrupted after a day and restarted.
 LONGEST_WAIT_S: Final = 86_400.0
 
 
-class ErrorMeaning(enum.Enum):
-    """What an error of the driver means for the statement."""
+class Connection(Protocol):
+    """The interface that a dialect needs from a connection."""
 
-    AGAIN = "nothing happened: a conflict, a deadlock or a busy file"
-    LOST = "the connection ended or was never made: it may have happened"
+    def fetch(self, statement: TextClause, **parameters: Any) -> list[Any]:
+        """Run a statement and return its rows."""
+
+    def change(self, statement: TextClause, **parameters: Any) -> int:
+        """Run a statement and return the number of rows that it matched."""
+
+    def run(self, sql: str) -> list[Any]:
+        """Run SQL in the driver's own syntax; return its rows, if it has any."""
+
+
+class ErrorKind(enum.Enum):
+    """The two kinds of driver error after which a call is retried."""
+
+    CONFLICT = "nothing happened: a conflict, a deadlock or a busy file"
+    DISCONNECTED = "the connection ended or was never made: it may have happened"
 
 
 class Statements(NamedTuple):
@@ -45,16 +57,16 @@ class Statements(NamedTuple):
     keep: TextClause
     release: TextClause
     released: TextClause
-    look: TextClause
-    rows: TextClause
-    between: TextClause
+    read: TextClause
+    read_all: TextClause
+    read_range: TextClause
     cleanup: TextClause
     force: TextClause
     forced: TextClause
-    enter: TextClause
-    beat: TextClause
-    head: TextClause
-    leave: TextClause
+    enqueue: TextClause
+    refresh: TextClause
+    queue_head: TextClause
+    leave_queue: TextClause
     sweep: TextClause
 
 
@@ -72,42 +84,43 @@ class Dialect(ABC):
     # --- connections ---------------------------------------------------------------------------------
 
     def checked_url(self, url: URL) -> URL:
-        """The URL to connect to; one that cannot work is refused here."""
+        """Validate a URL and return the one to connect to."""
         return url
 
     @abstractmethod
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
-        """Arguments for the driver, so that none of its calls waits much longer than `timeout_s`."""
+        """Return driver arguments that keep its calls from waiting much longer than `timeout_s`."""
 
     @abstractmethod
     def prepare(self, raw: Any, timeout_s: float) -> None:
         """Set up a new connection of the driver."""
 
     @abstractmethod
-    def classify(self, error: BaseException, where: str) -> ErrorMeaning | AgentflowError:
-        """What an error means, or the error to raise for it."""
+    def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
+        """Return the kind of a retryable error, or else the exception to raise for it."""
 
-    def unopened(self, error: BaseException, where: str) -> AgentflowError:
-        """The error for a connection that cannot be opened."""
-        said = " ".join(str(error).split())
+    def connect_error(self, error: BaseException, where: str) -> AgentflowError:
+        """Return the error for a connection that cannot be opened."""
+        detail = " ".join(str(error).split())
         return InvalidConfig(
-            f"{where} cannot be opened: {said}; correct the URL, or this user's rights on the server",
+            f"{where} cannot be opened: {detail}; correct the URL, or this user's permissions on the server",
             field="url",
         )
 
     def abort(self, raw: Any) -> None:
-        """Interrupt a driver that waits for a silent server; called from another thread."""
+        """Interrupt a driver that is waiting for the server. This is called from another thread."""
         with (
             suppress(Exception),
-            socket.fromfd(self._fileno(raw), socket.AF_INET, socket.SOCK_STREAM) as wire,
+            socket.fromfd(self.fileno(raw), socket.AF_INET, socket.SOCK_STREAM) as wire,
         ):
             wire.shutdown(socket.SHUT_RDWR)
 
-    def _fileno(self, raw: Any) -> int:
+    def fileno(self, raw: Any) -> int:
+        """Return the file descriptor of the socket of a driver's connection."""
         return int(raw.fileno())
 
     def create(self, conn: Connection) -> None:
-        """Create the tables and indexes that are missing; if none is, the user needs no right to create any."""
+        """Create the missing tables and indexes. If all exist, the user needs no permission to create them."""
         there = self.existing(conn)
         for statement in self.schema:
             name = statement.partition("NOT EXISTS ")[2].partition(" ")[0]
@@ -115,7 +128,7 @@ class Dialect(ABC):
                 conn.run(statement)
 
     def existing(self, conn: Connection) -> frozenset[str]:
-        """The names of tables and indexes that are there already."""
+        """Return the names of the tables and indexes that exist."""
         return frozenset()
 
     # --- locks ---------------------------------------------------------------------------------------
@@ -123,106 +136,108 @@ class Dialect(ABC):
     def acquire(
         self, conn: Connection, key: str, holder: str, ttl_s: float, metadata: str | None
     ) -> LockInfo | None:
-        """Take the lock if it is free, expired or already `holder`'s; None if another holder has it."""
+        """Take the lock if it is free, expired or already held by `holder`. Return None if another holder has it."""
         found = conn.fetch(
             self.statements.acquire,
-            key=self.key(key),
+            key=self.encode_key(key),
             holder=holder,
             ttl=self.units(ttl_s),
             metadata=metadata,
         )
-        return self._own(key, holder, found, metadata)
+        return granted_info(key, holder, found, metadata)
 
     def renew(self, conn: Connection, key: str, holder: str, token: int, ttl_s: float) -> float | None:
-        """Let an unexpired lease last at least `ttl_s` from now; returns the seconds left, or None if it is gone."""
+        """Extend an unexpired lease to at least `ttl_s` from now. Return the seconds left, or None if it is gone."""
         found = conn.fetch(
-            self.statements.renew, key=self.key(key), holder=holder, token=token, ttl=self.units(ttl_s)
+            self.statements.renew, key=self.encode_key(key), holder=holder, token=token, ttl=self.units(ttl_s)
         )
         return found[0][0] / 1e6 if found else None
 
     def release(self, conn: Connection, key: str, holder: str, token: int) -> bool:
         """Clear the row if it is this holder's."""
-        return conn.change(self.statements.release, key=self.key(key), holder=holder, token=token) > 0
+        return conn.change(self.statements.release, key=self.encode_key(key), holder=holder, token=token) > 0
 
     def keep(self, conn: Connection, key: str, holder: str, token: int, span_s: float) -> bool:
-        """Let this holder's lease end `span_s` after it was granted; False if that is over, or the lease is gone."""
-        found = {"key": self.key(key), "holder": holder, "token": token, "ttl": self.units(span_s)}
+        """Set this holder's lease to end `span_s` after its grant.
+
+        Return False if that is past or the lease is gone.
+        """
+        found = {"key": self.encode_key(key), "holder": holder, "token": token, "ttl": self.units(span_s)}
         return conn.change(self.statements.keep, **found) > 0
 
     def was_released(self, conn: Connection, key: str, token: int) -> bool:
-        """Whether the row looks as `release` leaves it, with this token: a release whose reply was lost."""
-        found = conn.fetch(self.statements.released, key=self.key(key), token=token)
+        """Return whether a `release` of this token has taken effect; used after a lost reply."""
+        found = conn.fetch(self.statements.released, key=self.encode_key(key), token=token)
         return bool(found)
 
-    def look(self, conn: Connection, key: str) -> LockInfo | None:
-        """Who holds the lock now."""
-        found = conn.fetch(self.statements.look, key=self.key(key))
+    def read(self, conn: Connection, key: str) -> LockInfo | None:
+        """Return the current lease of a key, or None."""
+        found = conn.fetch(self.statements.read, key=self.encode_key(key))
         return _info(key, found[0]) if found else None
 
-    def rows(self, conn: Connection) -> list[LockInfo]:
-        """Every lock that is held now, by key."""
-        found = conn.fetch(self.statements.rows)
-        return [_info(self.unkey(row[0]), row[1:]) for row in found]
+    def read_all(self, conn: Connection) -> list[LockInfo]:
+        """Return all current leases, sorted by key."""
+        found = conn.fetch(self.statements.read_all)
+        return [_info(self.decode_key(row[0]), row[1:]) for row in found]
 
-    def between(self, conn: Connection, low: str, high: str) -> list[LockInfo]:
-        """The locks that are held now whose keys lie between two others."""
-        found = conn.fetch(self.statements.between, low=self.key(low), high=self.key(high))
-        return [_info(self.unkey(row[0]), row[1:]) for row in found]
+    def read_range(self, conn: Connection, low: str, high: str) -> list[LockInfo]:
+        """Return the current leases whose keys lie between `low` and `high`."""
+        found = conn.fetch(self.statements.read_range, low=self.encode_key(low), high=self.encode_key(high))
+        return [_info(self.decode_key(row[0]), row[1:]) for row in found]
 
     def cleanup(self, conn: Connection) -> int:
-        """Clear expired rows, keeping their tokens; returns how many there were."""
+        """Clear expired rows, keeping their tokens, and return how many there were."""
         conn.change(self.statements.sweep)
         return conn.change(self.statements.cleanup)
 
     def force(self, conn: Connection, key: str, metadata: str) -> bool:
-        """Clear the row, whoever holds the lock, and make its token stale."""
-        return conn.change(self.statements.force, key=self.key(key), metadata=metadata) > 0
+        """Clear the row regardless of its holder, and make the token stale."""
+        return conn.change(self.statements.force, key=self.encode_key(key), metadata=metadata) > 0
 
     def was_forced(self, conn: Connection, key: str, call: str) -> bool:
-        """Whether the row still has the note of that call of `force`: one whose reply was lost."""
-        found = conn.fetch(self.statements.forced, key=self.key(key))
+        """Return whether the row has the id of this call of `force`; used after a lost reply."""
+        found = conn.fetch(self.statements.forced, key=self.encode_key(key))
         return any(call in str(metadata) for (metadata,) in found)
 
-    # --- waiting in line -----------------------------------------------------------------------------
+    # --- the queue of a fair lock --------------------------------------------------------------------
 
-    def stand(self, conn: Connection, key: str, holder: str, patience_s: float) -> None:
-        """Keep the holder's place in line, or take the last one."""
-        until = self.units(patience_s)
-        if not conn.change(self.statements.beat, holder=holder, ttl=until):
-            conn.change(self.statements.enter, key=self.key(key), holder=holder, ttl=until)
+    def join_queue(self, conn: Connection, key: str, holder: str, wait_s: float) -> None:
+        """Keep the holder's position in the queue for `wait_s` more, or append the holder if it has none."""
+        until = self.units(wait_s)
+        if not conn.change(self.statements.refresh, holder=holder, ttl=until):
+            conn.change(self.statements.enqueue, key=self.encode_key(key), holder=holder, ttl=until)
 
-    def head(self, conn: Connection, key: str) -> str | None:
-        """The first in line among the holders that still wait."""
-        found = conn.fetch(self.statements.head, key=self.key(key))
+    def queue_head(self, conn: Connection, key: str) -> str | None:
+        """Return the first holder in the queue whose entry has not expired."""
+        found = conn.fetch(self.statements.queue_head, key=self.encode_key(key))
         return str(found[0][0]) if found else None
 
-    def leave(self, conn: Connection, holder: str) -> None:
-        """Give up the holder's place."""
-        conn.change(self.statements.leave, holder=holder)
+    def leave_queue(self, conn: Connection, holder: str) -> None:
+        """Remove the holder from the queue."""
+        conn.change(self.statements.leave_queue, holder=holder)
 
     # --- values --------------------------------------------------------------------------------------
 
-    def key(self, key: str) -> Any:
-        """A key as a parameter."""
+    def encode_key(self, key: str) -> Any:
+        """Convert a key to a statement parameter."""
         return key
 
-    def unkey(self, stored: Any) -> str:
-        """A key as it came from the table."""
+    def decode_key(self, stored: Any) -> str:
+        """Convert a stored key to text."""
         return str(stored)
 
     def units(self, span_s: float) -> Any:
-        """A duration as a parameter, never rounded down to nothing."""
+        """Convert a duration to a statement parameter, never rounding it down to zero."""
         return max(1, round(span_s * self.units_per_second))
 
-    def _own(self, key: str, holder: str, found: Any, metadata: str | None) -> LockInfo | None:
-        if not found:
-            return None
-        token, acquired_us, expires_us, remaining_us = found[0]
-        return info_of(key, holder, token, acquired_us, expires_us, remaining_us, _loads(metadata))
+
+def granted_info(key: str, holder: str, found: list[Any], metadata: str | None) -> LockInfo | None:
+    """Return the lease in the rows that an acquisition returned, or None if there are none."""
+    return _info(key, (holder, *found[0], metadata)) if found else None
 
 
 def no_table(where: str) -> InvalidConfig:
-    """The error for a database without our tables."""
+    """Return the error for a database without the lock tables."""
     return InvalidConfig(
         f"{where} has no lock table yet; await lock.init_schema() once, or in code that is not async "
         "af.run_sync(lock.init_schema())",
@@ -230,36 +245,36 @@ def no_table(where: str) -> InvalidConfig:
     )
 
 
-def strange_table(where: str, said: str) -> InvalidConfig:
-    """The error for a table whose columns are not ours."""
+def unknown_table(where: str, detail: str) -> InvalidConfig:
+    """Return the error for a lock table with unexpected columns."""
     return InvalidConfig(
-        f"{where} has a lock table that this agentflow does not know ({said}); another version or another program made "
+        f"{where} has a lock table that this agentflow does not know ({detail}); another version or another program made "
         "it: upgrade agentflow, or name another database",
         field="url",
     )
 
 
-def no_right(where: str, said: str) -> InvalidConfig:
-    """The error for a user without the rights that a lock needs."""
+def no_permission(where: str, detail: str) -> InvalidConfig:
+    """Return the error for a user without the permissions that a lock needs."""
     return InvalidConfig(
-        f"{where} does not let this user write: {said}; grant the missing rights or, if a table is missing, let a "
+        f"{where} does not let this user write: {detail}; grant the missing permissions or, if a table is missing, let a "
         "user who may create it call init_schema() once",
         field="url",
     )
 
 
-def read_only(where: str, said: str) -> InvalidConfig:
-    """The error for a database in which nobody may write."""
+def read_only(where: str, detail: str) -> InvalidConfig:
+    """Return the error for a read-only database."""
     return InvalidConfig(
-        f"{where} is read-only: {said}; a lock must write, so name the primary server",
+        f"{where} is read-only: {detail}; a lock must write, so name the primary server",
         field="url",
     )
 
 
-def disk_full(where: str, said: str) -> Refused:
-    """The error for a database whose disk is full."""
+def disk_full(where: str, detail: str) -> Refused:
+    """Return the error for a database whose disk is full."""
     return Refused(
-        f"{where} has no space left on its disk and changed nothing ({said}); free some, then try again"
+        f"{where} has no space left on its disk and changed nothing ({detail}); free some, then try again"
     )
 
 

@@ -1,33 +1,34 @@
 """Locks in MySQL and MariaDB, through PyMySQL.
 
-Law: `expires_at` is assigned last, and every condition holds whether SET runs from left to right, as it does, or all at
-once, as MariaDB's SIMULTANEOUS_ASSIGNMENT wants it; who won is read back by the holder's name, because the count of
-changed rows means two things (CLIENT.FOUND_ROWS), and read FOR UPDATE, because a proxy asks a replica otherwise.
+The upsert assigns `expires_at` last, so its conditions hold whether SET is evaluated from left to right
+(the default) or all at once (MariaDB's SIMULTANEOUS_ASSIGNMENT).
+
+The winner is read back by holder name, because the meaning of the row count depends on CLIENT.FOUND_ROWS.
+That read uses FOR UPDATE so that a proxy does not route it to a replica.
 """
 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from sqlalchemy import text
 
 from agentflow.errors import AgentflowError, InvalidConfig, MissingExtra
 from agentflow.locks.dialects.base import (
     LONGEST_WAIT_S,
+    Connection,
     Dialect,
-    ErrorMeaning,
+    ErrorKind,
     Statements,
     disk_full,
-    no_right,
+    granted_info,
+    no_permission,
     no_table,
     read_only,
-    strange_table,
+    unknown_table,
 )
 from agentflow.locks.info import LockInfo
-
-if TYPE_CHECKING:
-    from agentflow.locks.connection import Connection
 
 __all__ = ["MySql"]
 
@@ -36,12 +37,12 @@ RETURNED: Final = f"""fencing_token,
     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', acquired_at),
     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', expires_at),
     TIMESTAMPDIFF(MICROSECOND, {NOW}, expires_at)"""
-# Lock wait time-out, deadlock, MariaDB's snapshot conflict, and XA's deadlock.
+# Lock wait timeout, deadlock, MariaDB's snapshot conflict, and XA deadlock.
 CONFLICTS: Final = frozenset({1205, 1213, 1020, 1614})
-# A column that is missing, must be filled, or is too short or of another type.
-ANOTHERS_TABLE: Final = frozenset({1054, 1364, 1366, 1406, 1292})
-# A blocked host, a locked account, an expired password, a missing TLS, a way to log in that one side does not know.
-NOT_LIKE_THIS: Final = frozenset({1129, 1130, 1251, 1524, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061})
+# A column is missing, required, too short or of another type.
+UNKNOWN_TABLE: Final = frozenset({1054, 1364, 1366, 1406, 1292})
+# A blocked host, a locked account, an expired password, missing TLS, or an unsupported authentication method.
+CONNECT_ERRORS: Final = frozenset({1129, 1130, 1251, 1524, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061})
 DURABLE: Final = ("innodb_flush_log_at_trx_commit", "log_bin", "sync_binlog")
 OWN: Final = text(f"""
     SELECT {RETURNED} FROM distributed_locks
@@ -96,13 +97,13 @@ class MySql(Dialect):
             SELECT 1 FROM distributed_locks
             WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = '1970-01-01'
             FOR UPDATE"""),
-        look=text(f"""
+        read=text(f"""
             SELECT owner, {RETURNED}, metadata FROM distributed_locks
             WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        rows=text(f"""
+        read_all=text(f"""
             SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        between=text(f"""
+        read_range=text(f"""
             SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW}
               AND lock_key > :low AND lock_key < :high"""),
@@ -116,37 +117,38 @@ class MySql(Dialect):
         forced=text(
             "SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL FOR UPDATE"
         ),
-        enter=text(f"""
+        enqueue=text(f"""
             INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
             VALUES (:key, :holder, {NOW} + INTERVAL :ttl MICROSECOND)"""),
-        beat=text(f"""
+        refresh=text(f"""
             UPDATE distributed_lock_waiters SET expires_at = {NOW} + INTERVAL :ttl MICROSECOND
             WHERE owner = :holder AND expires_at > {NOW}"""),
-        head=text(f"""
+        queue_head=text(f"""
             SELECT owner FROM distributed_lock_waiters
             WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
+        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
         sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
     )
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
-        """Set the socket's time-outs, which end every wait for a silent server."""
-        patience_s = min(timeout_s, LONGEST_WAIT_S)
+        """Set socket timeouts, which bound every wait for the server."""
+        wait_s = min(timeout_s, LONGEST_WAIT_S)
         return {
-            "connect_timeout": patience_s,
-            "read_timeout": patience_s,
-            "write_timeout": patience_s,
+            "connect_timeout": wait_s,
+            "read_timeout": wait_s,
+            "write_timeout": wait_s,
             "charset": "utf8mb4",
         }
 
     def prepare(self, raw: Any, timeout_s: float) -> None:
-        """Set up the connection. InnoDB waits 50 s for a row unless told otherwise."""
-        patience_s = max(1, int(min(timeout_s, LONGEST_WAIT_S) / 2))
+        """Set up the session. By default InnoDB waits 50 s for a row lock."""
+        wait_s = max(1, int(min(timeout_s, LONGEST_WAIT_S) / 2))
         with raw.cursor() as cursor:
             cursor.execute(
-                f"SET SESSION innodb_lock_wait_timeout = {patience_s}, SESSION sql_mode = 'STRICT_TRANS_TABLES'"
+                f"SET SESSION innodb_lock_wait_timeout = {wait_s}, SESSION sql_mode = 'STRICT_TRANS_TABLES'"
             )
-            # Fewer rows are locked at READ COMMITTED, but InnoDB writes no statements to a binary log there.
+            # READ COMMITTED locks fewer rows, but InnoDB does not support it with a statement-based binary
+            # log.
             logs_statements = cursor.execute(
                 "SHOW VARIABLES WHERE Variable_name = 'binlog_format' AND Value = 'STATEMENT'"
             )
@@ -159,7 +161,7 @@ class MySql(Dialect):
         found = dict(conn.run(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN {DURABLE}"))
         flush, has_log, sync = (found[name] for name in DURABLE)
         risks = {} if flush in ("1", "3") else {DURABLE[0]: flush}
-        # With a binary log InnoDB relies on it after a crash, unless it flushes its own a third time.
+        # With a binary log, InnoDB's crash recovery depends on it unless the flush setting is 3.
         if has_log == "ON" and flush != "3" and sync != "1":
             risks["sync_binlog"] = sync
         for name, value in risks.items():
@@ -171,75 +173,76 @@ class MySql(Dialect):
             )
 
     def existing(self, conn: Connection) -> frozenset[str]:
-        """The tables; their indexes were made with them."""
+        """Return the names of the tables; their indexes are created with them."""
         found = conn.run("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")
         return frozenset(row[0] for row in found)
 
     def acquire(
         self, conn: Connection, key: str, holder: str, ttl_s: float, metadata: str | None
     ) -> LockInfo | None:
-        """Two statements: MySQL has no RETURNING. The holder's name in the row says who won."""
-        stored = self.key(key)
+        """Upsert, then read the row back, because MySQL has no RETURNING."""
+        stored = self.encode_key(key)
         conn.change(
             self.statements.acquire, key=stored, holder=holder, ttl=self.units(ttl_s), metadata=metadata
         )
         found = conn.fetch(OWN, key=stored, holder=holder)
-        return self._own(key, holder, found, metadata)
+        return granted_info(key, holder, found, metadata)
 
     def renew(self, conn: Connection, key: str, holder: str, token: int, ttl_s: float) -> float | None:
-        """Update, then read the row: an update that leaves a longer lease as it is counts no changed row."""
-        named = {"key": self.key(key), "holder": holder, "token": token}
+        """Update, then read the row back: an update that leaves a longer lease unchanged counts no rows."""
+        named = {"key": self.encode_key(key), "holder": holder, "token": token}
         conn.change(self.statements.renew, **named, ttl=self.units(ttl_s))
         found = conn.fetch(LEFT, **named)
         return found[0][0] / 1e6 if found else None
 
-    def key(self, key: str) -> Any:
-        """Bytes: text would be compared without case and without trailing blanks."""
+    def encode_key(self, key: str) -> Any:
+        """Encode a key as bytes, because text comparison would ignore case and trailing spaces."""
         return key.encode()
 
-    def unkey(self, stored: Any) -> str:
-        """A key as it came from the table."""
+    def decode_key(self, stored: Any) -> str:
+        """Decode a key that is stored as bytes."""
         return bytes(stored).decode()
 
-    def _fileno(self, raw: Any) -> int:
+    def fileno(self, raw: Any) -> int:
+        """Return the descriptor of PyMySQL's socket, for which it has no public method."""
         return int(raw._sock.fileno())
 
-    def classify(self, error: BaseException, where: str) -> ErrorMeaning | AgentflowError:
-        """By the error numbers of server and client."""
+    def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
+        """Classify an error by its server or client error number."""
         arguments: tuple[Any, ...] = getattr(error, "args", ())
         code = arguments[0] if arguments and isinstance(arguments[0], int) else 0
-        said = str(arguments[1]) if len(arguments) > 1 else str(error)
+        detail = str(arguments[1]) if len(arguments) > 1 else str(error)
         if code in CONFLICTS:
-            return ErrorMeaning.AGAIN
+            return ErrorKind.CONFLICT
         if code in (1045, 1698):
-            return InvalidConfig(f"{where} refused user or password: {said}", field="url")
-        if code in NOT_LIKE_THIS or "CERTIFICATE_VERIFY_FAILED" in said:
-            return self.unopened(error, where)
+            return InvalidConfig(f"{where} refused user or password: {detail}", field="url")
+        if code in CONNECT_ERRORS or "CERTIFICATE_VERIFY_FAILED" in detail:
+            return self.connect_error(error, where)
         if code == 1044:
             return InvalidConfig(
-                f"{where}: the database does not exist, or this user may not use it: {said}", field="url"
+                f"{where}: the database does not exist, or this user may not use it: {detail}", field="url"
             )
         if code in (1049, 1046):
             return InvalidConfig(f"{where}: the database does not exist; create it first", field="url")
         if code == 1146:
             return no_table(where)
-        if code in ANOTHERS_TABLE:
-            return strange_table(where, said)
+        if code in UNKNOWN_TABLE:
+            return unknown_table(where, detail)
         if code in (1290, 1792, 1836):
-            return read_only(where, said)
+            return read_only(where, detail)
         if code in (1142, 1143):
-            return no_right(where, said)
-        if code in (1021, 1114) or (code == 1030 and "28" in said):
-            return disk_full(where, said)
-        return ErrorMeaning.LOST
+            return no_permission(where, detail)
+        if code in (1021, 1114) or (code == 1030 and "28" in detail):
+            return disk_full(where, detail)
+        return ErrorKind.DISCONNECTED
 
-    def unopened(self, error: BaseException, where: str) -> AgentflowError:
-        """Name the package that some ways to log in need and PyMySQL does not install."""
+    def connect_error(self, error: BaseException, where: str) -> AgentflowError:
+        """Report a missing package that the user's authentication method needs, or else the general error."""
         for package, extra in (("cryptography", "rsa"), ("pynacl", "ed25519")):
             if isinstance(error, RuntimeError) and f"'{package}'" in str(error):
                 return MissingExtra(
-                    f"{where}: this user's way to log in needs the package {package!r}: pip install 'PyMySQL[{extra}]'",
+                    f"{where}: this user's authentication method needs the package {package!r}: pip install 'PyMySQL[{extra}]'",
                     package=package,
                     extra="mysql",
                 )
-        return super().unopened(error, where)
+        return super().connect_error(error, where)

@@ -1,15 +1,17 @@
 """Locks in PostgreSQL, through psycopg 3.
 
-Law: time is `clock_timestamp()`; `now()` is the start of the transaction, which may have waited for a row. The token
-is counted up in the row that is locked, never drawn from a sequence before the wait for it. A connection is left as it
-was found: behind PgBouncer the next statement may run on another, and another's on this one.
+Statements use `clock_timestamp()`, because `now()` is the start of the transaction, which may have waited
+for a row. The token is incremented in the locked row; a sequence could be read before that wait.
+
+No setting outlives its statement, because behind PgBouncer consecutive statements may run on different
+connections.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from psycopg import ClientCursor
 from sqlalchemy import text
@@ -17,18 +19,16 @@ from sqlalchemy import text
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
     LONGEST_WAIT_S,
+    Connection,
     Dialect,
-    ErrorMeaning,
+    ErrorKind,
     Statements,
     disk_full,
-    no_right,
+    no_permission,
     no_table,
     read_only,
-    strange_table,
+    unknown_table,
 )
-
-if TYPE_CHECKING:
-    from agentflow.locks.connection import Connection
 
 __all__ = ["Postgres"]
 
@@ -37,29 +37,29 @@ RETURNED: Final = f"""fencing_token,
     CAST(EXTRACT(EPOCH FROM acquired_at) * 1000000 AS bigint),
     CAST(EXTRACT(EPOCH FROM expires_at) * 1000000 AS bigint),
     CAST(EXTRACT(EPOCH FROM expires_at - {NOW}) * 1000000 AS bigint)"""
-# Serialization failure, deadlock, lock_not_available and query_canceled by our own time-outs.
+# Serialization failure, deadlock, and lock_not_available or query_canceled from our own timeouts.
 CONFLICTS: Final = frozenset({"40001", "40P01", "55P03", "57014"})
-# Two sessions that create the same table or index at once meet one of these.
-CREATED_BY_ANOTHER: Final = frozenset({"23505", "42P07", "42710", "XX000"})
-# A column that is missing, of another type, must be filled, or is not unique.
-ANOTHERS_TABLE: Final = frozenset({"42703", "42804", "42883", "23502", "42P10"})
+# Raised when two sessions create the same table or index at once.
+CONCURRENT_CREATE: Final = frozenset({"23505", "42P07", "42710", "XX000"})
+# A column is missing, of another type, required, or not unique.
+UNKNOWN_TABLE: Final = frozenset({"42703", "42804", "42883", "23502", "42P10"})
 QUOTES: Final = "\"'`«»‹›„“”‚‘’「」『』"
-# What libpq says of a URL that this server cannot satisfy.
-NOT_LIKE_THIS: Final = re.compile(r"SSL was required|invalid \w+ value|certificate")
-# Sent before each statement, in one message and so in one transaction with it, and undone at its end.
+# libpq's messages for a URL whose options this server cannot satisfy.
+CONNECT_ERRORS: Final = re.compile(r"SSL was required|invalid \w+ value|certificate")
+# Sent in one message with each statement, and therefore local to its transaction.
 SETTINGS: Final = (
-    # Raised, never lowered: a commit that a crash takes back would let a token be given twice.
+    # Only ever raised: if a crash lost a commit, the same token could be granted twice.
     "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'",
 )
 
 
 class Cursor(ClientCursor[Any]):
-    """Sends statements whole: several fit into one message, and none is prepared on a connection that others use."""
+    """A cursor that binds parameters on the client, so it can send several statements at once and prepares none."""
 
     preface = ""
 
     def execute(self, query: Any, params: Any = None, **options: Any) -> Cursor:
-        """Run a statement after the settings; the result is the statement's."""
+        """Run the settings and then the statement, and keep the statement's result."""
         super().execute(self.preface + query, params, **options)
         while self.nextset():
             pass
@@ -107,13 +107,13 @@ class Postgres(Dialect):
         released=text("""
             SELECT 1 FROM distributed_locks
             WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = 'epoch'"""),
-        look=text(f"""
+        read=text(f"""
             SELECT owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
             WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        rows=text(f"""
+        read_all=text(f"""
             SELECT lock_key, owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        between=text(f"""
+        read_range=text(f"""
             SELECT lock_key, owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW}
               AND lock_key > :low AND lock_key < :high"""),
@@ -125,30 +125,30 @@ class Postgres(Dialect):
               fencing_token = fencing_token + 1, metadata = CAST(:metadata AS json)
             WHERE lock_key = :key AND owner IS NOT NULL"""),
         forced=text("SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL"),
-        enter=text(f"""
+        enqueue=text(f"""
             INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
             VALUES (:key, :holder, {NOW} + make_interval(secs => :ttl))"""),
-        beat=text(f"""
+        refresh=text(f"""
             UPDATE distributed_lock_waiters SET expires_at = {NOW} + make_interval(secs => :ttl)
             WHERE owner = :holder AND expires_at > {NOW}"""),
-        head=text(f"""
+        queue_head=text(f"""
             SELECT owner FROM distributed_lock_waiters
             WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
+        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
         sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
     )
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
-        """Libpq counts whole seconds, and takes anything below two for two."""
-        patience = max(2, math.ceil(min(timeout_s, LONGEST_WAIT_S)))
+        """Set the connect timeout. libpq uses whole seconds, with a minimum of two."""
+        wait_s = max(2, math.ceil(min(timeout_s, LONGEST_WAIT_S)))
         return {
-            "connect_timeout": patience,
+            "connect_timeout": wait_s,
             "application_name": "agentflow locks",
-            "client_encoding": "utf8",  # an old cluster's SQL_ASCII would hand out bytes
+            "client_encoding": "utf8",  # a server that uses SQL_ASCII would return bytes
         }
 
     def prepare(self, raw: Any, timeout_s: float) -> None:
-        """Let cursors send the settings, so that the server ends a statement that waits longer than we do."""
+        """Install a cursor that sends the settings, so that the server times out when the client does."""
         millis = max(1, round(min(timeout_s, LONGEST_WAIT_S) * 1000))
         settings = (
             *SETTINGS,
@@ -158,56 +158,60 @@ class Postgres(Dialect):
         raw.cursor_factory = type("Cursor", (Cursor,), {"preface": "; ".join(settings) + "; "})
 
     def existing(self, conn: Connection) -> frozenset[str]:
-        """Also indexes: to ask for one that exists would lock out writers."""
+        """Return the names of tables and indexes.
+
+        CREATE INDEX IF NOT EXISTS blocks writers even if the index exists.
+        """
         return frozenset(
             row[0] for row in conn.run("SELECT relname FROM pg_class WHERE pg_table_is_visible(oid)")
         )
 
     def units(self, span_s: float) -> Any:
-        """`make_interval` takes seconds with a fraction."""
+        """Return seconds as a float, as `make_interval` expects."""
         return float(span_s)
 
-    def classify(self, error: BaseException, where: str) -> ErrorMeaning | AgentflowError:
-        """By SQLSTATE where there is one; a refused connection has only a message."""
+    def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
+        """Classify an error by its SQLSTATE, or by its message for a failed connection, which has none."""
         state = getattr(error, "sqlstate", None) or ""
         primary = getattr(getattr(error, "diag", None), "message_primary", None)
-        said = " ".join((primary or str(error)).split())
-        if state in CONFLICTS or state in CREATED_BY_ANOTHER:
-            return ErrorMeaning.AGAIN
-        if state in ("28P01", "28000") or "authentication failed" in said or "pg_hba.conf" in said:
-            return InvalidConfig(f"{where} refused user or password: {said}", field="url")
-        if state == "3D000" or ('database "' in said and "does not exist" in said):
+        detail = " ".join((primary or str(error)).split())
+        if state in CONFLICTS or state in CONCURRENT_CREATE:
+            return ErrorKind.CONFLICT
+        if state in ("28P01", "28000") or "authentication failed" in detail or "pg_hba.conf" in detail:
+            return InvalidConfig(f"{where} refused user or password: {detail}", field="url")
+        if state == "3D000" or ('database "' in detail and "does not exist" in detail):
             return InvalidConfig(
                 f"{where}: the database does not exist; create it first (createdb)", field="url"
             )
-        if not state and turns_away(error) and "too many connections" not in said:
+        if not state and names_user_or_database(error) and "too many connections" not in detail:
             return InvalidConfig(
-                f"{where} refused user or password, or the database does not exist: {said}", field="url"
+                f"{where} refused user or password, or the database does not exist: {detail}", field="url"
             )
-        if not state and NOT_LIKE_THIS.search(said):
-            return self.unopened(error, where)
+        if not state and CONNECT_ERRORS.search(detail):
+            return self.connect_error(error, where)
         if state == "42P01":
             return no_table(where)
-        if state in ANOTHERS_TABLE:
-            return strange_table(where, said)
+        if state in UNKNOWN_TABLE:
+            return unknown_table(where, detail)
         if state == "25006":
-            return read_only(where, said)
+            return read_only(where, detail)
         if state in ("42501", "3F000"):
-            return no_right(where, said)
+            return no_permission(where, detail)
         if state == "53100":
-            return disk_full(where, said)
+            return disk_full(where, detail)
         if state in ("22P05", "22021"):
             return InvalidConfig(
-                f"{where} cannot store this text: {said}; use a database with the encoding UTF8", field="url"
+                f"{where} cannot store this text: {detail}; use a database with the encoding UTF8",
+                field="url",
             )
-        return ErrorMeaning.LOST
+        return ErrorKind.DISCONNECTED
 
 
-def turns_away(error: BaseException) -> bool:
-    """Whether a server that refused a connection names, in quotes, the user or database that it refused.
+def names_user_or_database(error: BaseException) -> bool:
+    """Return whether a connection error quotes the name of the user or the database.
 
-    libpq does not report the SQLSTATE of a failed connection, and servers speak many languages. A server that starts,
-    stops or has no connection left names neither.
+    libpq does not report the SQLSTATE of a failed connection, and the message may be in any language. A
+    server that is starting, stopping or out of connections quotes neither name.
     """
     tried = getattr(error, "pgconn", None)
     names = [re.escape(name.decode(errors="replace")) for name in (tried.user, tried.db)] if tried else []

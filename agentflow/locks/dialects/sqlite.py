@@ -1,7 +1,7 @@
 """Locks in a SQLite file: the default, for the processes of one machine.
 
-Law: a statement is alone and in autocommit mode. A transaction that reads before it writes meets
-SQLITE_BUSY_SNAPSHOT at once, and no busy time-out helps it.
+Every statement runs alone in autocommit mode. A transaction that reads before it writes can fail
+immediately with SQLITE_BUSY_SNAPSHOT, regardless of the busy timeout.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from agentflow._util.paths import path_of
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
     Dialect,
-    ErrorMeaning,
+    ErrorKind,
     Statements,
     disk_full,
     no_table,
-    strange_table,
+    unknown_table,
 )
 from agentflow.locks.file_systems import file_system, is_shared
 
@@ -33,10 +33,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Sqlite"]
 
-# unixepoch('now', 'subsec') needs SQLite 3.42 and is NULL, silently, before. 'now' is one value per statement,
-# read once the write lock is had.
+# unixepoch('now', 'subsec') silently returns NULL before SQLite 3.42. 'now' has one value per statement,
+# which is read after the write lock is taken.
 NOW: Final = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)"
-# No lock has the empty key. A home that was restored from a backup keeps there the token that all new ones must exceed.
+# No lock has the empty key. A home restored from a backup stores under it the token that all new ones must
+# exceed.
 FIRST_TOKEN: Final = "1 + coalesce((SELECT fencing_token FROM distributed_locks WHERE lock_key = ''), 0)"
 TRUE: Final = frozenset({"1", "true", "t", "yes", "y", "on"})  # as SQLAlchemy reads them
 RETURNED: Final = f"fencing_token, acquired_at * 1000, expires_at * 1000, (expires_at - {NOW}) * 1000"
@@ -88,13 +89,13 @@ class Sqlite(Dialect):
         released=text("""
             SELECT 1 FROM distributed_locks
             WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = 0"""),
-        look=text(f"""
+        read=text(f"""
             SELECT owner, {RETURNED}, metadata FROM distributed_locks
             WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        rows=text(f"""
+        read_all=text(f"""
             SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        between=text(f"""
+        read_range=text(f"""
             SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
             WHERE owner IS NOT NULL AND expires_at > {NOW}
               AND lock_key > :low AND lock_key < :high"""),
@@ -106,21 +107,21 @@ class Sqlite(Dialect):
               fencing_token = fencing_token + 1, metadata = :metadata
             WHERE lock_key = :key AND owner IS NOT NULL"""),
         forced=text("SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL"),
-        enter=text(f"""
+        enqueue=text(f"""
             INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
             VALUES (:key, :holder, {NOW} + :ttl)"""),
-        beat=text(f"""
+        refresh=text(f"""
             UPDATE distributed_lock_waiters SET expires_at = {NOW} + :ttl
             WHERE owner = :holder AND expires_at > {NOW}"""),
-        head=text(f"""
+        queue_head=text(f"""
             SELECT owner FROM distributed_lock_waiters
             WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
+        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
         sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
     )
 
     def checked_url(self, url: URL) -> URL:
-        """The URL with an absolute path: a later `chdir` must not lead to another lock."""
+        """Validate the URL and make its path absolute, so that a later `chdir` does not switch to another file."""
         if sqlite3.sqlite_version_info < (3, 35):
             raise InvalidConfig(
                 f"locks need SQLite 3.35 (RETURNING), this Python has {sqlite3.sqlite_version}", field="url"
@@ -144,32 +145,32 @@ class Sqlite(Dialect):
         shared = is_shared(kind)
         if shared:
             raise InvalidConfig(
-                f"{absolute} lies on {kind}, which other machines may share, so SQLite's file locks cannot be trusted; "
+                f"{absolute} is on {kind}, which other machines may share, so SQLite's file locks cannot be trusted; "
                 "use a local disk, PostgreSQL or MariaDB",
                 field="url",
             )
         if shared is None:
-            warn_of(absolute, kind)
+            _warn_once(absolute, kind)
         return url.set(database=f"file:{quote(absolute)}" if is_uri else absolute)
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
-        """Let SQLite wait for the file; a file that is still busy then is tried again."""
+        """Set SQLite's busy timeout; the call is retried if the file is still busy after it."""
         return {"timeout": min(timeout_s, 1.0)}
 
     def prepare(self, raw: Any, timeout_s: float) -> None:
-        """Make every commit durable: a token that a crash undoes would be granted twice."""
+        """Make every commit durable: if a crash lost one, the same token would be granted twice."""
         raw.execute("PRAGMA synchronous = FULL").close()
 
     def abort(self, raw: Any) -> None:
-        """Interrupt a running statement; the wait for the file ends by its own time-out."""
+        """Interrupt a running statement. A wait for the file ends with the busy timeout."""
         raw.interrupt()
 
-    def classify(self, error: BaseException, where: str) -> ErrorMeaning | AgentflowError:
-        """By SQLite's error codes and, where one code means several things, its words."""
-        said = str(error)
+    def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
+        """Classify an error by its code, or by its message where a code is ambiguous."""
+        detail = str(error)
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_INTERRUPT):
-            return ErrorMeaning.AGAIN
+            return ErrorKind.CONFLICT
         if code == sqlite3.SQLITE_READONLY:
             return InvalidConfig(
                 f"{where} is read-only, but a lock must write; give write access to the file and its folder",
@@ -177,7 +178,7 @@ class Sqlite(Dialect):
             )
         if code in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH):
             return InvalidConfig(
-                f"{where} cannot be opened ({said}); does its folder exist, and may you write there?",
+                f"{where} cannot be opened ({detail}); does its folder exist, and may you write there?",
                 field="url",
             )
         if code == sqlite3.SQLITE_NOTADB:
@@ -186,21 +187,21 @@ class Sqlite(Dialect):
                 field="url",
             )
         if code == sqlite3.SQLITE_FULL:
-            return disk_full(where, said)
+            return disk_full(where, detail)
         if code == sqlite3.SQLITE_CORRUPT:
-            return InvalidConfig(f"{where} is damaged ({said}); {REPAIR}", field="url")
-        if "no such table" in said:
+            return InvalidConfig(f"{where} is damaged ({detail}); {REPAIR}", field="url")
+        if "no such table" in detail:
             return no_table(where)
-        if code == sqlite3.SQLITE_CONSTRAINT or "no such column" in said or "has no column" in said:
-            return strange_table(where, said)
-        return ErrorMeaning.LOST
+        if code == sqlite3.SQLITE_CONSTRAINT or "no such column" in detail or "has no column" in detail:
+            return unknown_table(where, detail)
+        return ErrorKind.DISCONNECTED
 
 
 @cache
-def warn_of(path: str, kind: str) -> None:
+def _warn_once(path: str, kind: str) -> None:
     """Warn once that other machines may share the file."""
     logging.getLogger("agentflow").warning(
-        "%s lies on %s, which other machines may share; two machines could then hold one lock at once. "
+        "%s is on %s, which other machines may share; two machines could then hold one lock at once. "
         "If several machines use it, use PostgreSQL or MariaDB",
         path,
         kind,

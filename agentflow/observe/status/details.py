@@ -172,7 +172,9 @@ def leases(infos: Iterable[Any]) -> tuple[LeaseStatus, ...]:
 
 def held(lock: Any) -> tuple[LeaseStatus, ...]:
     """Return the locks that a `DistributedLock` holds, as far as it knows; the database is not read."""
-    known = leases(lock._own().infos())
+    from agentflow.locks.lock import own_leases
+
+    known = leases(own_leases(lock))
     return tuple(
         msgspec.structs.replace(lease, left_s=lock.remaining(lease.key), ttl_s=lock.ttl_s) for lease in known
     )

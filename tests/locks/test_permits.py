@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from agentflow.errors import InvalidConfig, LockHeld, LockLost
 from agentflow.locks import AutoRenewLock, BlockingLock, LockInfo, LockTable, request
-from agentflow.locks.places import free_places, place, place_range
+from agentflow.locks.lock import acquiring
+from agentflow.locks.request import free_permits, permit_key, permit_range
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -23,30 +24,30 @@ def lease(key, holder="w", remaining_s=1.0):
 
 @given(st.sets(st.integers(1, 8)), st.integers(2, 6), st.text("abc", max_size=3))
 def test_only_free_places_are_tried_and_none_once_there_are_enough_holders(taken, holders, holder):
-    found = free_places("k", holders, f"{holder}!", [lease(place("k", number)) for number in taken])
+    found = free_permits("k", holders, f"{holder}!", [lease(permit_key("k", number)) for number in taken])
     if len(taken) >= holders:
         assert isinstance(found, LockInfo)
     else:
-        assert sorted(found) == sorted(place("k", n) for n in range(1, holders + 1) if n not in taken)
+        assert sorted(found) == sorted(permit_key("k", n) for n in range(1, holders + 1) if n not in taken)
 
 
 def test_a_holder_whose_answer_was_lost_gets_the_place_that_it_has():
     held = [lease("k#1", "me"), lease("k#2", "another")]
-    assert free_places("k", 2, "me", held) == ["k#1"]
+    assert free_permits("k", 2, "me", held) == ["k#1"]
 
 
 def test_other_locks_with_similar_names_take_no_place():
     names = ["k#1#1", "k#x", "k#"]
-    low, high = place_range("k")
+    low, high = permit_range("k")
     assert all(low <= name < high for name in names)
-    assert len(free_places("k", 2, "me", [lease(name) for name in names])) == 2
+    assert len(free_permits("k", 2, "me", [lease(name) for name in names])) == 2
 
 
 def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
     lock, other = make("w1"), make("w2")
     with BlockingLock(lock, key, holders=2) as one, BlockingLock(other, key, holders=2) as two:
         assert {one.key, two.key} == {f"{key}#1", f"{key}#2"}
-        with pytest.raises(LockHeld, match="all places of") as caught, BlockingLock(other, key, holders=2):
+        with pytest.raises(LockHeld, match="all permits of") as caught, BlockingLock(other, key, holders=2):
             pass
         assert caught.value.key == key
         with BlockingLock(other, key, holders=3), BlockingLock(other, key):
@@ -64,12 +65,12 @@ def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
 def test_who_stands_behind_others_hears_who_has_a_place_and_not_who_has_the_plain_lock(
     make, key, monkeypatch
 ):
-    monkeypatch.setattr(request, "PLACE_S", 600.0)
+    monkeypatch.setattr(request, "QUEUE_TTL_S", 600.0)
     plain, lock, other = make("plain"), make("w1", fair=True), make("w2", fair=True)
     with BlockingLock(plain, key), BlockingLock(lock, key, holders=2), BlockingLock(lock, key, holders=2):
-        first = lock._waiter(key, None, limit_s=60.0, holders=2)
-        first.ask().wait()
-        with pytest.raises(LockHeld, match="all places of") as caught, BlockingLock(other, key, holders=2):
+        with acquiring(lock, key, None, limit_s=60.0, holders=2) as first:
+            first.send_attempt().wait()
+        with pytest.raises(LockHeld, match="all permits of") as caught, BlockingLock(other, key, holders=2):
             pass
         assert caught.value.owner == "w1"
         first.finish(granted=False)
