@@ -110,7 +110,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
         "Request": "agentflow.locks.request.LockRequest",
         "Waiter": "agentflow.locks.acquire.LockWaiter",
     },
-    "agentflow.model_checker.ordered_search": "agentflow.model_checker.exact_search",
+    "agentflow.model_checker.ordered_search": "agentflow.model_checker.search",
     "agentflow.model_checker.value_keys": "agentflow.model_checker.frozen",
     "agentflow.numeric": "agentflow._util.numeric",
     "agentflow.other_names": "agentflow._util.other_names",

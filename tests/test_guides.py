@@ -18,6 +18,8 @@ ROOT = Path(agentflow.__file__).parent
         "core.control",
         "core.nodes",
         "core.agents",
+        "agents",
+        "model_checker",
         "core.scheduling",
         "cluster",
         "simulation",

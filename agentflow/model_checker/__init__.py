@@ -1,11 +1,17 @@
-"""The model checker: every order of messages, timers, crashes and random draws of nodes that a user wrote.
+"""The model checker: explores every order of messages, timers, crashes and random draws for a user's nodes.
 
-- `explore`: the function and its arguments. `explorer`: how the time is spent.
-- `problem`: what is explored, and the model that grows when code reads the time, a draw, requests or messages.
-- One node: `frozen` (its state as a value), `draws`, `timers`, `node_runner` (one callback), `local_states` (the cache).
-- All nodes: `space`, `requests`, `invariants`, and `way` (one order of events).
-- Searches: `random_walks` with `clocks`, `liveness`, `complete_search` with `symmetry`, `exact_search`, and their loop in
-  `search_result`.
-- Before a proof: `audit` and `cross_check`.
-- Results: `shorten`, `counterexample`, `exploration`, `call`, `progress`.
+`explore` is the entry point. It validates its arguments into a `Problem`, and `explorer` divides the time between the
+searches.
+
+- The model: `problem` has the assumptions of a search, which are relaxed when the user's code reads the time, a random
+  number, the requests or the messages in flight.
+- One node: `frozen` turns its state into a hashable value, `node_runner` runs one callback, `draws` branches on
+  `ctx.random`, and `local_states` caches the transitions.
+- All nodes: `space` defines global states and events, `requests` the histories of requests, and `path` one execution.
+  `invariants` evaluates the properties.
+- Searches: `search` is breadth-first and exhaustive, with optional `symmetry` reduction. `random_walks` samples long
+  executions, and `liveness` checks `eventually` properties after them.
+- Before a result is called a proof, `audit` checks that callbacks are deterministic, and `cross_check` runs a few real
+  simulations.
+- Results: `counterexample` shortens and replays a violation; `exploration` has the object that the user gets.
 """

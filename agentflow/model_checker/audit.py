@@ -1,9 +1,9 @@
-"""Checks that callbacks are functions of a node's state, by running them again under observation.
+"""Checks that callbacks are deterministic functions of a node's state, by running them again under a profiler.
 
-The search runs each transition once and remembers it. That is right only if a callback reads nothing outside its node,
-changes nothing there, and does not depend on the order of a set.
+The search runs each transition once and caches it. That is sound only if a callback reads nothing outside
+its node, changes nothing there, and does not depend on the iteration order of a set.
 
-Law: a call into C counts as harmless only if it is known to be.
+A call into C code counts as pure only if it is on an allowlist.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from agentflow.check.shared_state import SHARING, SharedState, sharing_message
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome
-from agentflow.model_checker.problem import Refine, users_line
+from agentflow.model_checker.problem import Refine, user_location
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
 
@@ -73,45 +73,45 @@ _PURE_MODULES: Final = frozenset(
 )
 _IMPURE: Final = frozenset({"id", "input", "now", "open", "today", "utcnow"})
 _HARMLESS: Final = frozenset({"_getframe", "exc_info", "exception", "getrecursionlimit", "intern", "sleep"})
-_NOT_THE_NODES: Final = frozenset(
+_IGNORED_PACKAGES: Final = frozenset(
     {"importlib", "_frozen_importlib", "ipykernel", "logging", "pprint", "warnings"}
 )
-"""Packages that read clocks and take locks for themselves, without telling the caller."""
+"""Packages that read clocks and take locks internally, without affecting the caller."""
 
 _BOOKKEEPERS: Final = frozenset(
     {"copy", "dataclasses", "functools", "numpy._core.arrayprint", "numpy.core.arrayprint", "reprlib"}
 )
-"""Modules that use `id` and locks for their own bookkeeping, and may call back code that still counts."""
+"""Modules that use `id` and locks internally. Code that they call back is still checked."""
 
 EARLIEST: Final = 200
-"""States that are checked first and backwards, so that shared state is not changed in the same order again."""
+"""This many of the first states are checked first and in reverse, so that shared state changes in another order."""
 
 SMALL: Final = 2_000
-"""Up to this size, shared state is compared after every callback."""
+"""Shared state up to this size is compared after every callback."""
 
 
 class Audit:
-    """Runs the known transitions of a space again, and notes obstacles with its observer.
+    """Reruns the cached transitions of a space, and adds any obstacles to a proof to its observer.
 
     Attributes
     ----------
-    complaint : str
-        Set if the nodes communicate through shared state; then no result of the search means anything.
+    violation : str
+        Set if the nodes communicate through shared state, which invalidates every result of the search.
     """
 
     def __init__(self, space: Space) -> None:
         self._space, self._obstacles = space, space.observer.obstacles
-        self.complaint = ""
+        self.violation = ""
         self._changed: dict[str, str] = {}
         self._differs = ""
         self._iterated = ""
 
     def run(self, is_over: Callable[[], bool]) -> None:
-        """Check the transitions until `is_over()`."""
+        """Check the transitions until all are done or `is_over()` returns True."""
         space = self._space
         self._note_changes()
         again = [SharedState(kind, has_globals=False) for kind in space.locals.runner.kinds]
-        is_small = sum(things.size for things in space.common) <= SMALL
+        is_small = sum(shared.size for shared in space.shared_state) <= SMALL
         numpy_before, keeps_changing = _numpy_state(), False
         with quietly():
             for state, given, now, moves in self._transitions():
@@ -122,19 +122,19 @@ class Audit:
                     break
                 try:
                     self._check(state, given, now, moves)
-                except Refine:  # it has taken another path than the first time
+                except Refine:  # the callback behaved differently from the first time
                     space.observer.forget()
                     self._differs = self._differs or "a callback"
                 if is_small:
                     self._note_changes()
-                    keeps_changing = keeps_changing or any(things.changed() for things in again)
+                    keeps_changing = keeps_changing or any(shared.changed() for shared in again)
         if _numpy_state() != numpy_before:
             self._obstacles["a callback draws from numpy.random; use ctx.random"] = None
         self._note_changes()
         for name, message in self._changed.items():
             self._obstacles[f"the nodes share and change {name!r}"] = None
-            if self._differs or keeps_changing or any(things.changed() for things in again):
-                self.complaint = f"{SHARING}: {message}"
+            if self._differs or keeps_changing or any(shared.changed() for shared in again):
+                self.violation = f"{SHARING}: {message}"
         if self._differs and not self._obstacles:
             self._obstacles[f"{self._differs} gave two results from one state"] = None
 
@@ -143,19 +143,19 @@ class Audit:
         for state, known in (*reversed(states[:EARLIEST]), *states[EARLIEST:]):
             for name, moves in reversed(known.items()):
                 given, now = name[:2] if isinstance(name, tuple) and len(name) == 3 else (name, 0.0)
-                if not any(move.complaint for move in moves):
+                if not any(move.violation for move in moves):
                     yield state, given, now, moves
 
     def _note_changes(self) -> None:
-        for things in self._space.common:
-            if name := things.changed():
-                self._changed.setdefault(name, sharing_message(things, name))
+        for shared in self._space.shared_state:
+            if name := shared.changed():
+                self._changed.setdefault(name, sharing_message(shared, name))
 
     def _check(self, state: int, given: int | Action, now: float, moves: tuple[Move, ...]) -> None:
         local = self._space.locals
         known = [
             Outcome(
-                local.lives[move.state],
+                local.states[move.state],
                 tuple(local.message_keys[each][1:] for each in move.sent),
                 move.answers,
             )
@@ -165,9 +165,9 @@ class Audit:
             outcomes = local.run(state, given, now)
         if _results(outcomes) != _results(known):
             what = repr(local.messages[given].message) if isinstance(given, int) else f"a {given[0]}"
-            self._differs = self._differs or f"{local.names[local.lives[state].node]}'s handling of {what}"
+            self._differs = self._differs or f"{local.names[local.states[state].node]}'s handling of {what}"
             return
-        if not _has_set(local.lives[state].value):
+        if not _has_set(local.states[state].value):
             return
         for is_reversed in (False, True):
             self._iterated = ""
@@ -187,7 +187,7 @@ class Audit:
         class SortedSet(ThawedSet):
             def __iter__(self) -> Iterator[Any]:
                 if len(self) > 1:
-                    audit._iterated = users_line()
+                    audit._iterated = user_location()
                 return iter(sorted(super().__iter__(), key=repr, reverse=is_reversed))
 
             def pop(self) -> Any:
@@ -220,16 +220,16 @@ class Audit:
             module = next((kind.__module__ for kind in reversed(kinds) if name in vars(kind)), "builtins")
         module = module.partition(".")[0].lstrip("_")
         is_pure = (module in _PURE_MODULES and name not in _IMPURE) or name in _HARMLESS
-        if not is_pure and frame.f_globals.get("__name__") not in _BOOKKEEPERS and _is_the_nodes(frame):
-            self._obstacles[f"{users_line()} calls {module}.{name}; use ctx.now and ctx.random"] = None
+        if not is_pure and frame.f_globals.get("__name__") not in _BOOKKEEPERS and _is_node_code(frame):
+            self._obstacles[f"{user_location()} calls {module}.{name}; use ctx.now and ctx.random"] = None
 
 
-def _is_the_nodes(frame: FrameType | None) -> bool:
-    """Whether a call was made for the node's own code, and not for agentflow, logging or printing."""
+def _is_node_code(frame: FrameType | None) -> bool:
+    """Return whether a call was made for a node's own code, and not for agentflow, logging or printing."""
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         package = module.partition(".")[0]
-        if package in _NOT_THE_NODES or (package == "agentflow" and ".algorithms." not in module):
+        if package in _IGNORED_PACKAGES or (package == "agentflow" and ".algorithms." not in module):
             return False
         if package not in sys.stdlib_module_names and package not in _PURE_MODULES:
             return True
@@ -238,9 +238,10 @@ def _is_the_nodes(frame: FrameType | None) -> bool:
 
 
 def _results(outcomes: list[Outcome]) -> set[Any]:
-    """Return what counts of outcomes: messages to different nodes may be sent in any order."""
+    """Return outcomes in a comparable form, ignoring the order of messages to different nodes."""
     return {
-        (each.life, tuple(sorted(each.sent, key=lambda sent: sent[0])), each.answers) for each in outcomes
+        (each.node_state, tuple(sorted(each.sent, key=lambda sent: sent[0])), each.answers)
+        for each in outcomes
     }
 
 

@@ -1,12 +1,14 @@
-"""A counterexample for people: as steps in words, and as a simulation that took them.
+"""Shortens a counterexample, describes its steps, and replays it in a simulation.
 
-Law: the simulation takes the same steps with the same random draws, and is paused where the search stopped.
+Invariant: a shortened counterexample still ends in a violation, and no single step can be removed from
+it. The simulation takes the same steps with the same random draws, and is paused where the search
+stopped.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -14,14 +16,15 @@ import msgspec
 from agentflow._util.text import short_repr
 from agentflow.check.decisions import DECISIONS
 from agentflow.check.properties import Property
+from agentflow.check.shrink import ddmin
 from agentflow.ids import NodeId
 from agentflow.model_checker.invariants import while_up
+from agentflow.model_checker.path import Path, follow, senders
 from agentflow.model_checker.space import Event, Space
-from agentflow.model_checker.way import Way, follow
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
-__all__ = ["Step", "new_simulation", "simulated", "steps_of"]
+__all__ = ["Step", "new_simulation", "shortened", "simulated", "steps_of", "tidied"]
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -30,15 +33,15 @@ class Step(msgspec.Struct, frozen=True):
     Attributes
     ----------
     kind : str
-        `tell`, `deliver`, `duplicate`, `lose`, `timer` or `wait`; `crash` if a node crashes and starts again at once, `stop`
-        if it stays down, and `restart` when it comes back.
+        `tell`, `deliver`, `duplicate`, `lose`, `timer` or `wait`; `crash` if a node crashes and restarts
+        immediately, `stop` if it stays down, and `restart` when it comes back.
     node : str
-        The node that it happens to.
+        The node at which the event happens.
     source : str
         The sender of a message.
     what : Any
-        The request, the message, the timer's name or the seconds. For a crash between two sends, the nodes that did not get
-        their message.
+        The request, the message, the timer's name or the number of seconds. For a crash between two
+        sends, the nodes whose messages were not sent.
     """
 
     kind: str
@@ -50,7 +53,7 @@ class Step(msgspec.Struct, frozen=True):
         if self.kind == "tell":
             return f"{self.node} is told {short_repr(self.what)}"
         if self.kind == "timer":
-            return f"timer {self.what!r} of {self.node} rings"
+            return f"timer {self.what!r} of {self.node} fires"
         if self.kind in ("crash", "stop"):
             when = f" before sending to {', '.join(self.what)}," if self.what else ""
             return f"{self.node} crashes{when} and {'starts again' if self.kind == 'crash' else 'stays down'}"
@@ -65,8 +68,8 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:
-    """Describe each event."""
-    steps, way, messages = [], Way(space, events), space.locals.messages
+    """Return a `Step` for each event."""
+    steps, path, messages = [], Path(space, events), space.locals.messages
     for event in (each for each in events if each.kind != "start"):
         node, kind, what, _ = event
         source = ""
@@ -75,20 +78,22 @@ def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:
         elif kind == "tell":
             what = space.problem.tells[what][1]
         elif kind in ("crash", "stop"):
-            what = tuple(messages[each].destination for each in way.unsent(node)[-what:]) if what else None
-        steps.append(
-            Step("timer" if kind == "ring" else kind, space.names[node] if node >= 0 else "", source, what)
-        )
-        way.happen(event)
+            what = (
+                tuple(messages[each].destination for each in path.cuttable_tail(node)[-what:])
+                if what
+                else None
+            )
+        steps.append(Step(kind, space.names[node] if node >= 0 else "", source, what))
+        path.apply(event)
     return tuple(steps)
 
 
 def new_simulation(
-    space: Space, seed: int, network: Network | None, awaited: Iterable[Property] = ()
+    space: Space, seed: int, network: Network | None, eventually: Iterable[Property] = ()
 ) -> Simulation:
     """Return a simulation of the problem's nodes that checks its properties."""
     problem = space.problem
-    own = [each for each in (*problem.properties, *awaited) if each not in DECISIONS.values()]
+    own = [each for each in (*problem.properties, *eventually) if each not in DECISIONS.values()]
     with space.guard.shared():
         return Simulation(
             nodes=problem.nodes,
@@ -99,23 +104,23 @@ def new_simulation(
         )
 
 
-def simulated(space: Space, events: Sequence[Event], awaited: Iterable[Property] = ()) -> Simulation:
-    """Take the events in a simulation. It stops early if the nodes send other messages there."""
-    # Messages that all take as long keep their order.
+def simulated(space: Space, events: Sequence[Event], eventually: Iterable[Property] = ()) -> Simulation:
+    """Return a simulation that has replayed the events. It stops early if the nodes send different messages there."""
+    # A constant latency keeps the links FIFO.
     sim = new_simulation(
-        space, space.problem.seed, Network(latency_ms=5) if space.problem.fifo else None, awaited
+        space, space.problem.seed, Network(latency_ms=5) if space.problem.fifo else None, eventually
     )
     for name, draws in zip(space.names, follow(space, events).draws, strict=True):
         if draws:
             sim.fix_draws(name, *draws)
     sim.hold()
-    way = Way(space, events)
-    if way.next_ring()[0]:
+    path = Path(space, events)
+    if path.next_timer()[0]:
         sim.run_for(0)
     else:
         sim._world.start_nodes()
         _finish_writes(sim)
-    replay = _Replay(sim, way)
+    replay = _Replay(sim, path)
     for event in events:
         if event.kind != "start" and not replay.take(event):
             break
@@ -123,23 +128,23 @@ def simulated(space: Space, events: Sequence[Event], awaited: Iterable[Property]
 
 
 class _Replay:
-    """Keeps a simulation in step with a way."""
+    """Applies the same events to a simulation and a `Path`."""
 
-    def __init__(self, sim: Simulation, way: Way) -> None:
-        self._sim, self._way = sim, way
+    def __init__(self, sim: Simulation, path: Path) -> None:
+        self._sim, self._path = sim, path
         self._numbers: dict[int, list[int]] = defaultdict(list)
-        """For each message under way, the numbers of its copies in the simulation."""
+        """For each message in flight, the numbers of its copies in the simulation."""
         self._seen: set[int] = set()
 
     def take(self, event: Event) -> bool:
-        """Take an event in both; return False if they no longer agree."""
-        if self._way.complaint or not self._match():
+        """Apply an event to both; return False if they have diverged."""
+        if self._path.violation or not self._match():
             return False
-        sim, way, numbers, (node, kind, what, _) = self._sim, self._way, self._numbers, event
-        name = way.space.names[node]
-        unsent = way.unsent(node)[-what:] if kind in ("crash", "stop") and what else ()
-        way.happen(event)
-        for message in unsent:
+        sim, path, numbers, (node, kind, what, _) = self._sim, self._path, self._numbers, event
+        name = path.space.names[node]
+        cuttable_tail = path.cuttable_tail(node)[-what:] if kind in ("crash", "stop") and what else ()
+        path.apply(event)
+        for message in cuttable_tail:
             sim.drop(numbers[message].pop())
         if kind in ("crash", "stop"):
             sim.kill(name)
@@ -153,20 +158,20 @@ class _Replay:
         elif kind == "lose":
             sim.drop(numbers[what].pop(0))
         elif kind == "tell":
-            sim.tell(name, way.space.problem.tells[what][1])
-        elif kind == "ring":
+            sim.tell(name, path.space.problem.tells[what][1])
+        elif kind == "timer":
             sim.timeout(name, what)
         elif kind == "wait":
-            sim.run_to(way.now)
+            sim.run_to(path.now)
         _finish_writes(sim)
         return True
 
     def _match(self) -> bool:
-        """Pair the messages of the last event; each node has sent its own in the same order in both."""
-        local = self._way.space.locals
+        """Pair up the messages that the last event sent; each node sends them in the same order in both."""
+        local = self._path.space.locals
         pending = {sent.message: sent for _, sent in self._sim._world.driver.pending()}
         theirs = sorted((sent.source, number) for number, sent in pending.items() if number not in self._seen)
-        ours = sorted(self._way.sent, key=lambda message: local.messages[message].source)
+        ours = sorted(self._path.sent, key=lambda message: local.messages[message].source)
         self._seen.update(pending)
         if [source for source, _ in theirs] != [local.messages[message].source for message in ours]:
             return False
@@ -176,6 +181,54 @@ class _Replay:
 
 
 def _finish_writes(sim: Simulation) -> None:
-    """Let what was written to disk become durable; unlike `run_for(0)`, leave timers of 0 seconds alone."""
+    """Complete pending disk writes. Unlike `run_for(0)`, this does not fire timers of 0 seconds."""
     while sim._world.host.busy:
         sim.step()
+
+
+def shortened(space: Space, events: Sequence[Event]) -> Path:
+    """Remove every event that the violation does not need, and tidy the rest."""
+
+    def fails(some: Sequence[Event]) -> bool:
+        return bool(follow(space, some).violation)
+
+    return follow(space, tidied(space, follow(space, ddmin(events, fails)).events, fails))
+
+
+def tidied(
+    space: Space, events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]
+) -> Sequence[Event]:
+    """Simplify crashes and group the events by causal chain, as far as `fails` still holds."""
+    for at in reversed(range(len(events))):
+        event = events[at]
+        for plain in ({"what": None}, {"kind": "crash"}) if event.kind in ("crash", "stop") else ():
+            other = [*events[:at], events[at]._replace(**plain), *events[at + 1 :]]
+            if other != events and fails(other):
+                events = other
+    events = follow(space, events).events
+    told = events if space.model.time else _by_cause(space, events)
+    return told if fails(told) else events
+
+
+def _by_cause(space: Space, events: Sequence[Event]) -> list[Event]:
+    """Reorder events to follow each message to its receiver, keeping each node's order and sends before arrivals."""
+    sent_by = senders(space, events)
+    left = list(range(len(events)))
+    order: list[int] = []
+    while left:
+        ready = [
+            at
+            for index, at in enumerate(left)
+            if sent_by[at] not in left
+            and all(events[before].node != events[at].node for before in left[:index])
+        ]
+        last = order[-1] if order else -1
+
+        def rank(at: int, last: int = last) -> tuple[bool, bool, Any]:
+            node, kind, what, _ = events[at]
+            told = what if kind == "tell" else -1
+            return last < 0 or sent_by[at] != last, last < 0 or node != events[last].node, (told, at)
+
+        order.append(min(ready, key=rank))
+        left.remove(order[-1])
+    return [events[at] for at in order]

@@ -1,6 +1,6 @@
 """Runs a few real simulations within the budgets of a search, before its result is called a proof.
 
-Law: nothing here uses the search's own model of the nodes.
+The simulations do not use the search's model of the nodes, so they can expose an error in it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ EVENTS: Final = 100
 
 
 def cross_check(space: Space) -> tuple[Simulation, Verdict] | None:
-    """Return a simulation that violates a property, with its verdict; None if there is none among a few."""
+    """Return a simulation that violates a property, with its verdict, or None if `RUNS` runs find none."""
     decisions = [name for name, each in DECISIONS.items() if each in space.problem.properties]
     with quietly():
         for run in range(RUNS):
@@ -36,20 +36,20 @@ def cross_check(space: Space) -> tuple[Simulation, Verdict] | None:
 
 
 def random_simulation(space: Space, seed: int) -> Simulation:
-    """Return a run with requests and faults at random moments, within the problem's budgets."""
+    """Return a simulation with requests and faults at random times, within the problem's budgets."""
     problem, rng = space.problem, random.Random(f"{seed}/cross-check")
     slowest = rng.choice((10, 1000))
     network = Network(latency_ms=slowest if problem.fifo else (1, slowest))
     sim = new_simulation(space, seed, network)
     driver, tells = sim._world.driver, list(problem.tells)
     crashes, copies, losses = problem.crash, problem.duplicate, problem.lose
-    rings = math.inf if problem.timeouts is None else problem.timeouts
+    timeouts = math.inf if problem.timeouts is None else problem.timeouts
     sim._world.start_nodes()
     for _ in range(EVENTS):
         pending, name, draw = driver.pending(), rng.choice(space.names), rng.random()
         deadline, count = _next_timers(sim)
         is_timer = deadline <= (pending[0][0] if pending else math.inf)
-        is_stuck = is_timer and (deadline == math.inf or count > rings)
+        is_stuck = is_timer and (deadline == math.inf or count > timeouts)
         if sim._world.host.busy:
             sim.step()
         elif sim.node(name) is None and draw < 0.5:
@@ -72,13 +72,13 @@ def random_simulation(space: Space, seed: int) -> Simulation:
         elif is_stuck:
             break
         else:
-            rings -= count * is_timer
+            timeouts -= count * is_timer
             sim.step()
     return sim
 
 
 def _next_timers(sim: Simulation) -> tuple[float, int]:
-    """Return when the next timers are due, and how many."""
+    """Return the earliest timer deadline, and the number of timers that have it."""
     machines = (sim._world.host.machine(name) for name in sim._world.nodes)
     due = [at for each in machines if isinstance(each, CallbackMachine) for at in each.timers.values()]
     first = min(due, default=math.inf)

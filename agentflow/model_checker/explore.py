@@ -1,15 +1,14 @@
-"""`explore`: checks its arguments, and searches for an order of events that violates a property.
+"""`explore`: validates its arguments, and searches for an order of events that violates a property.
 
-Law: what is found depends on the nodes, the budgets and the seed. A limit of time only ends the search earlier.
+The result depends only on the nodes, the budgets and the seed. A time limit only ends the search earlier.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from agentflow._util import numeric
+from agentflow._util import validate
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import DECISIONS, checked_decisions
@@ -19,22 +18,21 @@ from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.makers import checked_nodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.model_checker.call import Call
-from agentflow.model_checker.exploration import Exploration
+from agentflow.model_checker.exploration import Exploration, ExploreCall
 from agentflow.model_checker.explorer import Explorer, Options
 from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.space import Space
-from agentflow.model_checker.symmetry import MOST
+from agentflow.model_checker.symmetry import MAX_SYMMETRIC
 
 __all__ = ["explore"]
 
-_Told = Iterable[tuple[NodeId, Any]]
+_Requests = Iterable[tuple[NodeId, Any]]
 
 
 @ends_at_caller
 def explore(
     nodes: Mapping[NodeId, Callable[[], Any]],
-    do: _Told = (),
+    do: _Requests = (),
     properties: Iterable[Any] = (),
     *,
     always: Any = (),
@@ -56,53 +54,55 @@ def explore(
     timeouts: int | None = None,
     downtime: bool = True,
 ) -> Exploration:
-    """Look for an order of messages, timers and crashes that breaks an algorithm.
+    """Search for an order of messages, timers and crashes that breaks an algorithm.
 
     Parameters
     ----------
     nodes : mapping
-        Names and classes with callbacks, as for `Simulation`.
+        Node names and classes with callbacks, as for `Simulation`.
     do : iterable of (str, Any)
-        Requests of the nodes' users, made at any moment; those to one node in this order.
+        Local requests to the nodes, as with `sim.tell`. They may arrive at any time; those to one node
+        keep their order.
     properties : iterable
-        What must hold: functions with `@af.always`, `@af.never` or `@af.eventually`.
+        The properties to check: functions decorated with `@af.always`, `@af.never` or `@af.eventually`.
     always, never : callable or iterable of callables
-        Plain functions of a state, in place of decorated ones.
+        Undecorated functions of a state, as an alternative to `properties`.
     lose, duplicate, crash, partition : int
-        How often that may happen. A node may crash between two sends, and keeps only its `stable`. A message may always
-        be late, so `lose` and `partition` matter only to `eventually`, with `latency` or `fifo`, and to a property that
-        reads `state.messages`.
+        How often each fault may happen. A node may crash between two sends, and keeps only its `stable`.
+        Any message may be delayed indefinitely, so `lose` and `partition` matter only to `eventually`,
+        with `latency` or `fifo`, and to a property that reads `state.messages`.
     depth, states : int
-        How many events in a row, and how many states, the complete search visits.
+        Limits of the exhaustive search: the number of consecutive events, and the number of states.
     seconds : float
-        How long to search, in processor time; with several processes, in real time.
+        How long to search, in CPU time; with several processes, in wall-clock time.
     latency : float, optional
-        How many seconds a message takes at most, for algorithms that count on it; without it, any message may be
-        late, and any timer early. With it, or where code reads `ctx.now` or `state.now`, there is no proof.
+        The maximum delay of a message in seconds, for algorithms that rely on one. Without it, any
+        message may be late and any timer early. With it, or if the code reads `ctx.now` or `state.now`,
+        the result is never a proof.
     seed : int
-        Fixes the random orders.
+        The seed of the random orders.
     processes : int
-        How many processes try random orders. The answer is the same.
+        The number of processes that try random orders. It does not affect the result.
     decisions : collection of str
-        What is checked of `ctx.decide`: `agreement`, `validity`, or nothing.
+        The checks on `ctx.decide`: `agreement`, `validity`, both or neither.
     topology : str, graph or mapping
         Which nodes are neighbours, as for `Simulation`.
     fifo : bool
         Whether the messages from one node to another keep their order.
     symmetric : collection of str
-        Nodes that do the same whatever their names, such as the acceptors of Paxos: states that differ only in which of
-        them is which count as one. Properties may not name them either.
+        Interchangeable nodes, such as the acceptors of Paxos. States that differ only by a permutation of
+        these nodes count as one. Properties must not refer to them by name.
     timeouts : int, optional
-        How often timers may ring, all together; without it, as often as they are set. An algorithm whose nodes set their timers
-        again and again has an end only with it, and then every state can be looked at.
+        How often timers may fire in total; unlimited by default. If the nodes keep resetting their
+        timers, only this limit makes the state space finite, so that a proof is possible.
     downtime : bool
-        Whether a crashed node may stay down, for a while or for good. If not, it starts again at once.
+        Whether a crashed node may stay down, temporarily or permanently. If not, it restarts immediately.
 
     Returns
     -------
     Exploration
-        True if no violation was found, and a proof if it `is_complete`. Otherwise `steps` lead to the violation, and `sim` is
-        a simulation paused there.
+        Truthy if no violation was found, and a proof if `is_complete`. Otherwise `steps` lead to the
+        violation, and `sim` is a simulation paused there.
 
     Examples
     --------
@@ -151,32 +151,24 @@ def explore(
     limits = {"states": states, "depth": depth, "timeouts": timeouts}
     given_limits = {name: number for name, number in limits.items() if number is not None}
     for name, number in {**budgets, **given_limits}.items():
-        if (count := numeric.whole(number)) is None or count < 0:
-            raise InvalidConfig(f"{name} must be a whole number from 0 up, not {number!r}", field=name)
-    if (count := numeric.whole(processes)) is None or count < 1:
-        raise InvalidConfig(
-            f"processes must be a whole number from 1 up, not {processes!r}", field="processes"
-        )
-    limit = numeric.seconds(seconds)
-    if limit is None or not limit > 0:
-        raise InvalidConfig(f"seconds must be a number above 0, not {seconds!r}", field="seconds")
-    most = None if latency is None else numeric.seconds(latency)
-    if latency is not None and (most is None or not 0 < most < math.inf):
-        raise InvalidConfig(f"latency must be a number of seconds above 0, not {latency!r}", field="latency")
+        validate.integer(name, number, minimum=0)
+    validate.integer("processes", processes, minimum=1)
+    limit = validate.seconds("seconds", seconds, positive=True, allow_infinity=True)
+    most = None if latency is None else validate.seconds("latency", latency, positive=True)
     seed = checked_seed(seed)
     if timeouts is not None and most is not None:
         raise InvalidConfig(
-            "timeouts= is for timers that ring at any moment; with latency= they ring when they are due. Leave one out",
+            "timeouts= is for timers that may fire at any moment; with latency= they fire when they are due. Pass only one of the two",
             field="timeouts",
         )
     if not isinstance(downtime, bool):
         raise InvalidConfig(f"downtime must be True or False, not {downtime!r}", field="downtime")
-    alike = _alike(symmetric, chosen, tells, links) if symmetric else []
-    lasting = [each for each in asked if each.kind != "eventually"]
+    symmetric_nodes = _symmetric_nodes(symmetric, chosen, tells, links) if symmetric else []
+    safety = [each for each in asked if each.kind != "eventually"]
     problem = Problem(
         chosen,
         tells,
-        lasting,
+        safety,
         seed,
         downtime=downtime,
         latency=most,
@@ -187,14 +179,14 @@ def explore(
     )
     model = Model(
         time="" if most is None else "latency= makes time pass",
-        requests=next((each.name for each in lasting if each.is_ordered), ""),
+        requests=next((each.name for each in safety if each.is_ordered), ""),
     )
     space = Space(problem, model)
     space.guard.inspect_all(chosen.values())
     told = {name: value for name, value in given.items() if not _is_default(name, value)}
-    awaited = [each for each in asked if each.kind == "eventually"]
-    options = Options(limit, depth, states, processes, alike, awaited)
-    return Explorer(space, options, Exploration(space, seed, Call(told))).run()
+    eventually = [each for each in asked if each.kind == "eventually"]
+    options = Options(limit, depth, states, processes, symmetric_nodes, eventually)
+    return Explorer(space, options, Exploration(space, seed, ExploreCall(told))).run()
 
 
 _DEFAULTS: Final = {name: parameter.default for name, parameter in signature_of(explore).parameters.items()}
@@ -204,7 +196,7 @@ def _is_default(name: str, value: Any) -> bool:
     return not value if isinstance(value, list) and name != "decisions" else bool(value == _DEFAULTS[name])
 
 
-# --- what is given ----------------------------------------------------------------------------------------
+# --- argument validation ------------------------------------------------------------------------------
 
 
 def _properties(given: Any, kind: str) -> list[Property]:
@@ -212,22 +204,22 @@ def _properties(given: Any, kind: str) -> list[Property]:
     return [property_of(each, kind) for each in many]
 
 
-def _alike(
+def _symmetric_nodes(
     given: Any, nodes: Mapping[NodeId, Any], tells: Sequence[tuple[NodeId, Any]], links: Any
 ) -> list[NodeId]:
-    """Refuse nodes that cannot be symmetric."""
+    """Validate `symmetric=`, and return the names."""
     names = [given] if isinstance(given, str) else list(given)
     why = ""
-    if not 2 <= len(set(names)) == len(names) <= MOST:
-        why = f"give from 2 to {MOST} different nodes"
+    if not 2 <= len(set(names)) == len(names) <= MAX_SYMMETRIC:
+        why = f"pass from 2 to {MAX_SYMMETRIC} different nodes"
     elif unknown := [name for name in names if name not in nodes]:
         why = f"no node is called {unknown[0]!r}"
     elif len({id(nodes[name]) for name in names}) > 1:
         why = "they are not of one class"
     elif told := [name for name, _ in tells if name in names]:
-        why = f"the user of {told[0]} says something, and those of the others do not"
+        why = f"{told[0]} gets a request in do=, and the others do not"
     elif links != "complete":
-        why = "the topology tells them apart"
+        why = "the topology distinguishes them"
     if why:
         raise InvalidConfig(f"symmetric={given!r}: {why}", field="symmetric")
     return names
@@ -237,9 +229,7 @@ def _tells(do: Any, nodes: Mapping[NodeId, Any]) -> Sequence[tuple[NodeId, Any]]
     tells = []
     for each in do:
         if not isinstance(each, tuple | list) or len(each) != 2:
-            raise InvalidConfig(
-                f"do takes pairs of a node and what its user tells it, not {each!r}", field="do"
-            )
+            raise InvalidConfig(f"do takes pairs of a node and a request for it, not {each!r}", field="do")
         if each[0] not in nodes:
             raise InvalidConfig(
                 f"do: no node is called {each[0]!r}; there are: {', '.join(nodes)}", field="do"

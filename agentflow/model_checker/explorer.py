@@ -1,6 +1,6 @@
-"""Spends the time of one `explore`: on random orders, on complete searches within growing bounds, and on the proof's checks.
+"""Divides the time of one `explore` between random walks, exhaustive searches with growing bounds, and proof checks.
 
-Law: which counterexample is found does not depend on the number of processes.
+Invariant: the counterexample that is found does not depend on the number of processes.
 """
 
 from __future__ import annotations
@@ -9,99 +9,108 @@ import contextlib
 import math
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count, takewhile
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import msgspec
 
+from agentflow._util.views import Viewable, find
 from agentflow.check.properties import Property
 from agentflow.ids import NodeId
 from agentflow.model_checker.audit import Audit
-from agentflow.model_checker.clocks import learn_spans
-from agentflow.model_checker.complete_search import search
+from agentflow.model_checker.counterexample import shortened
 from agentflow.model_checker.cross_check import cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.liveness import Liveness
 from agentflow.model_checker.problem import Model, Refine
-from agentflow.model_checker.progress import Progress
-from agentflow.model_checker.random_walks import wander
-from agentflow.model_checker.search_result import Limits, Search
-from agentflow.model_checker.shorten import shortened
+from agentflow.model_checker.random_walks import learn_spans, random_walk
+from agentflow.model_checker.search import Limits, SearchResult, search
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import Symmetry
+from agentflow.observe.waiting.terminal_line import WIPE, terminal
 from agentflow.runtime.slow_call import memory_bytes
 from agentflow.simulation.in_processes import in_processes
 
 __all__ = ["Explorer", "Options"]
 
 ROUNDS: Final = ((300, 20, 0.1, 20_000, 0.3), (6_000, 100, 0.5, sys.maxsize, 0.9))
-"""In each round: random orders, recoveries, and the share of the time by which they end; then the same for the states of
-the complete search."""
+"""For each round: the number of random walks and of liveness walks, and the fraction of the time by which
+they must end; then the state limit of the exhaustive search, and the fraction by which it must end.
+"""
 
 TIMEOUTS: Final = (0, 1, 2)
-"""Bounds that are searched before nodes that retry are searched without one."""
+"""Limits on timer events to search with first, before nodes that retry are searched without a limit."""
 
 RECOVERIES: Final = 300
-"""Random orders with faults after which the nodes must recover, where every state is known."""
+"""The number of liveness walks to run after an exhaustive search has finished."""
 
-OTHERS: Final = 100
-"""Random orders of which the shortest counterexample is shown."""
+WALKS_TO_COMPARE: Final = 100
+"""After a walk finds a violation, this many are compared to pick the shortest."""
 
-NEAR: Final = 10_000
-"""States that are visited to find a shorter counterexample."""
+SHORTENING_STATES: Final = 10_000
+"""The number of states to search for a counterexample that is shorter than a random walk's."""
 
 CHUNK: Final = 50
-"""Random orders that a process tries at once, where there are several; a single one reads the clock after `FEW`."""
+"""Walks per job with several processes. A single process checks the clock after `SERIAL_CHUNK` walks."""
 
-FEW: Final = 5
+SERIAL_CHUNK: Final = 5
 MEMORY_BYTES: Final = 2**31
-MOST_REMEMBERED: Final = 100_000
-"""States of nodes after which the random orders begin with an empty cache."""
+MAX_CACHED_STATES: Final = 100_000
+"""The number of node states at which the random walks clear their cache."""
 
 
 class Options(msgspec.Struct, frozen=True):
-    """The arguments of `explore` that say how to search; `awaited` are the `eventually` properties."""
+    """The arguments of `explore` that control the search rather than define the problem."""
 
     seconds: float
     depth: int | None
     states: int
     processes: int
     symmetric: Sequence[NodeId]
-    awaited: Sequence[Property]
+    eventually: Sequence[Property]
 
 
 class Explorer:
-    """Explores the problem of a space until the time is over, and writes what it finds into `result`."""
+    """Explores a space until the time is up, and writes its findings to `result`."""
 
     def __init__(self, space: Space, options: Options, result: Exploration) -> None:
         self.space = self.first_space = space
         self.options, self.result = options, result
-        # By processor time, a busy machine finds what a quiet one does. Other processes, and sleep, need the real clock.
+        # With CPU time, a busy machine finds what an idle one does. Other processes and callbacks that sleep
+        # need the wall clock.
         by_clock = options.processes > 1 or space.guard.has_waits
         self.clock = time.monotonic if by_clock else getattr(time, "thread_time", time.monotonic)
         self.begun = self.clock()
-        self.most_bytes = memory_bytes() + MEMORY_BYTES
-        self.progress = Progress(result)
+        self.max_bytes = memory_bytes() + MEMORY_BYTES
+        self.progress = _ProgressLine(result)
 
     def run(self) -> Exploration:
-        """Explore, and begin again whenever the nodes need a richer model."""
+        """Explore, restarting whenever the user's code needs a richer model."""
         with self.progress:
             while True:
                 try:
                     self._explore()
                     self._check_sharing()
                 except Refine as refine:
-                    self.space.observer.forget()
-                    self.space = self._new_space(refine.model)
-                    self.result._reset()
+                    self._restart(refine.model)
                 else:
                     return self.result
+
+    def _restart(self, model: Model) -> None:
+        """Switch to a richer model, and discard what was found under the old one."""
+        self.space.observer.forget()
+        self.space = self._new_space(model)
+        # The result is cleared, not replaced, because a notebook's progress line is tied to the object.
+        result = self.result
+        result.blame((), "")
+        result.states = result.depth = result.walks = result.recoveries = 0
+        result.obstacles = ()
 
     def _new_space(self, model: Model | None = None, **changes: Any) -> Space:
         space = self.space
         problem = msgspec.structs.replace(space.problem, **changes)
-        return Space(problem, model or space.model, space.guard, space.common)
+        return Space(problem, model or space.model, space.guard, space.shared_state)
 
     def _explore(self) -> None:
         result, model = self.result, self.space.model
@@ -110,24 +119,26 @@ class Explorer:
             result.obstacles = (f"{model.time}, and not every timing can be tried",)
         elif model.draws:
             result.obstacles = (f"{model.draws}, and not every value can be tried",)
-        searched, is_finished = self._new_space(), False
+        search_space, is_finished = self._new_space(), False
         for number, (walks, recoveries, early, states, share) in enumerate(ROUNDS):
-            if self._walk(walks, early * (0.7 if self.options.awaited else 1)) or self._recover(
+            if self._walk(walks, early * (0.7 if self.options.eventually else 1)) or self._recover(
                 recoveries, early
             ):
                 return
-            if number and not is_finished and self._search_within_bounds(searched):
+            if number and not is_finished and self._search_within_bounds(search_space):
                 return
-            # Where time passes, the complete search covers only what happens in one instant.
-            is_finished = is_finished or self._search(searched, states, share * (0.7 if model.time else 1))
+            # If time passes, the exhaustive search covers only the first instant, so it gets less time.
+            is_finished = is_finished or self._search(
+                search_space, states, share * (0.7 if model.time else 1)
+            )
             if not result:
                 return
             if is_finished and not model.time and not model.draws:
                 self._recover(RECOVERIES, 1.0)
-                if self.options.depth is None and searched.problem.partition and searched.sees_losses:
+                if self.options.depth is None and search_space.problem.partition and search_space.sees_losses:
                     break
                 return
-        if not self._walk(math.inf, 0.9 if self.options.awaited else 1.0):
+        if not self._walk(math.inf, 0.9 if self.options.eventually else 1.0):
             self._recover(math.inf, 1.0)
 
     def _is_over(self, share: float) -> bool:
@@ -136,48 +147,52 @@ class Explorer:
     # --- complete searches ---------------------------------------------------------------------------------
 
     def _limits(self, states: int, share: float) -> Limits:
-        def enough(looked: Search) -> bool:
-            self.progress.say(lambda: f"{looked.states:,} states, depth {looked.depth}")
-            return self._is_over(share) or memory_bytes() > self.most_bytes
+        def should_stop(searched: SearchResult) -> bool:
+            self.progress.update(lambda: f"{searched.states:,} states, depth {searched.depth}")
+            return self._is_over(share) or memory_bytes() > self.max_bytes
 
-        return Limits(self.options.depth, min(states, self.options.states), enough)
+        return Limits(self.options.depth, min(states, self.options.states), should_stop)
 
-    def _search_within_bounds(self, searched: Space) -> bool:
-        """Search with few timeouts, which reaches deeper; return whether that finds a violation."""
-        if searched.problem.timeouts is not None or searched.model.time or not searched.locals.has_timers:
+    def _search_within_bounds(self, search_space: Space) -> bool:
+        """Search with few timer events, which reaches deeper; return whether a violation was found."""
+        if (
+            search_space.problem.timeouts is not None
+            or search_space.model.time
+            or not search_space.locals.has_timers
+        ):
             return False
         for timeouts in TIMEOUTS:
             space = self._new_space(timeouts=timeouts)
-            looked = search(space, self._limits(sys.maxsize, 0.65))
-            if looked.complaint:
-                self._blame(space, looked)
-            if not looked.complete:
+            searched = search(space, self._limits(sys.maxsize, 0.65))
+            if searched.violation:
+                self._report(space, searched)
+            if not searched.complete:
                 break
         return not self.result
 
     def _search(self, space: Space, states: int, share: float) -> bool:
-        """Search without more bounds; return whether a later search could go no further."""
+        """Search without extra bounds; return whether a later search could get no further."""
         result, options, limits = self.result, self.options, self._limits(states, share)
         symmetry = Symmetry(space, options.symmetric) if options.symmetric else None
-        looked = search(space, limits, symmetry)
-        if symmetry is not None and not looked.complaint and not symmetry.check():
-            looked = search(space, limits)
-        if looked.states > result.states:
-            result.states, result.depth = looked.states, looked.depth
-        if looked.complaint:
-            self._blame(space, looked)
-        elif looked.complete and not result.obstacles:
+        searched = search(space, limits, symmetry)
+        if symmetry is not None and not searched.violation and not symmetry.check():
+            searched = search(space, limits)
+        if searched.states > result.states:
+            result.states, result.depth = searched.states, searched.depth
+        if searched.violation:
+            self._report(space, searched)
+        elif searched.complete and not result.obstacles:
             self._prove(space)
-        return looked.complete or looked.depth == options.depth
+        return searched.complete or searched.depth == options.depth
 
     def _prove(self, space: Space) -> None:
-        """Call a finished search a proof, unless the callbacks or a simulation speak against it."""
+        """Mark a finished search as a proof, unless the audit or the cross-check contradicts it."""
         ends = max(self.begun + 1.2 * self.options.seconds, self.clock() + 2)
         audit = Audit(space)
         audit.run(lambda: self.clock() > ends)
         self.result.obstacles = tuple(space.observer.obstacles)
-        if audit.complaint:
-            self.result.blame((), audit.complaint, space=space)
+        if audit.violation:
+            self.result.blame((), audit.violation, space=space)
         elif not self.result.obstacles:
             found = cross_check(space)
             if found is None:
@@ -186,52 +201,58 @@ class Explorer:
                 self.result.blame((), found[1].explanation, lambda events: found[0], space=space)
 
     def _check_sharing(self) -> None:
-        """Blame shared state, which makes counterexamples meaningless too."""
-        if not any(things.changed() for things in self.space.common):
+        """Report state that the nodes share and change, which also invalidates any counterexample."""
+        if not any(shared.changed() for shared in self.space.shared_state):
             return
         # The first space has the transitions from before the change.
         for space in dict.fromkeys((self.first_space, self.space)):
             ends, audit = self.clock() + 1, Audit(space)
             audit.run(lambda ends=ends: self.clock() > ends)  # type: ignore[misc]
             self.result.obstacles = tuple(dict.fromkeys((*self.result.obstacles, *space.observer.obstacles)))
-            if audit.complaint:
-                self.result.blame((), audit.complaint, space=space)
+            if audit.violation:
+                self.result.blame((), audit.violation, space=space)
                 return
 
-    def _blame(self, space: Space, looked: Search) -> None:
-        way = shortened(space, looked.events)
-        self.result.blame(way.events, way.complaint or looked.complaint, space=space)
+    def _report(self, space: Space, searched: SearchResult) -> None:
+        path = shortened(space, searched.events)
+        self.result.blame(path.events, path.violation or searched.violation, space=space)
 
     # --- random orders -------------------------------------------------------------------------------------
 
     def _walk(self, most: float, share: float) -> bool:
-        """Try random orders until one violates a property."""
+        """Run random walks; return whether one violated a property."""
         for number, is_bad in self._walks(self.result.walks, most, share):
             self.result.walks = number + 1
-            if is_bad and self._blame_shortest(number):
+            if is_bad and self._report_shortest(number):
                 return True
         return False
 
-    def _blame_shortest(self, number: int) -> bool:
-        """Report a short counterexample, where a random order has found one."""
+    def _report_shortest(self, number: int) -> bool:
+        """Report a short counterexample after walk `number` found a violation; return whether it recurred."""
         space, seed = self.space, self.space.problem.seed
-        ways = (wander(space, f"{seed}/{each}") for each in range(number, number + OTHERS))
-        first = min((way for way in ways if way.complaint), key=lambda way: len(way.events), default=None)
+        paths = (random_walk(space, f"{seed}/{each}") for each in range(number, number + WALKS_TO_COMPARE))
+        first = min(
+            (path for path in paths if path.violation), key=lambda path: len(path.events), default=None
+        )
         if first is None:
-            return False  # the nodes are not deterministic, and did otherwise in another process
+            return False  # the nodes are not deterministic, and behaved differently in another process
         short = shortened(space, first.events)
         near = self._new_space()
-        looked = Search() if space.model.time else search(near, Limits(max(len(short.events) - 1, 0), NEAR))
-        if looked.complaint:
-            self._blame(near, looked)
+        searched = (
+            SearchResult()
+            if space.model.time
+            else search(near, Limits(max(len(short.events) - 1, 0), SHORTENING_STATES))
+        )
+        if searched.violation:
+            self._report(near, searched)
         else:
-            self.result.blame(short.events, short.complaint, space=space)
+            self.result.blame(short.events, short.violation, space=space)
         return True
 
     def _walks(self, first: int, most: float, share: float) -> Iterator[tuple[int, bool]]:
-        """Yield the numbers of random orders, and whether they violate a property."""
+        """Yield the numbers of random walks in order, and whether each violates a property."""
         processes = self.options.processes
-        size = CHUNK if processes > 1 else FEW
+        size = CHUNK if processes > 1 else SERIAL_CHUNK
         chunks = takewhile(lambda at: at < most, count(first, size))
         tries: Iterable[tuple[int, int]]
         walks = _Walks(self.space, size)
@@ -249,25 +270,25 @@ class Explorer:
                         yield found, True
                     first += size
                     yield first - 1, False
-                self.progress.say(lambda: f"{self.result.walks:,} random orders")
+                self.progress.update(lambda: f"{self.result.walks:,} random orders")
                 if self._is_over(share):
                     return
 
     def _recover(self, most: float, share: float) -> bool:
-        """Check the `eventually` properties after random orders with faults, until one is violated."""
-        result, liveness = self.result, Liveness(self.space, self.options.awaited)
-        while self.options.awaited and result.recoveries < most and not self._is_over(share):
-            events, complaint = liveness.walk(result.recoveries)
+        """Check the `eventually` properties after walks with faults; return whether one was violated."""
+        result, liveness = self.result, Liveness(self.space, self.options.eventually)
+        while self.options.eventually and result.recoveries < most and not self._is_over(share):
+            events, violation = liveness.walk(result.recoveries)
             result.recoveries += 1
-            self.progress.say(lambda: f"recovers after {result.recoveries:,} random orders with faults")
-            if complaint:
-                result.blame(events, complaint, liveness.after, space=self.space)
+            self.progress.update(lambda: f"recovers after {result.recoveries:,} random orders with faults")
+            if violation:
+                result.blame(events, violation, liveness.after, space=self.space)
                 return True
         return False
 
 
 class _Walks:
-    """Tries a chunk of random orders; a process keeps what it has learned of the nodes for the next chunk."""
+    """Runs a chunk of random walks. A process keeps its cache of transitions for the next chunk."""
 
     def __init__(self, space: Space, size: int) -> None:
         self._space: Space | None = space
@@ -278,13 +299,64 @@ class _Walks:
         return {**vars(self), "_space": None}
 
     def __call__(self, first: int) -> int:
-        """Return the number of the first order that violates a property or needs another model; -1 if none does."""
-        if self._space is None or len(self._space.locals.lives) > MOST_REMEMBERED:
+        """Return the number of the first walk that violates a property or needs a richer model, or -1."""
+        if self._space is None or len(self._space.locals.states) > MAX_CACHED_STATES:
             self._space = Space(*self._made_of)
         for number in range(first, first + self._size):
             try:
-                if wander(self._space, f"{self._space.problem.seed}/{number}").complaint:
+                if random_walk(self._space, f"{self._space.problem.seed}/{number}").violation:
                     return number
-            except Refine:  # the explorer takes this order again, and meets it itself
+            except Refine:  # the explorer repeats this walk, and gets the `Refine` itself
                 return number
         return -1
+
+
+EVERY_SECS: Final = 0.5
+
+
+class _ProgressLine:
+    """A line that shows the progress of a search, in a terminal or below a notebook cell.
+
+    A search that ends within half a second shows nothing, and neither does a non-interactive session.
+
+    Parameters
+    ----------
+    result : Viewable
+        What is being made.
+    """
+
+    def __init__(self, result: Viewable) -> None:
+        self._result = result
+        self._begun = time.monotonic()
+        self._due = self._begun + EVERY_SECS
+        self._write: Callable[[str], None] | None = None
+
+    def update(self, describe: Callable[[], str]) -> None:
+        """Rewrite the line, unless it was written recently."""
+        if time.monotonic() >= self._due:
+            self._write = self._write or self._writer()
+            self._write(f"exploring: {describe()}")
+            self._due = time.monotonic() + EVERY_SECS
+
+    def _writer(self) -> Callable[[str], None]:
+        stream = terminal()
+        if stream is not None:
+
+            def write(line: str) -> None:
+                stream.write(WIPE + line)
+                stream.flush()
+
+            return write
+        module = sys.modules.get("IPython")
+        shell = None if module is None else module.get_ipython()
+        make = None if getattr(shell, "kernel", None) is None else find("exploring", type(self._result))
+        writer: Callable[[str], None] | None = None if make is None else make(self._result)
+        return writer or (lambda line: None)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._write is not None:
+            # A terminal's line is erased. A notebook keeps its output, so the last text must stay true.
+            self._write("" if terminal() else f"explored for {time.monotonic() - self._begun:.0f} s")

@@ -1,9 +1,10 @@
-"""Turns a node's state into a hashable value, and back into new objects.
+"""Converts a node's state to a hashable value, and back to new objects.
 
-The frozen value is both the key by which states are compared and the only copy that the search keeps. It has the order of
-dicts, slots, closures, and which attributes refer to the same object. It does not have the order of sets.
+The frozen value is both the key by which states are compared and the only copy that the search keeps. It
+preserves the order of dicts, slots, closures, and which attributes refer to the same object. It does not
+preserve the order of sets.
 
-Law: `thaw(freeze(x))` behaves as `x` does, or `freeze` raises `TypeError`, or it notes an obstacle.
+Invariant: `thaw(freeze(x))` behaves like `x`, unless `freeze` raises `TypeError` or records an obstacle.
 """
 
 from __future__ import annotations
@@ -32,24 +33,24 @@ class Tag(enum.Enum):
     """The first item of a frozen value that is not a builtin container."""
 
     SEEN = enum.auto()
-    """An object that occurred before, by its number."""
+    """A reference to an object that occurred earlier, by its number."""
     CONSTANT = enum.auto()
-    """A class, a function or an object that all nodes share: never copied."""
+    """A class, a function or an object that all nodes share; it is never copied."""
     OBJECT = enum.auto()
     REDUCED = enum.auto()
     METHOD = enum.auto()
     FUNCTION = enum.auto()
     SELF_COPYING = enum.auto()
 
-    __hash__ = object.__hash__  # that of an enum is a Python function
+    __hash__ = object.__hash__  # an enum's own hash is a Python function, which is slow
 
 
 class ThawedSet(set[Any]):
-    """The base of set classes that `thaw` may make in place of `set`; they are frozen as plain sets."""
+    """Base class for the sets that `thaw` may create instead of `set`; they are frozen as plain sets."""
 
 
 class _Original:
-    """An object that copies itself. It takes no part in comparisons."""
+    """Holds an object that defines `__deepcopy__`. All instances compare equal, so it does not affect the key."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
@@ -69,7 +70,7 @@ class Freezer:
     shared : mapping
         By `id`, objects that are referred to and never copied.
     obstacles : dict
-        Gets a key for each object whose state may be incomplete.
+        Receives an entry for each object whose state may not be captured completely.
 
     Examples
     --------
@@ -87,11 +88,11 @@ class Freezer:
         self._constant_of: dict[int, Frozen] = {}
         self._seen: dict[int, int] = {}
         self._made: list[Any] = []
-        """The objects with a number. While freezing, this keeps temporary ones alive, so that no `id` is used twice."""
+        """The numbered objects. While freezing, this keeps temporary objects alive, so that no `id` is reused."""
         self._set: type[set[Any]] = set
 
     def freeze(self, value: Any, known: Sequence[Any] = ()) -> Frozen:
-        """Freeze a value; `known` objects are left out, and `thaw` is given others in their place."""
+        """Freeze a value. The `known` objects are left out; `thaw` takes their replacements."""
         if type(value) in _ITSELF:
             return value
         self._made = list(known)
@@ -99,7 +100,7 @@ class Freezer:
         return self._freeze(value)
 
     def thaw(self, frozen: Frozen, known: Sequence[Any] = (), set_type: type[set[Any]] = set) -> Any:
-        """Make new objects from a frozen value."""
+        """Create new objects from a frozen value."""
         self._made, self._set = list(known), set_type
         return self._thaw(frozen)
 

@@ -1,6 +1,6 @@
 """Evaluates properties on the states of a search, and observes which parts of a state they read.
 
-Law: a result is cached only for the parts of a state that the model says properties can see.
+Invariant: a cached result is keyed by every part of the state that the model allows properties to read.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.local_states import LocalStates
 from agentflow.model_checker.problem import Observer
-from agentflow.model_checker.requests import Requests
+from agentflow.model_checker.requests import RequestHistories
 
 __all__ = ["Invariants", "while_up"]
 
@@ -27,85 +27,102 @@ class Invariants:
 
     Attributes
     ----------
-    of_nodes : list of Property
-        The user's own, which may look at anything.
+    node_properties : list of Property
+        The user's properties, which may read any part of a state.
     """
 
     def __init__(
-        self, properties: Sequence[Property], local: LocalStates, requests: Requests, observer: Observer
+        self,
+        properties: Sequence[Property],
+        local: LocalStates,
+        requests: RequestHistories,
+        observer: Observer,
     ) -> None:
         self._local, self._requests, self._observer = local, requests, observer
         self._size = len(local.names)
-        self._of_decisions = [each for each in properties if each is agreement or each is validity]
-        self._of_history = [each for each in properties if each.is_ordered]
-        self.of_nodes = [each for each in properties if each not in (*self._of_decisions, *self._of_history)]
+        self._decision_properties = [each for each in properties if each is agreement or each is validity]
+        self._history_properties = [each for each in properties if each.is_ordered]
+        self.node_properties = [
+            each for each in properties if each not in (*self._decision_properties, *self._history_properties)
+        ]
         self._known: dict[Any, str] = {}
 
-    def complaint(self, place: tuple[int, ...], flying: Sequence[int] = (), now: float = 0.0) -> str:
-        """Return which property a state violates, and how; an empty string if none."""
-        known, size, lives = self._known, self._size, self._local.lives
-        if self.of_nodes:
+    def violation(
+        self, global_state: tuple[int, ...], in_flight: Sequence[int] = (), now: float = 0.0
+    ) -> str:
+        """Return a description of the first property that a state violates, or an empty string."""
+        known, size, states = self._known, self._size, self._local.states
+        if self.node_properties:
             model = self._observer.model
-            key = place[: size + 1]
-            said = None if now or model.messages else known.get(key)
-            if said is None:
-                said = self._ask(self.of_nodes, place, flying, now)
+            key = global_state[: size + 1]
+            message = None if now or model.messages else known.get(key)
+            if message is None:
+                message = self._evaluate(self.node_properties, global_state, in_flight, now)
                 if not now and not model.messages:
-                    known[key] = said
-            if said:
-                return said
-        history = place[size]
-        if self._of_history:
+                    known[key] = message
+            if message:
+                return message
+        history = global_state[size]
+        if self._history_properties:
             if history not in known:
-                known[history] = self._ask(self._of_history, place, flying, now)
+                known[history] = self._evaluate(self._history_properties, global_state, in_flight, now)
             if known[history]:
                 return known[history]
-        decided = [lives[state].decided for state in place[:size]] if self._of_decisions else ()
+        decided = (
+            [states[state].decided for state in global_state[:size]] if self._decision_properties else ()
+        )
         if not any(decided):
             return ""
         of_decisions = (None, history, *decided)
         if of_decisions not in known:
             state = State(
                 dict.fromkeys(self._local.names),
-                decided=self.decided(place),
+                decided=self.decided(global_state),
                 asked=self._requests.asked(history),
             )
-            known[of_decisions] = _first_complaint(self._of_decisions, state)
+            known[of_decisions] = _first_violation(self._decision_properties, state)
         return known[of_decisions]
 
-    def decided(self, place: tuple[int, ...]) -> dict[NodeId, tuple[Any, ...]]:
+    def decided(self, global_state: tuple[int, ...]) -> dict[NodeId, tuple[Any, ...]]:
         """Return the decisions in a state."""
         local, thaw = self._local, self._local.runner.freezer.thaw
-        lives = (local.lives[state] for state in place[: self._size])
-        return {local.names[life.node]: tuple(map(thaw, life.decided)) for life in lives if life.decided}
+        states = (local.states[state] for state in global_state[: self._size])
+        return {
+            local.names[node_state.node]: tuple(map(thaw, node_state.decided))
+            for node_state in states
+            if node_state.decided
+        }
 
-    def _ask(
-        self, properties: list[Property], place: tuple[int, ...], flying: Sequence[int], now: float
+    def _evaluate(
+        self, properties: list[Property], global_state: tuple[int, ...], in_flight: Sequence[int], now: float
     ) -> str:
-        state = _ObservedState(self, place, flying, now)
-        said = _first_complaint(properties, state)
+        state = _ObservedState(self, global_state, in_flight, now)
+        message = _first_violation(properties, state)
         self._observer.check()
-        if state.has_order and not said:
-            # The order of decisions and of messages is not part of a state here, as it is in a simulation.
+        if state.has_order and not message:
+            # Unlike a simulation, the search does not track the order of decisions or messages, so a property
+            # that depends on it prevents a proof.
             state.is_reversed = True
-            if other := _first_complaint(properties, state):
+            if other := _first_violation(properties, state):
                 name = other.partition(":")[0]
                 self._observer.obstacles[f"{name!r} depends on the order in state.{state.has_order}"] = None
-        return said
+        return message
 
 
 class _ObservedState(State):
-    """A state whose parts are made when a property reads them."""
+    """A state that computes its parts when a property reads them, and refines the model if necessary."""
 
-    __slots__ = ("_flying", "_of", "_place", "_time", "has_order", "is_reversed")
+    __slots__ = ("_global_state", "_in_flight", "_of", "_time", "has_order", "is_reversed")
 
-    def __init__(self, of: Invariants, place: tuple[int, ...], flying: Sequence[int], now: float) -> None:
-        self._of, self._place, self._flying, self._time = of, place, flying, now
+    def __init__(
+        self, of: Invariants, global_state: tuple[int, ...], in_flight: Sequence[int], now: float
+    ) -> None:
+        self._of, self._global_state, self._in_flight, self._time = of, global_state, in_flight, now
         self.has_order, self.is_reversed = "", False
         local = of._local
         self._nodes = {
             name: local.node(state)
-            for name, state in zip(local.names, place, strict=False)
+            for name, state in zip(local.names, global_state, strict=False)
             if local.is_up(state)
         }
         is_whole = len(self._nodes) == of._size
@@ -118,18 +135,18 @@ class _ObservedState(State):
     @property
     def asked(self) -> tuple[Asked, ...]:  # type: ignore[override]
         if not self._of._observer.model.requests:
-            self._of._observer.need("requests", "reads state.asked")
-        return self._of._requests.asked(self._place[self._of._size])
+            self._of._observer.refine("requests", "reads state.asked")
+        return self._of._requests.asked(self._global_state[self._of._size])
 
     @property
     def decided(self) -> Mapping[NodeId, tuple[Any, ...]]:  # type: ignore[override]
-        return dict(self._in_order("decided", list(self._of.decided(self._place).items())))
+        return dict(self._in_order("decided", list(self._of.decided(self._global_state).items())))
 
     @property
     def messages(self) -> tuple[InFlight, ...]:
         if not self._of._observer.model.messages:
-            self._of._observer.need("messages", "reads state.messages")
-        return tuple(self._in_order("messages", [self._of._local.messages[each] for each in self._flying]))
+            self._of._observer.refine("messages", "reads state.messages")
+        return tuple(self._in_order("messages", [self._of._local.messages[each] for each in self._in_flight]))
 
     def _in_order(self, name: str, items: list[Any]) -> list[Any]:
         if len(items) > 1:
@@ -140,21 +157,21 @@ class _ObservedState(State):
         return f"<State: {', '.join(self._nodes) or 'no node is up'}>"
 
 
-def _first_complaint(properties: Iterable[Property], state: State) -> str:
+def _first_violation(properties: Iterable[Property], state: State) -> str:
     for each in properties:
         try:
-            said = each.complaint(state)
+            message = each.complaint(state)
         except InvalidConfig as error:
             if is_about_down_node(error.__cause__, state):
-                continue  # it says nothing about a state without that node
+                continue  # the property does not apply while that node is down
             raise
-        if said:
-            return f"{each.name}: {said}"
+        if message:
+            return f"{each.name}: {message}"
     return ""
 
 
 def while_up(given: Property) -> Property:
-    """Return a property for a simulation that, as in the search, is not applied while a node that it names is down."""
+    """Wrap a property so that a simulation, like the search, skips it while a node that it reads is down."""
     if given.is_ordered:
         return given
 

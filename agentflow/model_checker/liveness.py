@@ -1,6 +1,6 @@
-"""Checks `eventually` properties: after a random order with faults, a simulation goes on without them.
+"""Checks `eventually` properties: after a random walk with faults, a simulation continues without faults.
 
-Law: a complaint is one of `Simulation.check`, about a run that the user can look at.
+Every violation is confirmed by `Simulation.check`, on a run that the user can inspect.
 """
 
 from __future__ import annotations
@@ -11,61 +11,62 @@ from typing import Final
 
 from agentflow.check.properties import Property
 from agentflow.check.shrink import ddmin
-from agentflow.model_checker.counterexample import simulated
+from agentflow.model_checker.counterexample import simulated, tidied
 from agentflow.model_checker.invariants import while_up
-from agentflow.model_checker.random_walks import wander
-from agentflow.model_checker.shorten import tidied
+from agentflow.model_checker.path import follow
+from agentflow.model_checker.random_walks import random_walk
 from agentflow.model_checker.space import Event, Space
-from agentflow.model_checker.way import follow
 from agentflow.simulation.simulation import Simulation
 
 __all__ = ["Liveness"]
 
-LONGEST: Final = 60
-"""Events before the faults end."""
+MAX_FAULTY_EVENTS: Final = 60
+"""Maximum number of events before the faults stop."""
 
-TRIES: Final = 200
-"""Shorter counterexamples that are tried."""
+SHRINK_LIMIT: Final = 200
+"""Maximum number of shorter counterexamples to try."""
 
 
 class Liveness:
-    """Looks for an order of events after which one of `properties` never becomes true."""
+    """Searches for an order of events after which one of `properties` never becomes true."""
 
     def __init__(self, space: Space, properties: Sequence[Property]) -> None:
         self._space, self._properties = space, properties
 
     def walk(self, number: int) -> tuple[Sequence[Event], str]:
-        """Take one random order and let the nodes recover; return the events and the complaint, if there is one."""
+        """Run one random walk and let the nodes recover; return the events and the violation, if there is one."""
         name = f"{self._space.problem.seed}/liveness/{number}"
-        way = wander(self._space, name, length=random.Random(name).randrange(LONGEST), is_liveness=True)
-        events = self._whole(way.events)
-        if complaint := follow(self._space, events).complaint:
-            return events, complaint
+        path = random_walk(
+            self._space, name, length=random.Random(name).randrange(MAX_FAULTY_EVENTS), is_liveness=True
+        )
+        events = self._with_all_requests(path.events)
+        if violation := follow(self._space, events).violation:
+            return events, violation
         if not self._fails(events):
             return (), ""
-        events = self._whole(ddmin(events, self._fails, limit=TRIES))
-        events = self._whole(tidied(self._space, events, self._fails))
+        events = self._with_all_requests(ddmin(events, self._fails, limit=SHRINK_LIMIT))
+        events = self._with_all_requests(tidied(self._space, events, self._fails))
         return events, self.after(events).check(decisions=()).explanation
 
     def after(self, events: Sequence[Event]) -> Simulation:
-        """Return a simulation that took these events, and then had time without faults."""
+        """Return a simulation that has replayed the events and then run without faults."""
         sim = simulated(self._space, events, self._properties)
-        if follow(self._space, events).complaint:
+        if follow(self._space, events).violation:
             return sim
         sim.release()
         return sim.run_for(max(each.within for each in self._properties) + 1.0)
 
-    def _whole(self, events: Sequence[Event]) -> Sequence[Event]:
-        """Add the requests that were not made yet, as a property may depend on them."""
-        space, way = self._space, follow(self._space, events)
-        while not way.complaint and (untold := space.untold(way.place)):
-            way.happen(Event(space.requests.users[untold[0]], "tell", untold[0]))
-        return way.events
+    def _with_all_requests(self, events: Sequence[Event]) -> Sequence[Event]:
+        """Append the requests that have not been made yet, because a property may depend on them."""
+        space, path = self._space, follow(self._space, events)
+        while not path.violation and (next_requests := space.next_requests(path.global_state)):
+            path.apply(Event(space.requests.users[next_requests[0]], "tell", next_requests[0]))
+        return path.events
 
     def _fails(self, events: Sequence[Event]) -> bool:
-        """Whether one of the properties does not become true after these events."""
-        events = self._whole(events)
-        if follow(self._space, events).complaint:
+        """Return whether one of the properties fails to become true after these events."""
+        events = self._with_all_requests(events)
+        if follow(self._space, events).violation:
             return False
         sim = simulated(self._space, events)
         sim.release()

@@ -1,6 +1,6 @@
 """Runs one callback of a node from a frozen state, once for each result of its random draws.
 
-Law: nothing here knows the other nodes, and a write to `self.stable` is durable at once.
+A node runs in isolation from the others, and its writes to `self.stable` are durable immediately.
 """
 
 from __future__ import annotations
@@ -17,17 +17,69 @@ from agentflow.core.stable import Stable
 from agentflow.core.topology import neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.model_checker.draws import Chance, Drawn
+from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
 from agentflow.model_checker.frozen import Freezer, Frozen
 from agentflow.model_checker.problem import Observer, Problem
-from agentflow.model_checker.timers import Timer, updated
 from agentflow.runtime.callback_guard import CallbackGuard
 
-__all__ = ["Life", "NodeRunner", "Outcome"]
+__all__ = ["NodeRunner", "NodeState", "Outcome"]
 
 
-class Life(NamedTuple):
-    """All of one node's state. `value` is the frozen node with what it has stored in `ctx`; None while it is down."""
+class Timer(NamedTuple):
+    """A timer: the bounds of its duration, and the timers that must fire first.
+
+    If time passes, both are its deadline.
+
+    A timer waits only for those that fire before it in every simulation. Timers with the same deadline
+    fire in the order of their names.
+    """
+
+    name: Any
+    low: float
+    high: float
+    after: frozenset[Any] = frozenset()
+
+
+def _updated_timers(
+    before: tuple[Timer, ...], due: Mapping[Any, float], fresh: Mapping[Any, tuple[float, float]]
+) -> tuple[Timer, ...]:
+    """Return the timers after a callback, sorted by name.
+
+    Parameters
+    ----------
+    before : tuple of Timer
+        The timers before the callback.
+    due : mapping
+        The timers that are set now, with their deadlines.
+    fresh : mapping
+        The bounds of the timers that the callback set.
+
+    Examples
+    --------
+    >>> both = _updated_timers((), {"renew": 1, "expire": 1}, {"renew": (1, 1), "expire": (1, 1)})
+    >>> [(timer.name, set(timer.after)) for timer in both]
+    [('expire', set()), ('renew', {'expire'})]
+    """
+    kept = {each.name: each for each in before if each.name not in fresh and due.get(each.name) == each.high}
+    new = [Timer(name, *fresh.get(name, (at, at))) for name, at in due.items() if name not in kept]
+    timers = [
+        each._replace(after=each.after.intersection(kept)) if each.after else each for each in kept.values()
+    ]
+    for timer in new:
+        first = [
+            each
+            for each in (*kept.values(), *new)
+            if (each.high, str(each.name)) < (timer.low, str(timer.name))
+        ]
+        timers.append(timer._replace(after=frozenset(each.name for each in first)) if first else timer)
+    return tuple(sorted(timers, key=lambda each: str(each.name)))
+
+
+class NodeState(NamedTuple):
+    """The complete state of one node.
+
+    `value` is the frozen node and its attributes on `ctx`; None while it is down.
+    """
 
     node: int
     value: Frozen = None
@@ -40,22 +92,22 @@ class Life(NamedTuple):
 class Outcome(NamedTuple):
     """The result of a callback: the next state, messages by receiver, answers by request, and the draws."""
 
-    life: Life
+    node_state: NodeState
     sent: tuple[tuple[NodeId, Frozen], ...] = ()
     answers: tuple[tuple[int, Frozen], ...] = ()
-    complaint: str = ""
+    violation: str = ""
     draws: tuple[float, ...] = ()
 
 
 class _Context(Context):
-    """A `ctx` that reports reads of the clock, and takes random durations."""
+    """A `ctx` that reports reads of the clock, and accepts symbolic durations for timers."""
 
     __slots__ = ("_fresh",)
 
-    random: Chance
+    random: BranchingRandom
 
     def __init__(
-        self, node_id: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float, draws: Chance
+        self, node_id: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float, draws: BranchingRandom
     ) -> None:
         super().__init__(node_id, peers, rng, now)
         self.random = draws
@@ -70,9 +122,9 @@ class _Context(Context):
         state_of(self).now = time
 
     def set_timer(self, name: str, seconds: Any) -> None:
-        drawn = seconds if type(seconds) is Drawn else None
+        drawn = seconds if type(seconds) is SymbolicDraw else None
         if drawn is not None and drawn.low < 0:
-            drawn.look()
+            drawn.force()
         super().set_timer(name, seconds if drawn is None else drawn.high)
         timers = state_of(self).timers
         due = timers[name] = float(timers[name])
@@ -90,7 +142,7 @@ class NodeRunner:
     problem : Problem
         The nodes.
     observer : Observer
-        Told what the code does with time and chance.
+        Is notified when the code uses the time or random numbers.
     shared : mapping
         By `id`, the objects that all nodes can reach.
     guard : CallbackGuard
@@ -111,7 +163,7 @@ class NodeRunner:
         self.freezer = Freezer(shared, observer.obstacles)
         self.set_type: type[set[Any]] = set
         self.kinds: set[type] = set()
-        self._observer, self._chance, self._seed = observer, Chance(observer), problem.seed
+        self._observer, self._random, self._seed = observer, BranchingRandom(observer), problem.seed
         links = neighbours(problem.topology, self.names)
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
         self._factories = [
@@ -121,83 +173,93 @@ class NodeRunner:
         self._disks: dict[Frozen, Stable] = {(dict,): Stable({})}
         self._guard = guard
 
-    def start(self, life: Life, now: float, *, is_first: bool) -> list[Outcome]:
+    def start(self, node_state: NodeState, now: float, *, is_first: bool) -> list[Outcome]:
         """Start a node from its disk."""
-        factory, name, kept = self._factories[life.node], self.names[life.node], self._disks[life.disk].kept
+        factory, name, kept = (
+            self._factories[node_state.node],
+            self.names[node_state.node],
+            self._disks[node_state.disk].kept,
+        )
         return self._outcomes(
-            Life(life.node, None, (), *life[3:]), now, lambda: factory(name, dict(kept), 2 - is_first, now)
+            NodeState(node_state.node, None, (), *node_state[3:]),
+            now,
+            lambda: factory(name, dict(kept), 2 - is_first, now),
         )
 
-    def stop(self, life: Life, now: float) -> Life:
+    def stop(self, node_state: NodeState, now: float) -> NodeState:
         """Crash a node."""
-        self._chance.begin((), "", 0)
-        self._machine(life, now).on_crash()
-        return Life(life.node, None, (), *life[3:])
+        self._random.begin((), "", 0)
+        self._machine(node_state, now).on_crash()
+        return NodeState(node_state.node, None, (), *node_state[3:])
 
-    def handle(self, life: Life, event: Event, now: float) -> list[Outcome]:
-        """Give a node a message or a request."""
+    def handle(self, node_state: NodeState, event: Event, now: float) -> list[Outcome]:
+        """Deliver a message or a request to a node."""
 
         def run() -> CallbackMachine:
-            machine = self._machine(life, now)
+            machine = self._machine(node_state, now)
             machine.handle(event, now)
             return machine
 
-        return self._outcomes(life, now, run)
+        return self._outcomes(node_state, now, run)
 
-    def ring(self, life: Life, timer: Any, now: float) -> list[Outcome]:
-        """Ring a timer, and with it all that are due, as `Simulation.timeout` does."""
+    def fire(self, node_state: NodeState, timer: Any, now: float) -> list[Outcome]:
+        """Fire a timer, together with all that are due, as `Simulation.timeout` does."""
 
         def run() -> CallbackMachine:
-            machine = self._machine(life, now)
+            machine = self._machine(node_state, now)
             machine.timers[timer] = now
             machine.handle(Woken(), now)
             return machine
 
-        return self._outcomes(life, now, run)
+        return self._outcomes(node_state, now, run)
 
-    def node_of(self, life: Life, now: float = 0.0) -> Any:
-        """Return a new object in a state, for properties to look at."""
-        return self._machine(life, now).node
+    def node_of(self, node_state: NodeState, now: float = 0.0) -> Any:
+        """Return a new node object in the given state, for properties to read."""
+        return self._machine(node_state, now).node
 
     def _first_context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
-        return _Context(name, peers, rng, now, self._chance)
+        return _Context(name, peers, rng, now, self._random)
 
-    def _machine(self, life: Life, now: float) -> CallbackMachine:
-        ctx = _Context(self.names[life.node], self._peers[life.node], self._chance, now, self._chance)
-        node, *extra = self.freezer.thaw(life.value, (ctx, self._chance), self.set_type)
+    def _machine(self, node_state: NodeState, now: float) -> CallbackMachine:
+        ctx = _Context(
+            self.names[node_state.node], self._peers[node_state.node], self._random, now, self._random
+        )
+        node, *extra = self.freezer.thaw(node_state.value, (ctx, self._random), self.set_type)
         vars(ctx).update(extra)
-        disk = copy.deepcopy(self._disks[life.disk]) if life.disk != (dict,) else Stable({})
+        disk = copy.deepcopy(self._disks[node_state.disk]) if node_state.disk != (dict,) else Stable({})
         machine = CallbackMachine(node, ctx, disk, self._guard)
-        machine.timers.update((timer.name, timer.high) for timer in life.timers)
+        machine.timers.update((timer.name, timer.high) for timer in node_state.timers)
         return machine
 
-    def _outcomes(self, life: Life, now: float, run: Callable[[], CallbackMachine]) -> list[Outcome]:
+    def _outcomes(
+        self, node_state: NodeState, now: float, run: Callable[[], CallbackMachine]
+    ) -> list[Outcome]:
         found: dict[tuple[Any, ...], Outcome] = {}
-        chance, name = self._chance, f"{self._seed}/{self.names[life.node]}"
+        draws, name = self._random, f"{self._seed}/{self.names[node_state.node]}"
         path: list[int] | None = []
         while path is not None:
-            chance.begin(path, name, life.sampled)
+            draws.begin(path, name, node_state.sampled)
             machine = run()
             self._observer.check()
             try:
-                outcome = self._outcome(life, machine, now)
+                outcome = self._outcome(node_state, machine, now)
             except (TypeError, RecursionError) as error:
                 raise self._refusal(machine, error) from error
-            path = chance.next_path()
+            path = draws.next_path()
             if path is None and not found:
                 return [outcome]
             found.setdefault(outcome[:-1], outcome)
         return list(found.values())
 
-    def _outcome(self, life: Life, machine: CallbackMachine, now: float) -> Outcome:
-        """Perform the effects of a machine and freeze it."""
-        freeze, name = self.freezer.freeze, self.names[life.node]
-        sent, answers, complaint = [], [], ""
-        disk, decided = life.disk, life.decided
+    def _outcome(self, node_state: NodeState, machine: CallbackMachine, now: float) -> Outcome:
+        """Apply a machine's effects, and freeze its state."""
+        freeze, name = self.freezer.freeze, self.names[node_state.node]
+        sent, answers, violation = [], [], ""
+        disk, decided = node_state.disk, node_state.decided
         while effects := machine.ready():
             for effect in effects:
                 if type(effect) is Send:
-                    if effect.to == name or effect.to in self._peers[life.node]:
+                    if effect.to == name or effect.to in self._peers[node_state.node]:
                         sent.append((str(effect.to), freeze(effect.message)))
                     else:
                         why = (
@@ -205,7 +267,7 @@ class NodeRunner:
                             if effect.to in self.names
                             else "but no node has that name"
                         )
-                        complaint = complaint or f"sends a message to {effect.to!r}, {why}"
+                        violation = violation or f"sends a message to {effect.to!r}, {why}"
                 elif type(effect) is Persist:
                     disk = freeze(machine.disk.kept)
                     self._disks.setdefault(disk, machine.disk)
@@ -215,21 +277,23 @@ class NodeRunner:
                 elif type(effect) is Note and effect.kind == "decide":
                     decided = (*decided, freeze(effect.payload))
                 elif type(effect) is Note and effect.kind == "error":
-                    slip = effect.payload
-                    where = f", in {slip['line']}" if slip.get("line") else ""
-                    complaint = complaint or f"raises {slip['error']} {slip['doing']}{where}"
+                    failure = effect.payload
+                    where = f", in {failure['line']}" if failure.get("line") else ""
+                    violation = violation or f"raises {failure['error']} {failure['doing']}{where}"
         self._observer.check()
         self.kinds.add(type(machine.node))
         ctx: Any = machine.ctx
         extra = [(key, value) for key, value in vars(ctx).items() if key not in _OF_CONTEXT]
-        value = None if machine.broken else freeze((machine.node, *extra), (ctx, self._chance))
-        timers = updated(life.timers, machine.timers, ctx._fresh) if machine.timers and value else ()
-        after = Life(life.node, value, timers, disk, decided, self._chance.sampled)
-        return Outcome(after, tuple(sent), tuple(answers), complaint, tuple(self._chance.fractions))
+        value = None if machine.broken else freeze((machine.node, *extra), (ctx, self._random))
+        timers = (
+            _updated_timers(node_state.timers, machine.timers, ctx._fresh) if machine.timers and value else ()
+        )
+        after = NodeState(node_state.node, value, timers, disk, decided, self._random.sampled)
+        return Outcome(after, tuple(sent), tuple(answers), violation, tuple(self._random.fractions))
 
     def _refusal(self, machine: CallbackMachine, error: Exception) -> InvalidConfig:
-        """Name the attribute that cannot be frozen."""
-        known, what = (machine.node, machine.ctx, self._chance), "a message or an attribute"
+        """Return an error that names the attribute that cannot be frozen."""
+        known, what = (machine.node, machine.ctx, self._random), "a message or an attribute"
         for name, value in vars(machine.node).items():
             try:
                 self.freezer.freeze(value, known)

@@ -1,9 +1,9 @@
-"""What is explored, and what the search assumes about the nodes until it sees otherwise.
+"""The problem to explore, and the assumptions that the search makes about the user's code.
 
-The search starts with the cheapest model: time stands still, random floats only feed timers, and properties look at nodes
-alone. Code that needs more raises `Refine`, and the search starts again with a richer model.
+The search starts with the cheapest model: time is frozen, random floats only feed timers, and properties
+read only the nodes. Code that needs more raises `Refine`, and the search restarts with a richer model.
 
-Law: a proof is claimed only if no assumption failed and no obstacle was noted.
+Invariant: a proof is claimed only if no assumption failed and no obstacle was recorded.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from agentflow.check.properties import Property
 from agentflow.core.topology import Topology
 from agentflow.ids import NodeId
 
-__all__ = ["Model", "Observer", "Problem", "Refine", "users_line"]
+__all__ = ["Model", "Observer", "Problem", "Refine", "user_location"]
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The checked arguments of `explore`; `properties` are the `always` and `never` ones."""
+    """The validated arguments of `explore`; `properties` are the `always` and `never` ones."""
 
     nodes: Mapping[NodeId, Callable[[], Any]]
     tells: Sequence[tuple[NodeId, Any]] = ()
@@ -42,20 +42,20 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class Model(msgspec.Struct, frozen=True):
-    """What the search must keep track of. Each text names the code that made it necessary, and is empty until then.
+    """The features that the search must track. Each string names the code that needs the feature; empty means off.
 
     Attributes
     ----------
     time : str
-        Time passes, and timers ring when they are due.
+        Time passes, and timers fire when they are due.
     draws : str
-        Random floats and large integers have real values, of which a few are tried.
+        Random floats and large integers have concrete values, of which a few are tried.
     requests : str
         The order of all requests and answers is part of a state.
     messages : str
-        Properties see the messages under way.
+        Properties can read the messages in flight.
     spans : tuple of float
-        Durations that the code was seen to use with the time.
+        Durations that the code adds to or compares with the time.
     """
 
     time: str = ""
@@ -66,21 +66,21 @@ class Model(msgspec.Struct, frozen=True):
 
 
 class Refine(BaseException):
-    """Restarts the search with another model; `except Exception` in a callback must not catch it."""
+    """Restarts the search with a richer model. It is not an `Exception`, so that callbacks do not catch it."""
 
     def __init__(self, model: Model) -> None:
         self.model = model
 
 
 class Observer:
-    """Collects what nodes and properties are seen to do.
+    """Records what nodes and properties do that affects the model or prevents a proof.
 
     Attributes
     ----------
     obstacles : dict
-        Its keys are the reasons why a finished search is not a proof.
+        An ordered set of the reasons why a finished search is not a proof.
     clock : callable
-        Makes the value of `ctx.now` and `state.now` from the time.
+        Converts the time to the value of `ctx.now` and `state.now`.
     """
 
     def __init__(self, model: Model, clock: Callable[[float], float] = float) -> None:
@@ -89,9 +89,9 @@ class Observer:
         self._needed: Model | None = None
         self._thread = threading.get_ident()
 
-    def need(self, what: str, action: str) -> NoReturn:
-        """Stop the user's code, which has just done something that needs the field `what` of the model."""
-        self._needed = msgspec.structs.replace(self.model, **{what: f"{users_line()} {action}"})
+    def refine(self, what: str, action: str) -> NoReturn:
+        """Raise `Refine` in the user's code, which has just done something that needs the model's field `what`."""
+        self._needed = msgspec.structs.replace(self.model, **{what: f"{user_location()} {action}"})
         raise Refine(self._needed)
 
     def check(self) -> None:
@@ -100,19 +100,19 @@ class Observer:
             raise Refine(self._needed)
 
     def forget(self) -> None:
-        """Let `check` pass again, as the model has been refined."""
+        """Clear the pending refinement, so that `check` passes again."""
         self._needed = None
 
     def read_time(self, now: float, name: str) -> float:
-        """Return the time to code that reads it under `name`."""
+        """Return the time to user code that reads it as `name`, refining the model if time is frozen."""
         # The watchdog's thread reads it too, to describe a slow callback.
         if not self.model.time and threading.get_ident() == self._thread:
-            self.need("time", f"reads {name}")
+            self.refine("time", f"reads {name}")
         return self.clock(now)
 
 
-def users_line() -> str:
-    """Name the innermost function and line on the stack that is neither the checker's nor the standard library's."""
+def user_location() -> str:
+    """Return the innermost function and line on the stack outside agentflow and the standard library."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))

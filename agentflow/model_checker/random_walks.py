@@ -1,47 +1,53 @@
-"""Random orders, drawn to be unlike those that happen by themselves.
+"""Random walks through the state space, biased towards orders that rarely occur by chance.
 
-Most bugs need one message that is late, one node that hears last, or one crash at the wrong moment, and then an order that
-goes on as usual. So a walk draws what it favours, holds to it for a while, and changes its mind seldom; the idea is that
-of probabilistic concurrency testing (Burckhardt and others, ASPLOS 2010).
+Most bugs need one late message, one node that lags behind, or one crash at the wrong moment, followed by
+an ordinary execution. A walk therefore draws random priorities and changes them only occasionally, as in
+probabilistic concurrency testing (Burckhardt et al., ASPLOS 2010).
 
-Law: a walk depends on its name and the nodes alone, not on the walks before it.
+Invariant: a walk depends only on its name and the nodes, not on earlier walks.
 """
 
 from __future__ import annotations
 
 import math
+import operator
 import random
+from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.model_checker.local_states import START, Action
-from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, RINGS_LEFT, Event, Space
-from agentflow.model_checker.way import Way
+from agentflow.model_checker.path import Path
+from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, TIMEOUTS_LEFT, Event, Space
 
-__all__ = ["LENGTH", "wander"]
+__all__ = ["learn_spans", "random_walk"]
 
-LENGTH: Final = 250
-"""Events after which a walk ends."""
+WALK_LENGTH: Final = 250
+"""Maximum number of events in a walk."""
 
-FAVOURS: Final = ("any", "wire", "node", "message", "oldest")
-"""Whose messages a walk delivers first. There is also `request`, for properties that look at the order of all answers: one
-request goes on while the others stand still, and now and then another one has its turn. The others seldom meet such moments."""
+PRIORITIES: Final = ("any", "wire", "node", "message", "oldest")
+"""How a walk ranks the messages in flight.
 
-PATIENCE: Final = (0,) * 24 + (1,) * 6 + (2,) * 4 + (3, 3, 4, 6, 12, LENGTH)
-"""How often a walk lets timers ring. Each retry makes a walk longer and a given order less likely, so most allow few."""
+For properties that read the order of all answers there is also `request`: one request makes progress
+while the others are stalled, with an occasional switch. The other strategies rarely produce such orders.
+"""
+
+TIMEOUT_BUDGETS: Final = (0,) * 24 + (1,) * 6 + (2,) * 4 + (3, 3, 4, 6, 12, WALK_LENGTH)
+"""How often a walk may fire timers. Retries make a walk longer and any given order less likely, so most allow few."""
 
 BRANCHES: Final = 1 << 30
 
-IDLE: Final = 2
-"""How often time passes where nothing more is to come: a span may still run out."""
+MAX_IDLE_WAITS: Final = 2
+"""How often time may pass when no event is pending; a duration in the code may still run out."""
 
-CUT: Final = 20
-"""Events that a partition lasts at most."""
+MAX_PARTITION_EVENTS: Final = 20
+"""Maximum duration of a partition, in events."""
 
 
-def wander(space: Space, name: str, *, length: int = LENGTH, is_liveness: bool = False) -> Way:
-    """Take random events until a property is violated, nothing is left to happen, or there were `length` of them.
+def random_walk(space: Space, name: str, *, length: int = WALK_LENGTH, is_liveness: bool = False) -> Path:
+    """Apply random events until a property is violated, no event is enabled, or there are `length` events.
 
-    The same `name` gives the same way. With `is_liveness`, messages are lost even where safety cannot tell.
+    The same `name` gives the same path. With `is_liveness`, messages are lost even if that cannot affect safety.
     """
     return _Walk(space, name, is_liveness).go(length)
 
@@ -56,156 +62,162 @@ class _Walk:
             for node, count in enumerate(choices)
             if count > 1
         ]
-        self.way = Way(space, starts)
+        self.path = Path(space, starts)
         self.has_cuts = space.sees_losses or is_liveness
         self.lose, self.partition = (
             space.problem.lose * self.has_cuts,
             space.problem.partition * self.has_cuts,
         )
         self.times = [0.0]
-        """When the events so far have happened."""
-        self.rings = rng.choice(PATIENCE)
-        shows_downtime = space.problem.downtime and (self.has_cuts or space.invariants.of_nodes)
+        """The distinct times of the events so far."""
+        self.timeouts_left = rng.choice(TIMEOUT_BUDGETS)
+        shows_downtime = space.problem.downtime and (self.has_cuts or space.invariants.node_properties)
         self.recovery = rng.choice((0.0, 0.1, 1.0, 1.0, 1.0)) if shows_downtime else 1.0
-        """How soon a crashed node starts again."""
+        """The probability that a crashed node restarts in a step; 1 means immediately."""
         self.cut: frozenset[int] = frozenset()
         """The nodes on one side of a partition."""
         self.heals_at = 0
-        self.favours = rng.choice(FAVOURS)
+        self.priority = rng.choice(PRIORITIES)
         self.ranks: dict[Any, float] = {}
-        self.changes = rng.choice((0.02, 0.1, 0.3))
-        self.impatience = rng.choice((0.0, 0.02, 0.1, 0.3))
-        """How readily a timer rings while messages are under way."""
-        self.hurry = rng.choice((1.0, 0.5, 0.1))
-        """How soon users speak."""
+        self.reshuffle_rate = rng.choice((0.02, 0.1, 0.3))
+        self.timer_rate = rng.choice((0.0, 0.02, 0.1, 0.3))
+        """The probability that a timer fires while messages are in flight."""
+        self.request_rate = rng.choice((1.0, 0.5, 0.1))
+        """The probability that a request is made while messages are in flight."""
         self.idle = 0
-        self.mishap = rng.choice((0.02, 0.1, 0.3))
-        self.requests: _Requests | None = None
+        self.fault_rate = rng.choice((0.02, 0.1, 0.3))
+        self.requests: _RequestTracker | None = None
         if space.model.requests and random.Random(f"{name}/request").random() < 0.5:
-            self.requests = _Requests(self.way)
-            self.favours, self.hurry, self.changes = "request", 0.1, 0.05
+            self.requests = _RequestTracker(self.path)
+            self.priority, self.request_rate, self.reshuffle_rate = "request", 0.1, 0.05
 
-    def go(self, length: int) -> Way:
-        way = self.way
+    def go(self, length: int) -> Path:
+        path = self.path
         if self.space.model.time:
-            # Where time passes, nodes are never twice in the same state, and each event costs more.
-            length = min(length, LENGTH // 2)
-        while not way.complaint and len(way.events) < length and way.moves < 2 * LENGTH and self._step():
+            # If time passes, states never repeat, so the cache does not help and each event costs more.
+            length = min(length, WALK_LENGTH // 2)
+        while (
+            not path.violation and len(path.events) < length and path.moves < 2 * WALK_LENGTH and self._step()
+        ):
             if self.requests is not None:
                 self.requests.note()
-        return way
+        return path
 
-    def _happen(self, node: int, kind: str, what: Any = None) -> bool:
-        self.way.happen(Event(node, kind, what, int(self.rng.random() * BRANCHES)))
-        if self.way.now > self.times[-1]:
-            self.times.append(self.way.now)
+    def _apply(self, node: int, kind: str, what: Any = None) -> bool:
+        self.path.apply(Event(node, kind, what, int(self.rng.random() * BRANCHES)))
+        if self.path.now > self.times[-1]:
+            self.times.append(self.path.now)
         return True
 
     def _step(self) -> bool:
-        """Take one event; return False if none is possible."""
-        space, way, draw = self.space, self.way, self.rng.random
-        place, flying = way.place, way.flying
+        """Apply one event; return False if none is enabled."""
+        space, path, draw = self.space, self.path, self.rng.random
+        global_state, in_flight = path.global_state, path.in_flight
         if space.problem.crash and self._crash_or_restart():
             return True
-        if (self.lose or self.partition or self.cut) and flying and self._misfortune():
+        if (self.lose or self.partition or self.cut) and in_flight and self._lose_message():
             return True
         if space.model.time:
-            is_due = way.next_ring()[0] <= way.now
-            if (is_due or (not flying and draw() < self.impatience * 2)) and self._wait():
+            is_due = path.next_timer()[0] <= path.now
+            if (is_due or (not in_flight and draw() < self.timer_rate * 2)) and self._wait():
                 return True
-        untold = space.untold(place)
-        if untold and (not flying or draw() < self._haste()):
-            number = untold[int(draw() * len(untold))]
+        next_requests = space.next_requests(global_state)
+        if next_requests and (not in_flight or draw() < self._request_probability()):
+            number = next_requests[int(draw() * len(next_requests))]
             self.ranks[("request", number)] = 0.5 + draw()
-            return self._happen(space.requests.users[number], "tell", number)
-        if (not flying or draw() < self.impatience) and (self._wait() if space.model.time else self._ring()):
+            return self._apply(space.requests.users[number], "tell", number)
+        if (not in_flight or draw() < self.timer_rate) and (
+            self._wait() if space.model.time else self._fire_timer()
+        ):
             return True
-        if not flying:
+        if not in_flight:
             return False
-        if space.locals.has_due and not space.model.time and self._ring(space.locals.due, 0.8):
+        if space.locals.has_due and not space.model.time and self._fire_timer(space.locals.due, 0.8):
             return True
         message = self._choose()
-        again = place[COPIES_LEFT] and draw() < self.mishap
-        return self._happen(space.locals.goes_to[message], "duplicate" if again else "deliver", message)
+        again = global_state[COPIES_LEFT] and draw() < self.fault_rate
+        return self._apply(space.locals.goes_to[message], "duplicate" if again else "deliver", message)
 
     def _crash_or_restart(self) -> bool:
-        space, way, draw = self.space, self.way, self.rng.random
-        if way.place[CRASHES_LEFT] < space.problem.crash and self.recovery < 1:
-            down = [node for node in range(space.size) if not space.locals.is_up(way.place[node])]
-            if down and self.recovery and (not way.flying or draw() < self.recovery):
-                return self._happen(self.rng.choice(down), "restart")
-        if not way.place[CRASHES_LEFT] or draw() >= self.mishap:
+        space, path, draw = self.space, self.path, self.rng.random
+        if path.global_state[CRASHES_LEFT] < space.problem.crash and self.recovery < 1:
+            down = [node for node in range(space.size) if not space.locals.is_up(path.global_state[node])]
+            if down and self.recovery and (not path.in_flight or draw() < self.recovery):
+                return self._apply(self.rng.choice(down), "restart")
+        if not path.global_state[CRASHES_LEFT] or draw() >= self.fault_rate:
             return False
-        # The node that has just done something has something to forget.
-        last = way.events[-1].node if way.events else -1
+        # Prefer the node that acted last: it has fresh state to lose.
+        last = path.events[-1].node if path.events else -1
         node = last if draw() < 0.5 and last >= 0 else self.rng.randrange(space.size)
-        if not space.locals.is_up(way.place[node]):
+        if not space.locals.is_up(path.global_state[node]):
             return False
-        unsent = self.rng.randint(0, len(way.unsent(node))) if self.has_cuts else 0
-        return self._happen(node, "crash" if self.recovery == 1 else "stop", unsent)
+        cuttable_tail = self.rng.randint(0, len(path.cuttable_tail(node))) if self.has_cuts else 0
+        return self._apply(node, "crash" if self.recovery == 1 else "stop", cuttable_tail)
 
-    def _ring(self, among: list[tuple[Action, ...]] | None = None, chance: float = 1.0) -> bool:
-        """Ring a timer while time stands still; `among` has the candidates of each state of a node."""
-        space, place = self.space, self.way.place
+    def _fire_timer(self, among: list[tuple[Action, ...]] | None = None, probability: float = 1.0) -> bool:
+        """Fire a timer while time is frozen; `among` lists the candidates for each node state."""
+        space, global_state = self.space, self.path.global_state
         if not space.locals.has_timers:
             return False
-        among = among if self.rings else space.locals.due
-        rings = [
+        among = among if self.timeouts_left else space.locals.due
+        enabled_timers = [
             (node, name)
             for node in range(space.size)
-            for _, name in (space.rings(place, node) if among is None else among[place[node]])
+            for _, name in (
+                space.enabled_timers(global_state, node) if among is None else among[global_state[node]]
+            )
         ]
-        if not rings or self.rng.random() >= chance:
+        if not enabled_timers or self.rng.random() >= probability:
             return False
-        self.rings -= among is None
-        node, name = self.rng.choice(rings)
-        return self._happen(node, "ring", name)
+        self.timeouts_left -= among is None
+        node, name = self.rng.choice(enabled_timers)
+        return self._apply(node, "timer", name)
 
-    def _haste(self) -> float:
-        """Return how likely a user speaks now: an answer is refuted by who asks right after it."""
-        return 0.9 if self.requests is not None and self.requests.is_answered else self.hurry
+    def _request_probability(self) -> float:
+        """Return the probability of a request now. It is high right after an answer, which exposes stale reads."""
+        return 0.9 if self.requests is not None and self.requests.is_answered else self.request_rate
 
     def _wait(self) -> bool:
-        """Let time pass; return False if a message must arrive first, or nothing more is to come."""
-        way, space, rng = self.way, self.space, self.rng
-        seconds = way.next_ring()[0] - way.now
+        """Advance time; return False if a message must arrive first or nothing more can happen."""
+        path, space, rng = self.path, self.space, self.rng
+        seconds = path.next_timer()[0] - path.now
         if seconds <= 0:
-            return self._happen(-1, "wait", 0.0)
-        has_timer = seconds < math.inf and bool(way.place[RINGS_LEFT])
-        if not has_timer and not way.flying and not space.untold(way.place):
+            return self._apply(-1, "wait", 0.0)
+        has_timer = seconds < math.inf and bool(path.global_state[TIMEOUTS_LEFT])
+        if not has_timer and not path.in_flight and not space.next_requests(path.global_state):
             self.idle += 1
-            if self.idle > IDLE:
+            if self.idle > MAX_IDLE_WAITS:
                 return False
         if has_timer and rng.random() < 0.7:
-            while way.now + seconds < way.next_ring()[0]:
+            while path.now + seconds < path.next_timer()[0]:
                 seconds = math.nextafter(seconds, math.inf)
         elif space.model.spans and rng.random() < 0.8:
-            # Code errs at the end of a duration that it knows, counted from an earlier event.
+            # Bugs cluster at the end of a duration that the code uses, counted from an earlier event.
             span = rng.choice(space.model.spans) * rng.choice((0.5, 0.999, 1.0, 1.0, 1.001, 1.001))
-            seconds = rng.choice(self.times[-4:]) + span - way.now
+            seconds = rng.choice(self.times[-4:]) + span - path.now
             seconds = seconds if seconds > 0 else span
         else:
             seconds = 10 ** rng.uniform(-3, 1 if has_timer else 6)
-        if way.flying:
-            seconds = min(seconds, way.sent_at[0] + space.latency - way.now)
-        return seconds > 0 and self._happen(-1, "wait", seconds)
+        if path.in_flight:
+            seconds = min(seconds, path.sent_at[0] + space.latency - path.now)
+        return seconds > 0 and self._apply(-1, "wait", seconds)
 
     def _choose(self) -> int:
         """Return the message that arrives next."""
-        flying, draw = self.way.ready(), self.rng.random
-        if self.space.latency < math.inf and self.way.sent_at[0] + self.space.latency <= self.way.now:
-            return flying[0]
-        if self.favours == "any" or (self.favours == "oldest" and draw() < self.changes):
-            return flying[int(draw() * len(flying))]
-        if self.favours == "oldest":
-            return flying[0]
+        in_flight, draw = self.path.ready(), self.rng.random
+        if self.space.latency < math.inf and self.path.sent_at[0] + self.space.latency <= self.path.now:
+            return in_flight[0]
+        if self.priority == "any" or (self.priority == "oldest" and draw() < self.reshuffle_rate):
+            return in_flight[int(draw() * len(in_flight))]
+        if self.priority == "oldest":
+            return in_flight[0]
         messages, ranks = self.space.locals.messages, self.ranks
         best, first, chosen = -1, -1.0, None
-        for message in flying:
+        for message in in_flight:
             who: Any = message
-            if self.favours == "wire":
+            if self.priority == "wire":
                 who = (messages[message].source, messages[message].destination)
-            elif self.favours == "node":
+            elif self.priority == "node":
                 who = messages[message].destination
             elif self.requests is not None:
                 who = self.requests.of(message)
@@ -214,54 +226,102 @@ class _Walk:
                 rank = ranks[who] = draw()
             if rank > first:
                 best, first, chosen = message, rank, who
-        if draw() < self.changes:
+        if draw() < self.reshuffle_rate:
             ranks[chosen] = draw() * 0.5
         if self.requests is not None:
-            its = [message for message in flying if self.requests.of(message) == chosen]
+            its = [message for message in in_flight if self.requests.of(message) == chosen]
             return its[int(draw() * len(its))]
         return best
 
-    def _misfortune(self) -> bool:
-        """Lose a message, by itself or because the nodes are cut in two; False if none is lost."""
-        space, way, draw = self.space, self.way, self.rng.random
+    def _lose_message(self) -> bool:
+        """Lose a message, at random or across a partition; return False if none is lost."""
+        space, path, draw = self.space, self.path, self.rng.random
         goes_to, comes_from = space.locals.goes_to, space.locals.comes_from
-        if self.cut and len(way.events) >= self.heals_at:
+        if self.cut and len(path.events) >= self.heals_at:
             self.cut = frozenset()
-        if self.partition and not self.cut and draw() < self.mishap:
+        if self.partition and not self.cut and draw() < self.fault_rate:
             self.partition -= 1
             side = [node for node in range(space.size) if draw() < 0.5]
             self.cut = frozenset(side or [self.rng.randrange(space.size)])
-            self.heals_at = len(way.events) + self.rng.randrange(1, CUT)
-        for message in way.flying:
+            self.heals_at = len(path.events) + self.rng.randrange(1, MAX_PARTITION_EVENTS)
+        for message in path.in_flight:
             if self.cut and (goes_to[message] in self.cut) != (comes_from[message] in self.cut):
-                return self._happen(goes_to[message], "lose", message)
-        if self.lose and draw() < self.mishap:
+                return self._apply(goes_to[message], "lose", message)
+        if self.lose and draw() < self.fault_rate:
             self.lose -= 1
-            message = way.flying[int(draw() * len(way.flying))]
-            return self._happen(goes_to[message], "lose", message)
+            message = path.in_flight[int(draw() * len(path.in_flight))]
+            return self._apply(goes_to[message], "lose", message)
         return False
 
 
-class _Requests:
-    """Follows for which request each message of a way was sent."""
+class _RequestTracker:
+    """Tracks which request caused each message on a path."""
 
-    def __init__(self, way: Way) -> None:
-        self._way = way
+    def __init__(self, path: Path) -> None:
+        self._path = path
         self._sent_for: dict[int, int] = {}
         self._answers = 0
         self.is_answered = False
-        """Whether the last event answered a user."""
+        """Whether the last event answered a request."""
 
     def of(self, message: int) -> tuple[str, int]:
-        """Return the request of a message; that of a timer or a start is -1."""
+        """Return the request that caused a message; -1 if a timer or a start did."""
         return "request", self._sent_for.get(message, -1)
 
     def note(self) -> None:
-        """Note what the last event has sent and answered."""
-        way, (_, kind, what, _) = self._way, self._way.events[-1]
+        """Record what the last event sent and answered."""
+        path, (_, kind, what, _) = self._path, self._path.events[-1]
         is_message = kind in ("deliver", "duplicate")
         number = self._sent_for.get(what, -1) if is_message else what if kind == "tell" else -1
-        for message in way.sent:
+        for message in path.sent:
             self._sent_for[message] = number
-        before, self._answers = self._answers, way.space.requests.answered[way.place[way.space.size]]
+        before, self._answers = (
+            self._answers,
+            path.space.requests.answered[path.global_state[path.space.size]],
+        )
         self.is_answered = self._answers > before
+
+
+SPAN_WALKS: Final = 20
+SPAN_WALK_LENGTH: Final = 40
+MAX_SPANS: Final = 12
+
+_OPERATIONS: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod")
+_COMPARISONS: Final = ("lt", "le", "gt", "ge")
+
+
+def learn_spans(space: Space) -> tuple[float, ...]:
+    """Return the durations that the code adds to or compares with the time, observed in a few random walks.
+
+    The result depends only on the problem and its seed.
+    """
+    seen: Counter[float] = Counter()
+    watched = Space(space.problem, space.model, space.guard, space.shared_state, _instant_class(seen))
+    for number in range(SPAN_WALKS):
+        random_walk(watched, f"{space.problem.seed}/spans/{number}", length=SPAN_WALK_LENGTH)
+    # The walks wait for irregular durations, so a round number must come from the user's code.
+    constants = [
+        span for span, count in seen.most_common() if float(f"{span:.6g}") == span or count > SPAN_WALKS
+    ]
+    return tuple(sorted(constants[:MAX_SPANS]))
+
+
+def _instant_class(seen: Counter[float]) -> type[float]:
+    """Return a subclass of float that counts the plain numbers that it is combined with."""
+
+    def method(operation: Callable[[float, Any], Any]) -> Callable[[float, Any], Any]:
+        def call(instant: float, other: Any) -> Any:
+            if type(other) in (int, float) and 1e-6 <= abs(other) <= 1e9:
+                seen[float(abs(other))] += 1
+            result = operation(float(instant), float(other) if type(other) is kind else other)
+            return kind(result) if type(result) is float else result
+
+        return call
+
+    def reflected(operation: Callable[[Any, float], Any]) -> Callable[[float, Any], Any]:
+        return lambda instant, other: operation(other, instant)
+
+    methods = {f"__{name}__": method(getattr(operator, name)) for name in (*_OPERATIONS, *_COMPARISONS)}
+    methods |= {f"__r{name}__": method(reflected(getattr(operator, name))) for name in _OPERATIONS}
+    kind: type[float] = type("Instant", (float,), {"__slots__": (), "__hash__": float.__hash__, **methods})
+    return kind

@@ -1,6 +1,7 @@
-"""What users have asked and were answered, as one number for each history.
+"""Histories of local requests and their answers, each interned as a number.
 
-Law: the requests of one node keep their order. The order between nodes is kept only if a property can see it.
+Invariant: the requests to one node keep their order. The order across nodes is tracked only if a property
+can read it.
 """
 
 from __future__ import annotations
@@ -12,22 +13,22 @@ from agentflow.check.state import Asked
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Freezer, Frozen
 
-__all__ = ["TOLD", "Requests"]
+__all__ = ["REQUESTED", "RequestHistories"]
 
-TOLD: Final = ("told",)
-"""Stands for the request itself among its answers."""
+REQUESTED: Final = ("told",)
+"""Marks the entry of a history that is the request itself, as opposed to an answer."""
 
 Entries: TypeAlias = tuple[tuple[int, Frozen], ...]
 
 
-class Requests:
-    """The histories of requests and answers; number 0 is the empty one.
+class RequestHistories:
+    """The histories of requests and answers; number 0 is the empty history.
 
     Attributes
     ----------
     users : list of int
-        For each request, the node whose user makes it.
-    untold : list of tuple
+        For each request, the node that receives it.
+    next_requests : list of tuple
         For each history, the requests that may come next.
     answered : list of int
         For each history, the number of its answers.
@@ -43,7 +44,7 @@ class Requests:
     ) -> None:
         self._tells, self._freezer, self._is_ordered = tells, freezer, is_ordered
         self.users = [names.index(node) for node, _ in tells]
-        self.untold: list[tuple[int, ...]] = []
+        self.next_requests: list[tuple[int, ...]] = []
         self.answered: list[int] = []
         self._histories: list[Entries] = []
         self._numbers: dict[Entries, int] = {}
@@ -52,18 +53,18 @@ class Requests:
         self._number(())
 
     def after(self, history: int, entries: Entries) -> int:
-        """Return a history with more entries: pairs of a request and `TOLD` or an answer."""
+        """Return the history extended by `entries`: pairs of a request and `REQUESTED` or an answer."""
         found = self._next.get((history, entries))
         if found is None:
             found = self._next[history, entries] = self._number((*self._histories[history], *entries))
         return found
 
     def asked(self, history: int) -> tuple[Asked, ...]:
-        """Return a history as properties see it."""
+        """Return a history in the form of `state.asked`."""
         if history not in self._asked:
             told: dict[int, Asked] = {}
             for at, (number, answer) in enumerate(self._histories[history]):
-                if answer is TOLD:
+                if answer is REQUESTED:
                     told[number] = Asked(*self._tells[number], began=at)
                 elif (asked := told.get(number)) is not None:
                     answers = (*asked.answers, self._freezer.thaw(answer))
@@ -78,11 +79,11 @@ class Requests:
         found = self._numbers.setdefault(entries, len(self._histories))
         if found == len(self._histories):
             self._histories.append(entries)
-            told = {number for number, answer in entries if answer is TOLD}
+            told = {number for number, answer in entries if answer is REQUESTED}
             heads: dict[int, int] = {}
             for number, user in enumerate(self.users):
                 if number not in told:
                     heads.setdefault(user, number)
-            self.untold.append(tuple(heads.values()))
+            self.next_requests.append(tuple(heads.values()))
             self.answered.append(len(entries) - len(told))
         return found

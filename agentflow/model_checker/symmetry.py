@@ -1,8 +1,10 @@
-"""Counts states as one if they differ only in which of some nodes is which, such as the acceptors of Paxos.
+"""Symmetry reduction: states that differ only by a permutation of some nodes, such as Paxos acceptors, count as one.
 
-An attribute that a node has not changed since its start does not tell it from the others, even if it lists them.
+An attribute that a node has not changed since its start does not distinguish it, even if it lists the
+other nodes.
 
-Law: `check` runs every transition under every naming, so a search with symmetry misses nothing unless `check` says so.
+Invariant: `check` runs every transition under every permutation, so the reduction misses nothing if
+`check` passes.
 """
 
 from __future__ import annotations
@@ -18,153 +20,170 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Tag
 from agentflow.model_checker.local_states import START, Action, Move
-from agentflow.model_checker.space import Place, Space
+from agentflow.model_checker.space import GlobalState, Space
 
-__all__ = ["MOST", "Symmetry"]
+__all__ = ["MAX_SYMMETRIC", "Symmetry"]
 
-MOST: Final = 5
-"""How many nodes can be symmetric: there are 120 ways to name five."""
+MAX_SYMMETRIC: Final = 5
+"""Maximum number of symmetric nodes: five already have 120 permutations."""
 
 
-class _Naming(msgspec.Struct):
-    """One permutation of the nodes, and the images that are known under it."""
+class _Permutation(msgspec.Struct):
+    """One permutation of the nodes, with the cached images of states and messages under it."""
 
-    places: tuple[int, ...]
+    indices: tuple[int, ...]
     names: Mapping[NodeId, NodeId]
-    lives: dict[int, int] = {}
+    states: dict[int, int] = {}
     messages: dict[int, int] = {}
 
 
 class Symmetry:
-    """Gives each state an image that it shares with the states that are symmetric to it.
+    """Maps each state to a canonical image, which it shares with all states symmetric to it.
 
     Attributes
     ----------
-    places : list of Place
-        The search adds the places that it visits.
+    visited : list of GlobalState
+        The states that the search has visited; it appends to this list.
     """
 
     def __init__(self, space: Space, names: Sequence[NodeId]) -> None:
         self._space = space
-        self.places: list[Place] = []
-        places = [space.names.index(name) for name in names]
-        self._namings = []
-        for order in permutations(places):
+        self.visited: list[GlobalState] = []
+        indices = [space.names.index(name) for name in names]
+        self._permutations = []
+        for order in permutations(indices):
             to = list(range(space.size))
-            for place, other in zip(places, order, strict=True):
-                to[place] = other
-            given = {space.names[place]: space.names[other] for place, other in enumerate(to)}
-            self._namings.append(_Naming(tuple(to), given))
-        self._born = [
+            for index, other in zip(indices, order, strict=True):
+                to[index] = other
+            given = {space.names[index]: space.names[other] for index, other in enumerate(to)}
+            self._permutations.append(_Permutation(tuple(to), given))
+        self._initial = [
             dict(self._fields(space.locals.moves(node, START)[0].state)) for node in range(space.size)
         ]
-        self._lives: dict[Hashable, int] = {}
+        self._state_images: dict[Hashable, int] = {}
         self._messages: dict[Hashable, int] = {}
 
-    def image(self, place: Place, flying: list[tuple[int, int]]) -> tuple[Place, list[tuple[int, int]]]:
-        """Return the image of a place, and of messages with their counts."""
+    def image(
+        self, global_state: GlobalState, in_flight: list[tuple[int, int]]
+    ) -> tuple[GlobalState, list[tuple[int, int]]]:
+        """Return the canonical image of a global state and of its messages, which are paired with their counts."""
         best, number = min(
-            (self._renamed(place, naming), number) for number, naming in enumerate(self._namings)
+            (self._renamed(global_state, permutation), number)
+            for number, permutation in enumerate(self._permutations)
         )
-        naming = self._namings[number]
-        return (*best, *place[len(best) :]), [(self._message(each, naming), count) for each, count in flying]
+        permutation = self._permutations[number]
+        return (*best, *global_state[len(best) :]), [
+            (self._message(each, permutation), count) for each, count in in_flight
+        ]
 
     def check(self) -> bool:
-        """Return whether answers and properties, too, are the same under every naming.
+        """Return whether answers and properties are also the same under every permutation.
 
         Raises
         ------
         InvalidConfig
-            If the nodes do different things where only their names differ.
+            If nodes behave differently in states that differ only in their names.
         """
-        local, same = self._space.locals, self._namings[0]
+        local, same = self._space.locals, self._permutations[0]
         members: dict[int, set[int]] = defaultdict(set)
         """The states with each image."""
         expected: dict[int, dict[int | Action, Any]] = defaultdict(dict)
-        """What each input must do to the states with an image."""
+        """The effects that each input must have on the states with each image."""
         for state, known in enumerate(list(local.known)):
-            members[self._life(state, same)].add(state)
+            members[self._state_image(state, same)].add(state)
             for given, moves in list(known.items()):
-                for naming in self._namings:
-                    expected[self._life(state, naming)].setdefault(self._input(given, naming), []).append(
-                        (self._done(moves, naming), {move.answers for move in moves})
-                    )
+                for permutation in self._permutations:
+                    expected[self._state_image(state, permutation)].setdefault(
+                        self._input(given, permutation), []
+                    ).append((self._effects(moves, permutation), {move.answers for move in moves}))
         todo = [state for states in members.values() for state in states]
         while todo:
             state = todo.pop()
-            for given, results in expected[self._life(state, same)].items():
+            for given, results in expected[self._state_image(state, same)].items():
                 if isinstance(given, tuple) and given[0] in ("start", "restart") and local.is_up(state):
                     continue
                 moves = local.moves(state, given)
-                if any(done != self._done(moves, same) for done, _ in results):
+                if any(done != self._effects(moves, same) for done, _ in results):
                     raise self._refusal(state, given)
                 if any(answers != {move.answers for move in moves} for _, answers in results):
                     return False
                 for move in moves:
-                    if move.state not in (others := members[self._life(move.state, same)]):
+                    if move.state not in (others := members[self._state_image(move.state, same)]):
                         others.add(move.state)
                         todo.append(move.state)
         return not any(
-            self._space.invariants.complaint((*[min(members[each]) for each in image], *place[len(image) :]))
-            for place in self.places
-            for image in (self._renamed(place, naming) for naming in self._namings)
+            self._space.invariants.violation(
+                (*[min(members[each]) for each in image], *global_state[len(image) :])
+            )
+            for global_state in self.visited
+            for image in (self._renamed(global_state, permutation) for permutation in self._permutations)
         )
 
     def _refusal(self, state: int, given: int | Action) -> InvalidConfig:
         local = self._space.locals
         what = repr(local.messages[given].message) if isinstance(given, int) else given[0]
-        what = f"timer {given[1]!r}" if what == "ring" and not isinstance(given, int) else what
+        what = f"timer {given[1]!r}" if what == "timer" and not isinstance(given, int) else what
         return InvalidConfig(
-            f"{local.names[local.lives[state].node]} does not do the same under other names: see what it does on "
+            f"{local.names[local.states[state].node]} behaves differently under another name: see how it handles "
             f"{what}; leave it out of symmetric=",
             field="symmetric",
         )
 
-    def _renamed(self, place: Place, naming: _Naming) -> list[int]:
-        there = [0] * self._space.size
-        for node, other in enumerate(naming.places):
-            there[other] = self._life(place[node], naming)
-        return there
+    def _renamed(self, global_state: GlobalState, permutation: _Permutation) -> list[int]:
+        successor = [0] * self._space.size
+        for node, other in enumerate(permutation.indices):
+            successor[other] = self._state_image(global_state[node], permutation)
+        return successor
 
-    def _input(self, given: int | Action, naming: _Naming) -> int | Action:
+    def _input(self, given: int | Action, permutation: _Permutation) -> int | Action:
         local = self._space.locals
         if isinstance(given, int):
-            return local.message(*_swapped(local.message_keys[given], naming.names))
-        return given[0], _swapped(given[1], naming.names)
+            return local.message(*_swapped(local.message_keys[given], permutation.names))
+        return given[0], _swapped(given[1], permutation.names)
 
-    def _done(self, moves: Sequence[Move], naming: _Naming) -> set[Any]:
+    def _effects(self, moves: Sequence[Move], permutation: _Permutation) -> set[Any]:
         return {
-            (self._life(move.state, naming), *sorted(self._message(each, naming) for each in move.sent))
+            (
+                self._state_image(move.state, permutation),
+                *sorted(self._message(each, permutation) for each in move.sent),
+            )
             for move in moves
         }
 
     def _fields(self, state: int) -> Any:
         """Return the names and frozen values of a node's attributes."""
-        value = self._space.locals.lives[state].value
+        value = self._space.locals.states[state].value
         if value is None:
             return ()
         return value[1][3] if value[1][0] is Tag.OBJECT and len(value) == 2 else [(None, value)]
 
-    def _life(self, state: int, naming: _Naming) -> int:
-        found = naming.lives.get(state)
+    def _state_image(self, state: int, permutation: _Permutation) -> int:
+        found = permutation.states.get(state)
         if found is None:
-            life, names = self._space.locals.lives[state], naming.names
-            born = self._born[life.node]
+            node_state, names = self._space.locals.states[state], permutation.names
+            initial = self._initial[node_state.node]
             fields = frozenset(
-                (name, Tag.SEEN if name in born and born[name] == value else _image(value, names))
+                (name, Tag.SEEN if name in initial and initial[name] == value else _image(value, names))
                 for name, value in self._fields(state)
             )
-            timers = frozenset(_swapped(tuple(timer), names) for timer in life.timers)
-            rest = _image((tuple, life.disk, *life.decided), names)
-            key = (naming.places[life.node], life.value is None, fields, timers, rest, life.sampled)
-            found = naming.lives[state] = self._lives.setdefault(key, len(self._lives))
+            timers = frozenset(_swapped(tuple(timer), names) for timer in node_state.timers)
+            rest = _image((tuple, node_state.disk, *node_state.decided), names)
+            key = (
+                permutation.indices[node_state.node],
+                node_state.value is None,
+                fields,
+                timers,
+                rest,
+                node_state.sampled,
+            )
+            found = permutation.states[state] = self._state_images.setdefault(key, len(self._state_images))
         return found
 
-    def _message(self, message: int, naming: _Naming) -> int:
-        found = naming.messages.get(message)
+    def _message(self, message: int, permutation: _Permutation) -> int:
+        found = permutation.messages.get(message)
         if found is None:
-            key = _image(self._space.locals.message_keys[message], naming.names)
-            found = naming.messages[message] = self._messages.setdefault(key, len(self._messages))
+            key = _image(self._space.locals.message_keys[message], permutation.names)
+            found = permutation.messages[message] = self._messages.setdefault(key, len(self._messages))
         return found
 
 
@@ -186,7 +205,7 @@ def _swapped(frozen: Any, names: Mapping[NodeId, NodeId]) -> Any:
 
 
 def _image(frozen: Any, names: Mapping[NodeId, NodeId]) -> Any:
-    """Rename the nodes, and forget the order of dicts: one made from `ctx.peers` is in the same order under every naming."""
+    """Rename the nodes and drop the order of dicts: one built from `ctx.peers` is not reordered by a renaming."""
     if type(frozen) is not tuple:
         return _swapped(frozen, names)
     parts = tuple(_image(each, names) for each in frozen)

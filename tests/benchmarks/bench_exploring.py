@@ -20,10 +20,9 @@ from typing import Any
 import agentflow as af
 from agentflow.core.context import Context
 from agentflow.labs import algorithms
-from agentflow.model_checker.complete_search import search
 from agentflow.model_checker.problem import Problem
-from agentflow.model_checker.random_walks import wander
-from agentflow.model_checker.search_result import Limits
+from agentflow.model_checker.random_walks import random_walk
+from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Space
 
 
@@ -114,14 +113,16 @@ def main() -> None:
     tells = [("a", "x"), ("b", "y")]
 
     begun = time.process_time()
-    looked = search(Space(Problem(nodes, tells, crash=1, duplicate=1)), Limits(states=given.states))
+    searched = search(Space(Problem(nodes, tells, crash=1, duplicate=1)), Limits(states=given.states))
     spent = time.process_time() - begun
-    print(f"states   {looked.states / spent:10,.0f} a second ({looked.states:,} up to depth {looked.depth})")
+    print(
+        f"states   {searched.states / spent:10,.0f} a second ({searched.states:,} up to depth {searched.depth})"
+    )
 
     space, count, events = Space(Problem(nodes, tells, crash=1, duplicate=1)), 3_000, 0
     begun = time.process_time()
     for number in range(count):
-        events += len(wander(space, str(number)).events)
+        events += len(random_walk(space, str(number)).events)
     spent = time.process_time() - begun
     print(f"orders   {count / spent:10,.0f} a second ({events / spent:,.0f} events)")
 

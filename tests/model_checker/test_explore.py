@@ -80,7 +80,7 @@ def test_what_was_found_becomes_a_test_that_fails_until_the_nodes_are_mended(mon
         namespace["test_two_hold_it"]()
     monkeypatch.setattr(Lock, "on_local", lambda self, msg, ctx: None)
     namespace["test_two_hold_it"]()
-    with pytest.raises(af.Refused, match="nothing bad was found"):
+    with pytest.raises(af.Refused, match="no violation was found"):
         af.explore({"a": Lock}).to_test()
 
 
@@ -352,13 +352,13 @@ def test_states_that_differ_only_in_which_node_is_which_count_once():
     assert every.is_complete
     assert once.is_complete
     assert once.states < every.states / 2
-    with pytest.raises(af.InvalidConfig, match="does not do the same under other names"):
+    with pytest.raises(af.InvalidConfig, match="behaves differently under another name"):
         af.explore(dict.fromkeys("abcde", Careless), **asked, seconds=60, symmetric=["c", "d", "e"])
 
 
 @pytest.mark.parametrize(
     ("names", "why"),
-    [("a", "from 2 to 5"), (["c", "z"], "no node is called 'z'"), (["a", "c"], "the user of a")],
+    [("a", "from 2 to 5"), (["c", "z"], "no node is called 'z'"), (["a", "c"], "a gets a request")],
 )
 def test_nodes_that_cannot_be_symmetric_are_refused(names, why):
     with pytest.raises(af.InvalidConfig, match=why):
@@ -538,9 +538,9 @@ def test_every_state_that_the_simulator_can_reach_is_asked_about():
         ({"do": ["a"]}, "do takes pairs"),
         ({"do": [("z", 1)]}, "no node is called 'z'; there are: a"),
         ({"crash": -1}, "crash must be a whole number"),
-        ({"processes": 0}, "processes must be a whole number from 1 up"),
-        ({"latency": 0}, "latency must be a number of seconds above 0"),
-        ({"seconds": 0}, "seconds must be a number above 0"),
+        ({"processes": 0}, "processes must be a whole number ≥ 1"),
+        ({"latency": 0}, "latency must be a number of seconds > 0"),
+        ({"seconds": 0}, "seconds must be a number of seconds > 0"),
         ({"decisions": "harmony"}, "decisions can be judged by agreement and validity"),
         ({"always": 7}, "a property is a function of a state"),
     ],
@@ -573,7 +573,7 @@ def test_with_a_budget_for_timers_nodes_that_beat_for_ever_have_all_their_states
     assert found.states == 10  # (0, 0) to (3, 0), (2, 1), (1, 2), (0, 3)
     assert len(af.explore(nodes, never=lambda state: total(state) == 3, timeouts=3).steps) == 3
     assert len(af.explore(nodes, never=lambda state: total(state) == 3, timeouts=3, fifo=True).steps) == 3
-    with pytest.raises(af.InvalidConfig, match="timeouts= is for timers that ring at any moment"):
+    with pytest.raises(af.InvalidConfig, match="timeouts= is for timers that may fire at any moment"):
         af.explore(nodes, timeouts=3, latency=1.0)
     with pytest.raises(af.InvalidConfig, match="timeouts must be a whole number"):
         af.explore(nodes, timeouts=-1)

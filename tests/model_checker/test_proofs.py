@@ -226,7 +226,7 @@ def test_timers_of_no_time_without_end_are_found():
     def again(self, *args):
         args[-1].set_timer("again", 0)
 
-    assert "for ever" in af.explore({"a": node(on_start=again, on_timer=again)}).explanation
+    assert "forever" in af.explore({"a": node(on_start=again, on_timer=again)}).explanation
 
 
 def test_a_property_sees_every_order_of_requests():
@@ -293,7 +293,7 @@ def test_symmetry_hides_neither_a_name_in_a_timer_nor_one_in_a_property():
             ),
         )
 
-    with pytest.raises(af.InvalidConfig, match="on timer 't'"):
+    with pytest.raises(af.InvalidConfig, match="handles timer 't'"):
         af.explore(nodes(lambda ctx: ctx.id == "c"), symmetric=["b", "c"])
     for first, second in ("bc", "cb"):
         seen = set()

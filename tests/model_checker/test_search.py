@@ -7,11 +7,10 @@ import random
 import pytest
 
 import agentflow as af
-from agentflow.model_checker.complete_search import search
+from agentflow.model_checker.path import follow
 from agentflow.model_checker.problem import Problem
-from agentflow.model_checker.search_result import Limits
+from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Event, Space
-from agentflow.model_checker.way import follow
 
 
 class Reader:
@@ -39,20 +38,26 @@ def every_state(space):
     local, found, new = space.locals, set(), [()]
     while new:
         events = new.pop()
-        way = follow(space, events)
+        path = follow(space, events)
         lost = sum(event.kind == "lose" for event in events)
-        wires = sorted(way.flying, key=lambda message: (local.comes_from[message], local.goes_to[message]))
-        tails = [way.unsent(node) for node in range(space.size) if way.place[-2]]
-        if (state := (way.place, *wires, lost, *tails)) not in found:
+        wires = sorted(
+            path.in_flight, key=lambda message: (local.comes_from[message], local.goes_to[message])
+        )
+        tails = [path.cuttable_tail(node) for node in range(space.size) if path.global_state[-2]]
+        if (state := (path.global_state, *wires, lost, *tails)) not in found:
             found.add(state)
             kinds = ("deliver", "duplicate", "lose")[: 3 if lost < space.problem.lose else 2]
-            others = [Event(local.goes_to[each], kind, each) for each in way.ready() for kind in kinds]
-            others += [Event(node, *action) for node, action in space.actions(way.place, 0, has_stops=True)]
+            others = [Event(local.goes_to[each], kind, each) for each in path.ready() for kind in kinds]
+            others += [
+                Event(node, *action) for node, action in space.actions(path.global_state, 0, has_stops=True)
+            ]
             others += [
                 each._replace(what=cut) for each in others if each.kind in ("crash", "stop") for cut in (1, 2)
             ]
-            new += [(*events, each) for each in others if way.can(each)]
-    return {tuple(local.lives[number] for number in place[: space.size]) for place, *_ in found}
+            new += [(*events, each) for each in others if path.is_enabled(each)]
+    return {
+        tuple(local.states[number] for number in global_state[: space.size]) for global_state, *_ in found
+    }
 
 
 @pytest.mark.parametrize("budgets", [{}, {"crash": 1}, {"duplicate": 1}, {"lose": 1}])
@@ -60,9 +65,9 @@ def test_it_meets_the_same_nodes_as_going_every_way(budgets):
     nodes, tells = {"a": Reader, "b": Reader}, [("a", 1)] if budgets else [("a", 1), ("b", 2)]
     space, met = Space(Problem(nodes, tells, fifo=True, **budgets)), set()
     slow = every_state(space)
-    space.invariants.complaint = lambda place, flying: met.add(place[: space.size]) or ""
+    space.invariants.violation = lambda global_state, in_flight: met.add(global_state[: space.size]) or ""
     assert search(space, Limits()).complete
-    assert {tuple(space.locals.lives[number] for number in place) for place in met} == slow
+    assert {tuple(space.locals.states[number] for number in global_state) for global_state in met} == slow
 
 
 def test_a_way_that_it_finds_can_be_gone_and_else_there_is_none():

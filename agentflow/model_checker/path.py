@@ -1,0 +1,208 @@
+"""One execution path: a sequence of events and the state that it leads to.
+
+Invariant: the same events lead to the same state in every `Space` with the same problem, model and
+message numbers.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from agentflow.model_checker.local_states import START, Action
+from agentflow.model_checker.space import (
+    COPIES_LEFT,
+    CRASHES_LEFT,
+    TIMEOUTS_LEFT,
+    Event,
+    Space,
+    cuttable,
+    with_one_less,
+)
+
+__all__ = ["Path", "follow", "senders"]
+
+MAX_TIMERS_PER_WAIT: Final = 100
+"""A wait ends early after this many timers have fired."""
+
+
+class Path:
+    """A path through the state space, from the initial state.
+
+    Parameters
+    ----------
+    events : iterable of Event
+        Its `start` events select the draws of `on_start`; all others are ignored.
+
+    Attributes
+    ----------
+    global_state : GlobalState
+        The current state.
+    in_flight, sent_at : list
+        The messages in flight, oldest first, and the time at which each was sent.
+    sent : list of int
+        The messages that the last event sent.
+    violation : str
+        The violation in the current state, if any.
+    draws : list of list
+        The random draws of each node so far.
+    moves : int
+        The number of callbacks that have run.
+    """
+
+    def __init__(self, space: Space, events: Iterable[Event] = ()) -> None:
+        self.space, self.global_state = space, space.before_start
+        self.events = [each for each in events if each.kind == "start"]
+        self.in_flight: list[int] = []
+        self.sent_at: list[float] = []
+        self.sent: list[int] = []
+        self.draws: list[list[float]] = [[] for _ in space.names]
+        self.violation, self.now, self.moves = "", 0.0, 0
+        self._tails: list[tuple[int, ...]] = [()] * space.size
+        branches = {each.node: each.branch for each in self.events}
+        for node in range(space.size):
+            self._move(node, START, branches.get(node, 0))
+        self._check_invariants()
+
+    def ready(self) -> list[int]:
+        """Return the messages that may arrive next, the oldest first."""
+        if not self.space.problem.fifo:
+            return self.in_flight
+        local, first = self.space.locals, dict[tuple[int, int], int]()
+        for message in self.in_flight:
+            first.setdefault((local.comes_from[message], local.goes_to[message]), message)
+        return list(first.values())
+
+    def cuttable_tail(self, node: int) -> tuple[int, ...]:
+        """Return the last messages of a node that a crash could undo."""
+        return cuttable(self._tails[node], self.in_flight)
+
+    def next_timer(self) -> tuple[float, int]:
+        """Return when the next timer is due, and its node."""
+        return min(
+            (self.space.locals.deadline(self.global_state[node])[0], node) for node in range(self.space.size)
+        )
+
+    def is_enabled(self, event: Event) -> bool:
+        """Return whether an event can happen next."""
+        space, global_state, (node, kind, what, _) = self.space, self.global_state, event
+        if kind in ("deliver", "duplicate"):
+            return what in self.ready() and (kind == "deliver" or global_state[COPIES_LEFT] > 0)
+        if kind in ("crash", "stop"):
+            is_up = space.locals.is_up(global_state[node])
+            return is_up and global_state[CRASHES_LEFT] > 0 and (what or 0) <= len(self.cuttable_tail(node))
+        if kind == "restart":
+            return not space.locals.is_up(global_state[node])
+        if kind == "wait":
+            return not what or not self.sent_at or self.sent_at[0] + space.latency > self.now
+        if kind == "lose":
+            return what in self.in_flight
+        return (
+            what in space.next_requests(global_state)
+            if kind == "tell"
+            else (kind, what) in space.enabled_timers(global_state, node)
+        )
+
+    def apply(self, event: Event) -> None:
+        """Apply an enabled event."""
+        node, kind, what, branch = event
+        self.events.append(event)
+        self.sent = []
+        if kind == "deliver":
+            self._remove(self.in_flight.index(what))
+            self._move(node, what, branch)
+        elif kind == "duplicate":
+            self.global_state = with_one_less(self.global_state, COPIES_LEFT)
+            self._move(node, what, branch)
+        elif kind == "lose":
+            self._remove(self.in_flight.index(what))
+        elif kind == "wait":
+            self._wait(what, branch)
+        else:
+            if kind in ("crash", "stop"):
+                for message in self._tails[node][len(self._tails[node]) - (what or 0) :]:
+                    self._remove(len(self.in_flight) - 1 - self.in_flight[::-1].index(message))
+                what = None
+            self.global_state = self.space.charge(self.global_state, node, (kind, what))
+            self._move(node, (kind, what), branch)
+        self._check_invariants()
+
+    def _remove(self, at: int) -> None:
+        del self.in_flight[at], self.sent_at[at]
+
+    def _move(self, node: int, given: int | Action, branch: int) -> None:
+        moves = self.space.locals.moves(self.global_state[node], given, self.now)
+        move = moves[branch % len(moves)]
+        self.global_state = self.space.after(self.global_state, node, move)
+        self.moves += 1
+        self._tails[node] = move.sent
+        if move.sent:
+            self.sent += move.sent
+            self.in_flight += move.sent
+            self.sent_at += [self.now] * len(move.sent)
+        if move.draws:
+            self.draws[node] += move.draws
+        self.violation = self.violation or move.violation
+
+    def _check_invariants(self) -> None:
+        if not self.violation:
+            self.violation = self.space.invariants.violation(self.global_state, self.in_flight, self.now)
+
+    def _wait(self, seconds: float, branch: int) -> None:
+        """Advance time and fire timers, stopping early if a message must arrive or the timeout budget is spent."""
+        begun, end = self.now, self.now + seconds
+        for count in range(MAX_TIMERS_PER_WAIT + 1):
+            if self.sent_at:
+                end = min(end, self.sent_at[0] + self.space.latency)
+            due, node = self.next_timer()
+            if due > end:
+                break
+            if due > self.now and (
+                count >= MAX_TIMERS_PER_WAIT - self.space.size or not self.global_state[TIMEOUTS_LEFT]
+            ):
+                end = max(self.now, math.nextafter(due, 0))
+                break
+            if due > self.now and self.global_state[TIMEOUTS_LEFT] > 0:
+                self.global_state = with_one_less(self.global_state, TIMEOUTS_LEFT)
+            self.now = max(self.now, due)
+            self._move(
+                node, ("timer", self.space.locals.deadline(self.global_state[node])[1]), branch >> count % 16
+            )
+            self._check_invariants()
+            if self.violation:
+                end = self.now
+                break
+        self.now = max(self.now, end)
+        if self.now < begun + seconds:
+            length = self.now - begun
+            is_exact = begun + length == self.now
+            self.events[-1] = Event(-1, "wait", length if is_exact else seconds, branch)
+
+
+def follow(space: Space, events: Sequence[Event]) -> Path:
+    """Apply the events in order, skipping those that are not enabled, until a property is violated."""
+    path = Path(space, events)
+    for event in events:
+        if path.violation:
+            break
+        if event.kind != "start" and path.is_enabled(event):
+            path.apply(event)
+    return path
+
+
+def senders(space: Space, events: Sequence[Event]) -> list[int]:
+    """Return, for each event, the index of the event that sent its message, or -1."""
+    path = Path(space, events)
+    origin: dict[int, list[int]] = {}
+    for message in path.sent:
+        origin.setdefault(message, []).append(-1)
+    found = []
+    for at, event in enumerate(events):
+        known = origin[event.what] if event.kind in ("deliver", "duplicate", "lose") else None
+        found.append(-1 if known is None else known[0] if event.kind == "duplicate" else known.pop(0))
+        if event.kind != "start":
+            path.apply(event)
+            for message in path.sent:
+                origin.setdefault(message, []).append(at)
+    return found
