@@ -31,6 +31,12 @@ ANSWER_SECS: Final = 1.0
 LATE_SECS: Final = 10.0
 """The timeout of each ping to a late process."""
 
+PAGE_RECORDS: Final = 2_000
+"""The number of records per reply. Encoding them blocks the event loop for a few milliseconds."""
+
+MAX_RECORDS: Final = 20_000
+"""How many of the newest records can be requested."""
+
 
 class ClientLinks(Protocol):
     """The connections to other clients: direct with `Links`, or through the masters with `RelayedLinks`."""
@@ -132,13 +138,6 @@ class OtherClients:
         """Cancel all background tasks."""
         for task in self._tasks:
             task.cancel()
-
-
-PAGE_RECORDS: Final = 2_000
-"""The number of records per reply. Encoding them blocks the event loop for a few milliseconds."""
-
-MAX_RECORDS: Final = 20_000
-"""How many of the newest records can be requested."""
 
 
 class TraceExchange:

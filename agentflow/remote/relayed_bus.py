@@ -34,6 +34,12 @@ __all__ = ["RelayedBus"]
 CLAIM: Final = b"claim "
 """The prefix of a request that asks whether a process has an agent of a given name."""
 
+BUS: Final = "bus"
+"""The node name that stands in for a process's bus in relayed messages."""
+
+REGISTER_SECS: Final = 1.0
+"""How long to wait for a master's list of clients."""
+
 
 class RelayedBus(ProcessBus):
     """A `ProcessBus` that routes through the masters."""
@@ -85,13 +91,6 @@ class RelayedBus(ProcessBus):
         name = body.removeprefix(CLAIM).decode()
         is_mine = name in self.agents or (name in self._claimed and self._process < peer.id)
         return b"taken" if is_mine else b""
-
-
-BUS: Final = "bus"
-"""The node name that stands in for a process's bus in relayed messages."""
-
-REGISTER_SECS: Final = 1.0
-"""How long to wait for a master's list of clients."""
 
 
 class RelayedLinks:

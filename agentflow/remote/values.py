@@ -50,6 +50,9 @@ OBJECTS: Final = "objects"
 ADDRESS: Final = "address"
 """The worker attribute that holds the address at which clients can reach the worker."""
 
+MARKER: Final = "history"
+"""The key of the marker that identifies a history's folder."""
+
 
 def home_values(home: Home) -> SharedFiles:
     """Open a home's store of functions, arguments, results and errors."""
@@ -85,10 +88,6 @@ def home_locks(home: Home, settings: HomeSettings) -> str:
     database = home.folder / "locks.db"
     database.touch(mode=0o600)  # SQLite would create it world-readable
     return sqlite_url(database)
-
-
-MARKER: Final = "history"
-"""The key of the marker that identifies a history's folder."""
 
 
 def checked_url(objects: str) -> str:

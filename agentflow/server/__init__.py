@@ -1,19 +1,24 @@
-"""Processes that are nodes of a cluster.
+"""The processes that run a cluster's masters and workers.
 
-A master or a worker is the same machine as in a notebook, on the same host; only its messages leave the process. How one
-comes to be and ends:
+A node runs the same state machine on the same `Host` as in a notebook; only its messages leave the process.
 
-1. At a home, a client starts `python -m agentflow.server HOME NODE...`, which makes a process for each node: `forked` on Linux,
-   `spawned` elsewhere. `be_node` reads from the folder what it is to be. A guard starts workers again that have died. On
-   several machines, `agentflow master` and `agentflow worker` do the same by `standalone`.
-2. `NodeProcess` opens its `Links` to the others, and adds the node to the host: `MasterProcess` with its disk,
-   `WorkerProcess` with its launcher. `worker_launcher` in `work` makes that launcher. At a home, `Projects` gives each
-   run a process with its program's modules. `task_programs` ends what tasks have started when the worker ends.
-3. Clients ask it for `operations`: `look` answers with all that is new, the events from its `PackedTrace`; `meet` tells it
-   of a master that is to join. Who the members are, each master's `Announcer` tells all that are connected to it.
-   Before anything else, processes exchange their `Standing`; `Admission` keeps a master out whose disk was lost.
-4. `until_ended` waits until somebody ends it: a signal, a client, its own failure, or `Lifetime`, which finds that a home
-   has had neither a client nor a run for long.
+1. At a home, a client runs `python -m agentflow.server HOME NODE...`, which creates one process per node:
+   `forked` on Linux,
+   `spawned` elsewhere. `run_node` reads the node's settings from the folder, and a supervisor process
+   restarts workers
+   that crash. On several machines, `agentflow master` and `agentflow worker` start a node through `standalone`.
+2. `NodeProcess` opens the node's `Links` and adds it to the host: `MasterProcess` with a disk,
+   `WorkerProcess` with the
+   launcher that `worker_launcher` builds. At a home, `Projects` runs each task in a process that has its
+   program's modules.
+   `task_programs` kills the subprocesses of tasks when the worker exits.
+3. Peers first exchange their `Standing`, and `Admission` keeps a master whose disk was lost out of Raft.
+   Each master sends
+   the list of members to all its peers.
+4. Clients send the requests defined in `operations`. `NodeProcess.report` returns the node's state and
+   the new events
+   from its `PackedTrace`. `endpoints` serves metrics and health probes over HTTP.
+5. `run_until_ended` waits for a signal, a client's request, a failure of the node, or a home's idle timeout.
 
-What a client has of all this is in `agentflow.remote`.
+The client side is `agentflow.remote`.
 """

@@ -1,6 +1,6 @@
-"""`python -m agentflow.server HOME NODE...` starts nodes of a home, each in a process of its own, and returns.
+"""`python -m agentflow.server HOME NODE...` starts nodes of a home, each in its own process, and returns.
 
-The workers get a guard for a parent, which starts again those that their tasks took down with them.
+The workers' parent is a supervisor process, which restarts any worker that a task has crashed.
 """
 
 from __future__ import annotations
@@ -17,5 +17,5 @@ else:
     from agentflow.server.spawned import start_nodes
 
 if __name__ == "__main__":
-    carry_mark(None)  # a home outlives whoever starts it, even a task
+    carry_mark(None)  # a home outlives the program that starts it, even a task
     start_nodes(Home(sys.argv[1]), sys.argv[2:])

@@ -1,4 +1,4 @@
-"""When a master takes part in Raft: the rules of `agentflow.core.nodes.standing`, applied to its messages and its disk."""
+"""Decides when a master may take part in Raft, by the rules of `agentflow.core.nodes.standing`."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ __all__ = ["Admission"]
 
 _log = logging.getLogger("agentflow")
 
-MEET_SECS: Final = 3.0
-"""How long a starting master waits to hear from all members before it goes on with a majority."""
+PEERS_SECS: Final = 3.0
+"""How long a starting master waits to hear from all members before it proceeds with a majority."""
 
 _VOTES: Final = (RaftMessageType.VOTE, RaftMessageType.PRE_VOTE)
 _VOTE_ANSWERS: Final = (RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP)
 
 
 class Admission:
-    """Decides which Raft messages reach a master.
+    """Filters the Raft messages that reach a master.
 
     Parameters
     ----------
     standings : Standings
-        Those of the master's peers; its own is kept up to date here.
+        The standings of the master's peers. Its own is updated here.
     disk : Disk
-        The master's disk, which counts this start.
+        The master's disk, on which this start is recorded.
     needs_all_founders : bool
-        Whether a history is founded only when every founder has answered.
+        Whether a new history is created only after every initial member has answered.
     """
 
     def __init__(self, standings: Standings, disk: Disk, *, needs_all_founders: bool) -> None:
@@ -51,26 +51,27 @@ class Admission:
         self._starts = _count_start(disk)
         self._needs_all_founders = needs_all_founders
         self._overdue_at: float | None = None
-        """None until the master has applied what its disk knows to be committed; only then is its history known."""
-        self._has_met = False
+        """None until the master has applied the committed entries on its disk, and so knows its history."""
+        self._has_heard_peers = False
         self._short_in_term = -1
-        """The term whose leader counts on entries that the disk does not have."""
+        """The term whose leader relies on entries that this disk lacks, or -1."""
         self.is_open = False
-        """Whether the master takes part."""
-        self.is_meeting = False
-        """Whether it only waits for the others as every master does at its start."""
+        """Whether the master takes part in Raft."""
+        self.is_starting = False
+        """Whether it is only in the normal wait for its peers after a start."""
 
     def review(self, master: Master, known: tuple[NodeId, ...], connected: Iterable[Peer]) -> Standing | None:
-        """Bring the master's standing up to date and return it; None while it replays its log.
+        """Update the master's standing and return it, or None while it replays its log.
 
-        Of the members, it waits only for those that are `known` to exist. It founds no history while one is `connected` and
-        still reads its log.
+        It waits only for members that are `known` to exist. It creates no history while a `connected`
+        member is still replaying
+        its log.
         """
         raft, plane = master.raft, master.plane
         if self._overdue_at is None:
             if raft.applied < raft.commit:
                 return None
-            self._overdue_at = time.monotonic() + MEET_SECS
+            self._overdue_at = time.monotonic() + PEERS_SECS
         workers = [each for each in plane.workers.values() if each.alive or each.reason != "removed"]
         own = Standing(
             plane.identity,
@@ -87,14 +88,16 @@ class Admission:
         self._standings.stand(own)
         others = [name for name in own.members if name != master.id and name in known]
         is_overdue = time.monotonic() > self._overdue_at
-        objection = self._unfit(master.id, own) or self._waiting(others, is_overdue, connected)
+        objection = self._disk_objection(master.id, own) or self._startup_objection(
+            others, is_overdue, connected
+        )
         self.is_open = objection is None
-        self.is_meeting = (
+        self.is_starting = (
             objection is not None and objection.cause == "waiting_for_masters" and not is_overdue
         )
         return msgspec.structs.replace(own, objection=objection)
 
-    def _unfit(self, name: NodeId, own: Standing) -> Objection | None:
+    def _disk_objection(self, name: NodeId, own: Standing) -> Objection | None:
         text = lost_disk(name, own, self._standings.newest)
         if not text and self._short_in_term >= 0:
             text = (
@@ -102,14 +105,16 @@ class Admission:
             )
         return Objection("lost_disk", text) if text else None
 
-    def _waiting(self, others: list[NodeId], is_overdue: bool, connected: Iterable[Peer]) -> Objection | None:
-        if self._has_met:
+    def _startup_objection(
+        self, others: list[NodeId], is_overdue: bool, connected: Iterable[Peer]
+    ) -> Objection | None:
+        if self._has_heard_peers:
             return None
         is_reading = any(peer.id in others and peer.id not in self._standings.masters for peer in connected)
         awaited = self._standings.awaited(
             others, is_overdue=is_overdue, needs_all_founders=self._needs_all_founders or is_reading
         )
-        self._has_met = not awaited
+        self._has_heard_peers = not awaited
         why = ": its own disk is empty, and theirs may hold the cluster's history" if is_overdue else ""
         return (
             Objection("waiting_for_masters", f"waits to hear from {', '.join(awaited)}{why}")
@@ -118,7 +123,7 @@ class Admission:
         )
 
     def admits(self, master: Master, message: Message) -> bool:
-        """Whether the master may take a Raft message of a peer that is not refused."""
+        """Return whether the master may handle a Raft message from a peer that is not refused."""
         kind, last = message.type, master.raft.last_index
         if kind is RaftMessageType.HEARTBEAT and message.commit > last:
             self._short_in_term, self.is_open = message.term, False
@@ -126,13 +131,14 @@ class Admission:
             self._short_in_term = -1  # a new leader finds out what each log holds, and sends the rest
         if not self.is_open or message.source not in self._standings.masters:
             return False
-        # Masters with older disks could form a majority. A rightful leader has every entry that anybody has applied.
+        # Masters with outdated disks could form a majority. A valid leader has every entry that any master
+        # has applied.
         if kind in _VOTES:
             return message.index >= self._standings.newest.index
         return kind not in _VOTE_ANSWERS or last >= self._standings.newest.index
 
-    def news(self, master: Master) -> list[DiskSeen]:
-        """Return what a leader has yet to log of the members' disks."""
+    def disk_updates(self, master: Master) -> list[DiskSeen]:
+        """Return the changes to the members' disks that the leader has not logged yet."""
         identity, standings = master.plane.identity, self._standings
         if identity is None or not master.is_serving:
             return []
@@ -146,14 +152,15 @@ class Admission:
 
 
 def _count_start(disk: Disk) -> tuple[DiskMark, ...]:
-    """Store one more start on a disk; return the starts that it holds."""
+    """Record another start on a disk, and return the starts that it holds."""
     values = disk.load_stable()
     before = msgspec.convert(values.get("starts", ()), tuple[DiskMark, ...])
     starts = next_starts(before, secrets.token_hex(8))
     try:
         disk.save_stable(values | {"starts": starts})
     except StorageFailed as error:
-        # A master starts on a full disk too, and waits for room. It must not claim a start that the disk will not remember.
+        # A master also starts on a full disk, and waits for space. It must not claim a start that was not
+        # stored.
         _log.warning("%s", error)
         return before
     return starts

@@ -1,6 +1,8 @@
-"""How a master brings the agents of clients together that cannot reach each other.
+"""Relays messages between the agents of clients that cannot connect to each other.
 
-Law: it knows which clients attend, and keeps nothing else. What cannot be handed on goes back to its sender.
+The master stores only the set of registered clients. A message that cannot be forwarded is returned to
+its sender.
+The clients' side is `agentflow.remote.relayed_bus`.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ __all__ = ["AgentRelay"]
 
 
 class AgentRelay:
-    """Passes on what clients say to one another.
+    """Forwards messages between clients over a master's connections.
 
     Parameters
     ----------
@@ -29,33 +31,33 @@ class AgentRelay:
 
     def __init__(self, links: Links) -> None:
         self._links = links
-        self._attending: dict[NodeId, None] = {}
+        self._clients: dict[NodeId, None] = {}
 
-    def took(self, sent: Record) -> bool:
-        """Take a message if it is for other clients; False if it is for the master."""
+    def handle(self, sent: Record) -> bool:
+        """Handle a registration or a message for another client; return False if it is for the master itself."""
         if isinstance(sent.payload, Attending):
-            self._welcome(sent.source)
+            self._register(sent.source)
         elif "/" not in sent.destination:
             return False
         elif not self._links.send(sent) and isinstance(sent.payload, AgentMessage):
             self._links.send(msgspec.structs.replace(sent, source=sent.destination, destination=sent.source))
         return True
 
-    def _welcome(self, client: NodeId) -> None:
-        others = [each for each in self._attending if each != client]
-        self._attending[client] = None
+    def _register(self, client: NodeId) -> None:
+        others = [each for each in self._clients if each != client]
+        self._clients[client] = None
         for other in others:
-            self._tell(other, Neighbour(client, self._links.me.id))
+            self._send(other, Neighbour(client, self._links.me.id))
         for each in (*others, client):
-            self._tell(client, Neighbour(each, self._links.me.id))
+            self._send(client, Neighbour(each, self._links.me.id))
 
     def lost(self, client: NodeId) -> None:
-        """Tell the others that a client's connection has ended."""
-        if client in self._attending:
-            del self._attending[client]
-            for other in self._attending:
-                self._tell(other, Neighbour(client, self._links.me.id, is_here=False))
+        """Notify the other clients that a client has disconnected."""
+        if client in self._clients:
+            del self._clients[client]
+            for other in self._clients:
+                self._send(other, Neighbour(client, self._links.me.id, is_here=False))
 
-    def _tell(self, client: NodeId, said: Any) -> None:
+    def _send(self, client: NodeId, payload: Any) -> None:
         me = self._links.me.id
-        self._links.send(Record(-1, 0.0, me, "send", source=me, destination=client, payload=said))
+        self._links.send(Record(-1, 0.0, me, "send", source=me, destination=client, payload=payload))

@@ -1,9 +1,10 @@
-"""A further process of a worker, for runs whose modules conflict with those that the worker has imported.
+"""An additional process of a worker, for runs whose modules conflict with those that the worker has imported.
 
-Law: a guest is part of its worker. It ends with the worker, and if it dies with work the worker dies too: the masters then
-retry the tasks and count the crash as they do for any worker.
+A guest is part of its worker and exits with it. If the guest dies while it has tasks, the worker exits
+too, so that the
+masters retry the tasks and count the crash as they would for any worker.
 
-The worker sends orders, and the guest reads and stores the values itself. So only agentflow's own objects cross the pipe.
+The guest reads and stores values itself, so only agentflow's own objects cross the pipe.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ from agentflow.runtime.ports import ReportEnds
 __all__ = ["GuestProcess", "serve"]
 
 IDLE_SECS: Final = 600.0
-"""How long a guest without work is kept, with its modules and what `once_per_process` made."""
+"""How long an idle guest is kept, with its modules and its `once_per_process` values."""
 
 REPORT_SECS: Final = 0.2
-"""How often a guest with work checks whether its `Activity` has changed."""
+"""How often a guest checks whether its `Activity` has changed."""
 
-GOODBYE_SECS: Final = 1.0
-"""How long a guest that is to end waits for running tasks."""
+CLOSE_SECS: Final = 1.0
+"""How long a guest waits for running tasks when it closes."""
 
 _PROGRAM: Final = "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); from agentflow.server.guest_process import serve; serve()"
 
@@ -47,16 +48,16 @@ _log = logging.getLogger("agentflow")
 
 
 class GuestProcess:
-    """The worker's handle of a guest; no method but `join` blocks.
+    """The worker's handle to a guest. Only `join` blocks.
 
     Parameters
     ----------
     make : callable
-        Picklable. In the guest, `make(clock=, tell=)` returns the launcher.
+        Creates the launcher in the guest, as `make(clock=, tell=)`. Must be picklable.
     path : sequence of str
-        Where the guest finds agentflow.
+        The import path on which the guest finds agentflow.
     clock, tell : callable
-        As for `worker_launcher`.
+        See `worker_launcher`.
     """
 
     def __init__(
@@ -85,11 +86,11 @@ class GuestProcess:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has no attempts, not even abandoned ones that still run."""
+        """Whether it has no attempts, including abandoned ones that are still running."""
         return not self._pending and not self.activity.overdue
 
     def keep(self) -> bool:
-        """Keep it for another `IDLE_SECS`; return False if it has ended."""
+        """Reset the idle timeout; return False if the guest is already exiting."""
         with self._lock:
             self._used_at = time.monotonic()
             return not self._is_ending
@@ -102,7 +103,7 @@ class GuestProcess:
         work: Order | Sequence[Order],
         done: ReportEnds,
     ) -> None:
-        """Start an order, or those of a batch."""
+        """Start an attempt or a batch of attempts."""
         with self._lock:
             if self._is_ending:
                 raise ChildProcessError("the process for the modules of this run has just died")
@@ -112,19 +113,19 @@ class GuestProcess:
         self._outbox.put(("launch", self._clock() - time.monotonic(), node_id, incarnation, attempt, work))
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
-        """Abandon an attempt; return whether it is this guest's."""
+        """Abandon an attempt; return whether this guest had it."""
         if self._pending.pop(attempt, None) is None:
             return False
         self._outbox.put(("abandon", self._clock() - time.monotonic(), node_id, incarnation, attempt))
         return True
 
     def end(self) -> None:
-        """Tell it to end."""
+        """Ask the guest to exit."""
         self._is_ending = True
         self._outbox.put(None)
 
     def join(self, timeout_secs: float) -> None:
-        """Wait for its end after `end`, then kill it and what its tasks started."""
+        """Wait for the guest to exit after `end`, then kill it and its tasks' subprocesses."""
         self._reader.join(timeout_secs)
         self._process.kill()
         self._reader.join()
@@ -181,14 +182,14 @@ class GuestProcess:
 
 
 def serve() -> NoReturn:
-    """Be a guest: launch the orders on standard input until the worker says to end, or dies."""
+    """Run as a guest: launch the tasks from standard input until the worker asks to exit or dies."""
     source, sink = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
     nothing = os.open(os.devnull, os.O_RDWR)
     os.dup2(nothing, 0)
     os.dup2(2, 1)
 
     def close_pipe() -> None:
-        """In a task's forked child: the end of the pipe is how the worker notices that this process has died."""
+        """Close the pipe in a task's forked child, so that the worker sees end-of-file if the guest dies."""
         os.dup2(nothing, sink.fileno(), inheritable=False)
 
     in_children(close_pipe)
@@ -225,7 +226,7 @@ class _Guest:
                     _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
                     self._done([(attempt, error)])
         self._launcher.is_closing = True
-        self._launcher.close(GOODBYE_SECS)
+        self._launcher.close(CLOSE_SECS)
 
     def _now(self) -> float:
         return self._offset + time.monotonic()

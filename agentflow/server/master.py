@@ -1,4 +1,4 @@
-"""The process of a master."""
+"""The process of a master: its disk, its announcements to peers, and its replies to clients."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable
-from functools import cached_property
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -19,8 +18,8 @@ from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.plane_clock import DRIFT_SECS, WallClock
-from agentflow.core.nodes.standing import Objection
-from agentflow.core.raft import Campaign, Message, RaftConfig, Stored, Transfer
+from agentflow.core.nodes.standing import Objection, Standing
+from agentflow.core.raft import Campaign, Message, RaftConfig, RaftMachine, Stored, Transfer
 from agentflow.core.raft.confchange import members
 from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
@@ -30,79 +29,93 @@ from agentflow.deploy.masters import master_config, nobody
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.node_problems import explained
-from agentflow.remote.operations import ChangeMembership, MasterReport, NodeReport, StatusRequest
+from agentflow.remote.operations import ChangeMembership, ClusterInfo, MasterReport, NodeReport, StatusRequest
 from agentflow.remote.resources import free_bytes
+from agentflow.remote.submission_checks import MAKE_ROOM, TABLES_BYTES
 from agentflow.runtime.busy_polling import BusyPolling
 from agentflow.server.admission import Admission
 from agentflow.server.agent_relay import AgentRelay
-from agentflow.server.announcer import Announcer, roster_of
-from agentflow.server.node import NodeProcess
-from agentflow.server.tables_watch import TablesWatch
-from agentflow.storage.base import Disk
+from agentflow.server.node import NodeProcess, NodeSettings
 from agentflow.storage.sqlite import SqliteDisk
-from agentflow.transport.tcp import Limits, Peer, Roster
+from agentflow.transport.tcp import Address, Limits, Links, Peer, Roster
 
 __all__ = ["MasterProcess"]
 
 _log = logging.getLogger("agentflow")
 
 REMIND_SECS: Final = 60.0
-"""How often a master says that its disk fails."""
+"""How often a master logs that its disk is failing."""
 
 FOLLOWERS_WAIT_SECS: Final = 0.1
-"""How long a follower leaves commands unapplied while more come: its leader waits for it to store them, not to apply them."""
+"""How long a busy follower defers applying commands. The leader only waits for it to store them."""
 
 COLLECT_AFTER: Final = 20_000
-"""New objects after which garbage is looked for. With Python's 700 that is most of the time that loading large tables takes."""
+"""The garbage collector's threshold. With the default of 700, collection dominates loading large tables."""
 
 ANNOUNCE_SECS: Final = 0.25
-"""How often it looks whether the members have changed: well before a new leader would give a worker up."""
+"""How often to check for changed members. It is well below the time after which a new leader drops a worker."""
 
 STARTING_SECS: Final = 0.01
-"""The same while it reads its log: its peers wait for its standing."""
+"""The same interval while the master replays its log, when peers are waiting for its standing."""
 
-BYTES_AT_ONCE: Final = 4 << 20
-"""About how many bytes of the log one answer holds."""
+REPLY_BYTES: Final = 4 << 20
+"""The approximate limit on log entries in one report."""
+
+MEASURE_SECS: Final = 20.0
+"""How often full tables are measured again, if they have changed."""
 
 
 class MasterProcess(NodeProcess):
-    """A master in a process of its own."""
+    """Runs a master.
 
-    limits = Limits(retry_s=(0.05, 0.5))
-    """Masters are few, and nobody leads until they have found each other."""
-    saves_members = False
-    """As of `MasterConfig`; at a home all masters read the same founders."""
-    needs_all_founders = True
-    """Whether it founds a history only when every founder has answered; at a home they start together."""
-    _told_at = -math.inf
-    """When it said last that its disk failed."""
-    _polling: BusyPolling | None = None
-    _open_disk: Callable[[], Disk]
-    _disk: Disk
-    _admission: Admission | None = None
-    _objection: Objection | None = None
-    _ready: tuple[NodeId, ...] = ()
-    """The voters that took part when it looked last."""
-    _noted: tuple[int, list[DiskSeen]] = (0, [])
-    """In which term it proposed which news of the members' disks."""
+    Parameters
+    ----------
+    settings : NodeSettings
+        The node's identity and peers.
+    raft, health : RaftConfig, HealthCheckConfig
+        The cluster's timeouts. A master that is not among `raft.peers` waits to be admitted.
+    open_disk : callable
+        Opens the master's disk, at the start and after each failure.
+    is_standalone : bool
+        Whether it runs without a home. It then stores the members on its disk, can create a history before every initial
+        member has answered, and answers `ClusterInfoRequest`. A home's masters start together, from the same settings.
+    """
 
-    def add(
+    def __init__(
         self,
+        settings: NodeSettings,
         raft: RaftConfig,
         health: HealthCheckConfig,
-        open_disk: Callable[[], Disk],
-        seed: int,
+        open_disk: Callable[[], SqliteDisk],
         *,
-        is_store_empty: bool = True,
+        is_standalone: bool,
     ) -> None:
-        """Start the master from what its disk holds; see `draw_era` for `is_store_empty`."""
+        # Reconnect quickly: there are few masters, and no leader until they have found each other.
+        super().__init__(settings, Limits(retry_s=(0.05, 0.5)))
+        self._raft = raft
+        self._health = health
         self._open_disk = open_disk
+        self._is_standalone = is_standalone
+        self._relay = AgentRelay(self.links)
+        self._announcer = _Announcer(self.links)
+        self._tables = _TableSizeMonitor()
+        self._disk: SqliteDisk | None = None
+        self._admission: Admission | None = None
+        self._polling: BusyPolling | None = None
+        self._objection: Objection | None = None
+        self._ready: tuple[NodeId, ...] = ()
+        """The voters that were participating at the last review."""
+        self._proposed_disks: tuple[int, list[DiskSeen]] = (0, [])
+        """The updates about the members' disks that it proposed last, with the term."""
+        self._failure_logged_at = -math.inf
+
+    def add(self, seed: int, *, is_store_empty: bool = True) -> None:
+        """Start the master from its disk. See `draw_era` for `is_store_empty`."""
         gc.set_threshold(COLLECT_AFTER)
-        if self.id not in raft.peers:
-            raft = dataclasses.replace(raft, join=True)
-        config = master_config(raft, health, patience=FOLLOWERS_WAIT_SECS)
+        raft = self._raft if self.id in self._raft.peers else dataclasses.replace(self._raft, join=True)
+        config = master_config(raft, self._health, patience=FOLLOWERS_WAIT_SECS)
         config = msgspec.structs.replace(
-            config, saves_members=self.saves_members, sees_connections=True, shares_clock=False
+            config, saves_members=self._is_standalone, sees_connections=True, shares_clock=False
         )
 
         def draw() -> BeginEra:
@@ -110,37 +123,28 @@ class MasterProcess(NodeProcess):
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Master:
             stored = stored or Stored()
-            if self.saves_members:
+            if self._is_standalone:
                 _check_members(node_id, stored, raft)
             return Master(node_id, config, stored=stored, seed=seed, now=now, draw_era=draw)
 
-        self._disk = open_disk()
-        self._admission = Admission(self.standings, self._disk, needs_all_founders=self.needs_all_founders)
+        self._disk = self._open_disk()
+        self._admission = Admission(self.standings, self._disk, needs_all_founders=not self._is_standalone)
         self.host.add(self.id, make, self._disk)
-        self._tables = TablesWatch()
-        self._keep_announcing()
+        self._announce_periodically()
 
-    @cached_property
-    def _relay(self) -> AgentRelay:
-        return AgentRelay(self.links)
-
-    @cached_property
-    def _announcer(self) -> Announcer:
-        return Announcer(self.links)
-
-    def _keep_announcing(self) -> None:
-        self._tell_wall_clock()
+    def _announce_periodically(self) -> None:
+        self._sync_wall_clock()
         self.review(with_progress=True)
         is_starting = not self.standings.own.members
-        self.driver.after(STARTING_SECS if is_starting else ANNOUNCE_SECS, self._keep_announcing)
+        self.driver.after(STARTING_SECS if is_starting else ANNOUNCE_SECS, self._announce_periodically)
 
-    def _tell_wall_clock(self) -> None:
+    def _sync_wall_clock(self) -> None:
         machine, ahead = self.machine, self.driver.wall_ahead
         if machine is not None and abs(ahead - machine.clock.wall_ahead) > DRIFT_SECS:
             self.host.ask(self.id, WallClock(ahead), nobody)
 
     def review(self, *, with_progress: bool = False) -> None:
-        """Tell its peers its standing and the members that its log names, and act on their standings."""
+        """Send the master's standing and the members in its log to its peers, and react to their standings."""
         machine, admission = self.machine, self._admission
         if (
             machine is None
@@ -149,44 +153,45 @@ class MasterProcess(NodeProcess):
         ):
             return
         super().review()
-        self._announcer.stand(own, with_progress=with_progress)
-        if (roster := roster_of(machine.raft, self.places)) is not None:
-            self._follow(roster)
-            self._announcer.announce(roster)
-        if own.objection != self._objection and own.objection is not None and not admission.is_meeting:
+        self._announcer.send_standing(own, with_progress=with_progress)
+        if (roster := _roster_of(machine.raft, self.addresses)) is not None:
+            self.apply_roster(roster)
+            self._announcer.send_roster(roster)
+        if own.objection != self._objection and own.objection is not None and not admission.is_starting:
             _log.error("%s", explained(self.id, own.objection), extra={"node": self.id})
         self._objection = own.objection
-        news = (machine.raft.term, admission.news(machine))
-        if news != self._noted:
-            self._noted = news
-            for each in news[1]:
+        updates = (machine.raft.term, admission.disk_updates(machine))
+        if updates != self._proposed_disks:
+            self._proposed_disks = updates
+            for each in updates[1]:
                 self.host.ask(self.id, each, nobody)
         self._campaign(machine)
 
     def _campaign(self, machine: Master) -> None:
-        """Stand for election as soon as a majority is there, if nobody leads: the first by name, so that votes do not split.
+        """Campaign as soon as a majority is connected and there is no leader, without waiting for a timeout.
 
-        A cluster that begins need not wait for a time-out then. Where somebody leads, the others say so and do not vote.
+        Only the first master by name does so, to avoid a split vote. If there is a leader after all, the
+        others refuse to vote.
         """
         voters = machine.raft.conf.voters
         ready = {name for name, standing in self.standings.accepted.items() if standing.objection is None}
         before = self._ready
-        self._ready = there = () if self._objection else tuple(sorted({self.id, *ready} & set(voters)))
-        has_grown = not set(there) <= set(before)
+        self._ready = ready_voters = () if self._objection else tuple(sorted({self.id, *ready} & set(voters)))
+        has_grown = not set(ready_voters) <= set(before)
         if (
             has_grown
             and machine.raft.leader is None
-            and len(there) >= majority(voters)
-            and there[0] == self.id
+            and len(ready_voters) >= majority(voters)
+            and ready_voters[0] == self.id
         ):
             self.host.ask(self.id, Campaign(), nobody)
 
-    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
-        """Take the addresses alone: a master needs the members of its own log, also while that is behind."""
-        self._note_places(roster)
+    def on_roster(self, master: NodeId, roster: Roster) -> None:
+        """Use only the addresses. A master must follow the members in its own log, even while that is behind."""
+        self.learn_addresses(roster)
 
-    def stay_awake(self) -> None:
-        """Poll for messages that come in quick succession, while it leads and no task needs the machine's processors."""
+    def enable_busy_polling(self) -> None:
+        """Busy-poll for bursts of messages while this master leads and no task needs the CPU."""
 
         def is_wanted() -> bool:
             machine = self.machine
@@ -194,36 +199,37 @@ class MasterProcess(NodeProcess):
 
         self._polling = BusyPolling(self.loop.call_soon, is_wanted)
 
-    def _receive(self, sent: Record) -> None:
+    def receive(self, sent: Record) -> None:
+        """Deliver a message to the master if it is admitted, or relay it between clients."""
         if self._polling is not None:
             self._polling.heard()
         machine, admission, message = self.machine, self._admission, sent.payload
         if machine is None or admission is None:
             return
         if machine.plane.identity is not self.standings.own.identity:
-            self.review()  # the sender may be of a history that has just ended
-        if self._is_refused(sent.source):
+            self.review()  # the sender may belong to a history that has just been replaced
+        if self.is_refused(sent.source):
             return
-        if admission.admits(machine, message) if type(message) is Message else not self._relay.took(sent):
+        if admission.admits(machine, message) if type(message) is Message else not self._relay.handle(sent):
             self.host.deliver(sent)
 
     @property
     def machine(self) -> Master | None:
-        """The master's machine; None until its disk has been read."""
+        """The master's state machine; None until its disk has been read."""
         found = self.host.machine(self.id) if self.id in self.host.hosted else None
         assert found is None or isinstance(found, Master)
         return found
 
-    def met(self, peer: Peer, is_here: bool) -> None:
-        """Greet a peer with this master's standing, or take note that it has gone."""
+    def on_peer_change(self, peer: Peer, is_here: bool) -> None:
+        """Send the standing to a new peer, or clean up after a lost one."""
         if not is_here:
             self._announcer.lost(peer.id)
             self._relay.lost(peer.id)
-            self._miss(peer.id)
+            self._report_departed(peer.id)
         self.review()
 
-    def _miss(self, *gone: NodeId) -> None:
-        """Let the master know which workers have no connection, if it leads."""
+    def _report_departed(self, *gone: NodeId) -> None:
+        """Report disconnected workers to the state machine, if it is the leader."""
         machine = self.machine
         if machine is None or machine.lead is None:
             return
@@ -231,25 +237,30 @@ class MasterProcess(NodeProcess):
             if worker in machine.plane.workers and worker not in machine.lead.departed:
                 self.host.ask(self.id, Departed(worker), nobody)
 
-    def tend(self) -> None:
-        """Start the master anew if its disk has failed: there may be room again, and until then it is silent.
+    def maintain(self) -> None:
+        """Check the size of the tables, and restart the master if its disk has failed: there may be space again.
 
-        A new leader also learns here which workers had left before.
+        A new leader also learns here which workers disconnected before it was elected.
         """
-        super().tend()
+        super().maintain()
         machine = self.machine
         if machine is not None:
-            self._tables.look(machine, time.monotonic())
-            here = {peer.id for peer in self.links.peers()}
-            self._miss(
-                *[each.id for each in machine.plane.workers.values() if each.alive and each.id not in here]
+            self._tables.check(machine, time.monotonic())
+            connected = {peer.id for peer in self.links.peers()}
+            self._report_departed(
+                *[
+                    each.id
+                    for each in machine.plane.workers.values()
+                    if each.alive and each.id not in connected
+                ]
             )
         if machine is None or machine.raft.failure is None:
             return
-        if (now := time.monotonic()) - self._told_at >= REMIND_SECS:
-            self._told_at = now
-            said = "%s is silent, because its disk failed: %s. It tries that by itself every few seconds"
-            _log.error(said, self.id, machine.raft.failure, extra={"node": self.id})
+        if (now := time.monotonic()) - self._failure_logged_at >= REMIND_SECS:
+            self._failure_logged_at = now
+            message = "%s is not responding because its disk failed: %s. It retries every few seconds"
+            _log.error(message, self.id, machine.raft.failure, extra={"node": self.id})
+        assert self._disk is not None
         self._disk.close()
         try:
             self._disk = self._open_disk()
@@ -260,14 +271,14 @@ class MasterProcess(NodeProcess):
         self.host.restart(self.id)
 
     def change(self, operation: ChangeMembership) -> None:
-        """Ask the master for it; what comes of it is seen in who the members are."""
+        """Pass the request to the master. The client sees the outcome in the list of members."""
         request = operation.change or operation.transfer
         if request is None:
             raise Refused("the operation names no change")
         self.host.ask(self.id, request, nobody)
 
-    def hand_over(self) -> bool:
-        """Ask the follower that has most of the log to lead, if this master leads; return whether it does."""
+    def transfer_leadership(self) -> bool:
+        """Ask the most up-to-date follower to take over; return False if there is none or this is not the leader."""
         machine = self.machine
         if machine is None or not machine.raft.is_leader:
             return False
@@ -279,27 +290,38 @@ class MasterProcess(NodeProcess):
             self.host.ask(self.id, Transfer(max(others, key=lambda each: progress[each].match)), nobody)
         return True
 
-    def look(self, asked: StatusRequest) -> NodeReport:
-        """Tell what the master is, with what is new in its log."""
-        report = super().look(asked)
+    def cluster_info(self) -> ClusterInfo:
+        """Return the masters' addresses and the cluster's settings."""
+        if not self._is_standalone:
+            return super().cluster_info()
+        # The command line may name masters that have left since.
+        current = {self.id, *(peer.id for peer in self.links.peers()), *(self.members.names or self.masters)}
+        addresses = {
+            each: self.addresses[each] for each in self.masters if each in current and each in self.addresses
+        }
+        return ClusterInfo(addresses, _non_default(self._raft), dataclasses.asdict(self._health))
+
+    def report(self, request: StatusRequest) -> NodeReport:
+        """Return the master's state and the log entries that the client lacks."""
+        report = super().report(request)
         machine = self.machine
-        self.review()  # before the answer, which may name a new member or be of another history
+        self.review()  # first, since the report may name a new member or another history
         if machine is None or not self.standings.own.members:
             return report
         raft, lead = machine.raft, machine.lead
         log = raft.log
-        follows = log.base <= asked.last <= log.last and log.term(asked.last) == asked.last_term
-        first = asked.last + 1 if follows else log.first
+        follows = log.base <= request.last <= log.last and log.term(request.last) == request.last_term
+        first = request.last + 1 if follows else log.first
         image = b""
-        if 0 <= asked.applied < log.base:
+        if 0 <= request.applied < log.base:
             image = save(machine.plane)
         return msgspec.structs.replace(
             report,
-            free_bytes=free_bytes(self._disk.path.parent) if isinstance(self._disk, SqliteDisk) else None,
+            free_bytes=None if self._disk is None else free_bytes(self._disk.path.parent),
             master=MasterReport(
                 raft=report_of(raft),
                 last=log.last,
-                entries=log.entries(first, max_bytes=BYTES_AT_ONCE) if first <= log.last else (),
+                entries=log.entries(first, max_bytes=REPLY_BYTES) if first <= log.last else (),
                 follows=follows,
                 serving=machine.is_serving,
                 heard=dict(lead.heard) if lead is not None else {},
@@ -312,14 +334,88 @@ class MasterProcess(NodeProcess):
         )
 
 
+def _non_default(raft: RaftConfig) -> dict[str, Any]:
+    """Return only the settings that differ from the defaults, because an older client does not know every name."""
+    defaults = dataclasses.asdict(RaftConfig())
+    return {name: value for name, value in dataclasses.asdict(raft).items() if value != defaults[name]}
+
+
 def _check_members(name: NodeId, stored: Stored, raft: RaftConfig) -> None:
-    """Compare the members that the options name with those of the disk, which count."""
+    """Compare the members on the command line with those on the disk, which take precedence."""
     kept, vote = members(stored.snapshot.conf), stored.hard_state.vote
     if kept and set(kept) != {*raft.peers} and not raft.join:
-        _log.warning("%s goes by the members on its disk (%s), not by --peers", name, ", ".join(kept))
+        _log.warning("%s uses the members on its disk (%s), not those in --peers", name, ", ".join(kept))
     # A disk of an older release may not name its members, but its vote names one.
     elif not kept and vote not in (None, name, *raft.peers):
         raise InvalidConfig(
             f"the disk of {name} belongs to a cluster with the master {vote}, which --peers does not name; name all masters",
             field="peers",
         )
+
+
+def _roster_of(raft: RaftMachine, addresses: Mapping[NodeId, Address]) -> Roster | None:
+    """Return the current members, or None if the master has applied nothing or is not a member."""
+    index, names = max(raft.applied, raft.conf_history[-1][0]), members(raft.conf)
+    if not index or raft.id not in names:
+        return None
+    return Roster(index, {name: addresses.get(name) for name in names})
+
+
+class _Announcer:
+    """Sends a master's roster and standing to each peer when it connects, and whenever they change.
+
+    This is how a worker or client finds a leader that joined while it was away, or that its options do not name.
+    """
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._rosters: dict[NodeId, Mapping[NodeId, Address | None]] = {}
+        self._standings: dict[NodeId, Standing] = {}
+
+    def send_roster(self, roster: Roster) -> None:
+        """Send the roster to the peers that do not have it."""
+        for peer in self._links.peers():
+            if self._rosters.get(peer.id) != roster.members and self._links.send_roster(peer.id, roster):
+                self._rosters[peer.id] = roster.members
+
+    def send_standing(self, standing: Standing, *, with_progress: bool) -> None:
+        """Send the standing to the peers that do not have it. A change of index alone needs `with_progress`."""
+        for peer in self._links.peers():
+            sent = self._standings.get(peer.id)
+            if sent is not None and not with_progress:
+                sent = msgspec.structs.replace(sent, index=standing.index)
+            if sent != standing and self._links.send_standing(peer.id, standing):
+                self._standings[peer.id] = standing
+
+    def lost(self, peer: NodeId) -> None:
+        """Forget what was sent to a peer that has disconnected."""
+        self._rosters.pop(peer, None)
+        self._standings.pop(peer, None)
+
+
+class _TableSizeMonitor:
+    """Warns when the tables grow large. Clients use the measured size to refuse new work.
+
+    Full tables are measured periodically, because the next snapshot, which would update their size, may
+    be far off.
+    """
+
+    def __init__(self) -> None:
+        self._measured_at = -math.inf
+        self._measured_index = 0
+        self._warned_of_bytes = 0
+
+    def check(self, master: Master, now: float) -> None:
+        """Measure the tables and log a warning, if either is due."""
+        since, applied = master.compaction, master.raft.applied
+        is_stale = applied != self._measured_index and now - self._measured_at >= MEASURE_SECS
+        if since.image_bytes > TABLES_BYTES and is_stale:
+            self._measured_at, self._measured_index = now, applied
+            since.image_bytes = len(save(master.plane))
+        size = since.image_bytes
+        if size > TABLES_BYTES // 3 and size != self._warned_of_bytes:
+            self._warned_of_bytes = size
+            message = "the tables of %s have %.0f MB, and accept nothing new past %.0f MB: %s"
+            _log.warning(
+                message, master.id, size / 1e6, TABLES_BYTES / 1e6, MAKE_ROOM, extra={"node": master.id}
+            )

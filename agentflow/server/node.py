@@ -1,17 +1,20 @@
-"""A process that is one node of a cluster.
+"""The part of a node's process that masters and workers share.
 
-Law: it does what the node's machine decides, tells clients what it is, and ends when it is told to, when its machine has
-failed, or when nobody has needed it for a long time. Nothing that comes from outside is unpickled here.
+The process runs the node's state machine and answers clients' requests. It exits on request, when the
+state machine
+fails, or after an idle timeout. This module never unpickles data from the network.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -54,10 +57,9 @@ from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Reason, Role, Roster
 from agentflow.transport.tcp.peer import process_of
 
-if TYPE_CHECKING:
-    from agentflow.transport.http import WebServer
+__all__ = ["NodeProcess", "NodeSettings"]
 
-__all__ = ["NodeProcess"]
+_T = TypeVar("_T")
 
 _log = logging.getLogger("agentflow")
 
@@ -67,61 +69,63 @@ _REASONS: Final = {
     "other_founders": Reason.OTHER_FOUNDERS,
     "other_objects": Reason.OTHER_OBJECTS,
 }
-"""How an objection to a peer is counted."""
+"""The `Reason` under which each cause of an objection is counted."""
 
 
-class NodeProcess:
-    """One node, its links to the others, and what it answers to clients.
+class NodeSettings(NamedTuple):
+    """What the process of any node needs to start.
 
     Parameters
     ----------
-    node_id : str
-        Its name; its certificate has the same.
+    id : str
+        The node's name, as in its certificate.
     began : float
-        Unix time at which the cluster began.
+        The Unix time at which the cluster was created.
     credentials : Credentials
-        Its certificate, and the authority of the cluster's.
+        The node's certificate, and the cluster's certificate authority.
     masters : mapping
-        The masters there are when it starts, and where they listen. The masters tell it who comes and goes.
+        The initial masters and their addresses. Later changes arrive in the masters' rosters.
     trace_limit : int
-        How many of the newest events it keeps.
+        How many of the newest events to keep.
     address_of : callable, optional
-        Where a node listens, if `masters` does not say it: at a home the folder does.
+        Looks up a node's address, in place of `masters`. A home reads it from the folder.
     """
 
-    limits = Limits()
+    id: NodeId
+    began: float
+    credentials: Credentials
+    masters: Mapping[NodeId, Address | None]
+    trace_limit: int
+    address_of: Callable[[NodeId], Address | None] | None = None
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        *,
-        began: float,
-        credentials: Credentials,
-        masters: Mapping[NodeId, Address | None],
-        trace_limit: int,
-        address_of: Callable[[NodeId], Address | None] | None = None,
-    ) -> None:
+
+class NodeProcess(ABC):
+    """Runs one node: owns its host and its connections, and handles the requests of clients."""
+
+    def __init__(self, settings: NodeSettings, limits: Limits) -> None:
+        node_id, began, credentials, masters, trace_limit, address_of = settings
         self.id = node_id
         self.began = began
         self.masters = tuple(masters)
-        self.places = {name: place for name, place in masters.items() if place is not None}
-        """Where masters listen."""
-        self._given = frozenset(self.places)
+        self.addresses = {name: address for name, address in masters.items() if address is not None}
+        """The masters' addresses."""
+        self._configured = frozenset(self.addresses)
         self.members = Members()
         self.standings = Standings()
         self._counted: dict[NodeId, Objection] = {}
-        """The refused peers that were counted and logged."""
+        """The refused peers that have been counted and logged."""
         self.ended = SignalSafeEvent()
         self.reason = ""
-        """Why it ended; empty if it was told to."""
+        """Why the process is exiting; empty if a client requested it."""
         self.has_failed = False
         self._life = time.time_ns()
         self._missing: set[NodeId] = set()
-        """Nodes that it was connected to."""
-        self._pages: WebServer | None = None
+        """Nodes whose connection was lost and has not been restored."""
+        self.on_close = contextlib.ExitStack()
+        """Callbacks that `close` runs before it closes the connections."""
         self._loops = LoopThread.acquire()
         self.network = Network()
-        self._edition = FIRST_FAULTS_VERSION
+        self._faults_version = FIRST_FAULTS_VERSION
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
         self._packed = PackedTrace(self.host.trace)
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)
@@ -129,32 +133,36 @@ class NodeProcess:
             Links,
             credentials,
             node_id,
-            receive=self._receive,
+            receive=self.receive,
             serve=self._serve,
-            address_of=address_of or self.places.get,
-            changed=self._changed,
-            hear_roster=self._hear_roster,
-            hear_standing=self._hear_standing,
-            limits=self.limits,
+            address_of=address_of or self.addresses.get,
+            changed=self._log_peer_change,
+            hear_roster=self.on_roster,
+            hear_standing=self._on_standing,
+            limits=limits,
             turns=self.driver,
         )
         self.driver.gateway = self.links
 
+    def run(self, work: Coroutine[Any, Any, _T]) -> _T:
+        """Run a coroutine on the node's event loop and wait for its result."""
+        return self._loops.run(work)
+
     def listen(self, address: Address) -> Address:
-        """Let others connect; return where it listens."""
-        return self._loops.run(self.links.listen(*address))
+        """Accept connections at an address, and return the address that was bound."""
+        return self.run(self.links.listen(*address))
 
     def start(self, add: Callable[[], None]) -> None:
-        """Add the node by `add()`, and connect to the masters once it has read its disk.
+        """Add the node by calling `add`, and connect to the masters once it has read its disk.
 
-        Masters stand for election when they meet one another, and one that still reads could not answer them.
+        Masters campaign as soon as they are connected, and one that is still reading could not vote.
         """
         self.driver.call(add)
         wait_until(None, lambda: self.ended.is_set() or self.host.state(self.id) != "starting", None)
         self.connect()
 
     def connect(self) -> None:
-        """Connect to the masters, and stay connected."""
+        """Connect to the masters, and reconnect whenever a connection is lost."""
 
         def keep() -> None:
             for master in self.masters:
@@ -163,38 +171,30 @@ class NodeProcess:
 
         self.driver.call(keep)
 
-    def show(self, listen: str) -> str:
-        """Serve the node's pages at `PORT` or `HOST:PORT`; return their URL."""
-        from agentflow.server.node_pages import serve_pages
-
-        self._pages = serve_pages(self, listen)
-        return self._pages.url
-
     def end(self, reason: str = "") -> None:
-        """End soon; from any thread."""
+        """Ask the process to exit. Thread-safe."""
         self.reason = self.reason or reason
         self.ended.set()
 
     def close(self) -> None:
-        """Stop the node, its pages and its links."""
-        if self._pages is not None:
-            self._pages.close()
-        self._loops.run(self.links.close())
+        """Stop the node and close its connections."""
+        self.on_close.close()
+        self.run(self.links.close())
         self.driver.close()
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """Where the node takes its turns."""
+        """The event loop that runs the node."""
         return self._loops.loop
 
     @property
+    @abstractmethod
     def machine(self) -> Master | Worker | None:
-        """The node's machine; None while it is being started, or if it failed."""
-        raise NotImplementedError
+        """The node's state machine; None while it is starting or after it has failed."""
 
     @cached_property
     def meter(self) -> Meter:
-        """What reads its metrics."""
+        """The source of the node's metrics."""
         roles = {self.id: str(self.links.me.role)}
         tally, refused = self.lock_tally, self.links.refused.tallies
         return Meter(
@@ -208,29 +208,31 @@ class NodeProcess:
 
     @property
     def lock_tally(self) -> LockTally | None:
-        """What became of its requests for locks, if it makes any."""
+        """The statistics of the node's lock requests, if it makes any."""
         return None
 
-    def clients(self) -> bool:
-        """Whether a client is connected."""
+    def has_clients(self) -> bool:
+        """Return whether any client is connected."""
         return any(peer.role is Role.CLIENT for peer in self.links.peers())
 
-    # --- what comes in --------------------------------------------------------------------------------------
+    # --- messages and requests ------------------------------------------------------------------------------
 
-    def _receive(self, sent: Record) -> None:
-        if self.id in self.host.hosted and not self._is_refused(sent.source):
+    def receive(self, sent: Record) -> None:
+        """Deliver a message to the node, unless its sender is refused."""
+        if self.id in self.host.hosted and not self.is_refused(sent.source):
             self.host.deliver(sent)
 
-    def _is_refused(self, source: NodeId) -> bool:
+    def is_refused(self, source: NodeId) -> bool:
+        """Return whether messages from a node are ignored because of its process's standing."""
         refused = self.standings.refused
         return bool(refused) and process_of(source) in refused
 
-    def _hear_standing(self, peer: Peer, standing: Standing) -> None:
+    def _on_standing(self, peer: Peer, standing: Standing) -> None:
         self.standings.hear(peer.id, standing, is_master=peer.role is Role.MASTER)
         self.review()
 
     def review(self) -> None:
-        """Act on the standings: count and log the peers that are newly refused."""
+        """React to changed standings: count and log newly refused peers."""
         refused = self.standings.refused
         for name, objection in refused.items():
             counted = self._counted.get(name)
@@ -238,24 +240,24 @@ class NodeProcess:
                 self.links.refused.add(_REASONS[objection.cause], peer=name, detail=objection.text)
         self._counted = dict(refused)
 
-    def _stopped(self, seat: HostedNode) -> None:
-        """End with the node: a process without its node would only seem to live."""
-        if seat.raised:
+    def _stopped(self, node: HostedNode) -> None:
+        """Exit if the node has failed. Otherwise the process would look alive while doing nothing."""
+        if node.raised:
             self.has_failed = True
-            self.end(f"{seat.id} failed: {seat.raised}")
+            self.end(f"{node.id} failed: {node.raised}")
 
     async def _serve(self, peer: Peer, body: bytes) -> bytes:
-        """Answer an operation."""
+        """Handle a client's request."""
         try:
             operation = unpack_operation(body)
         except msgspec.MsgspecError as error:
             raise Refused(
-                f"{self.id} does not know this operation ({error}); use one release on all nodes"
+                f"{self.id} does not know this operation ({error}); use the same release on all nodes"
             ) from None
         if isinstance(operation, StatusRequest):
-            return pack(self.look(operation))
+            return pack(self.report(operation))
         if isinstance(operation, ClusterInfoRequest):
-            return pack(self.introduce())
+            return pack(self.cluster_info())
         if isinstance(operation, MetricsRequest):
             return pack(MetricsReport(pack_reading(self.meter.read())))
         try:
@@ -266,44 +268,46 @@ class NodeProcess:
 
     def _perform(self, peer: Peer, operation: SetFaults | SetMasters | ChangeMembership | Shutdown) -> None:
         if isinstance(operation, SetFaults):
-            self._rewire(operation)
+            self._set_faults(operation)
         elif isinstance(operation, SetMasters):
-            self.places.update(operation.addresses)
-            self.meet(operation.masters)
+            self.addresses.update(operation.addresses)
+            self.set_masters(operation.masters)
         elif isinstance(operation, Shutdown):
             _log.info("%s ends: %s asked for it", self.id, peer.id)
             self.end()
         else:
             self.change(operation)
 
-    def _rewire(self, operation: SetFaults) -> None:
-        if operation.edition is None or operation.edition > self._edition:
-            self._edition = operation.edition or self._edition
+    def _set_faults(self, operation: SetFaults) -> None:
+        if operation.edition is None or operation.edition > self._faults_version:
+            self._faults_version = operation.edition or self._faults_version
             self.network.restore(network_from(operation.faults))
             self.host.record_network()
 
-    def _hear_roster(self, master: NodeId, roster: Roster) -> None:
-        if master in self.masters and not self._is_refused(master):
-            self._note_places(roster)
-            self._follow(roster)
+    def on_roster(self, master: NodeId, roster: Roster) -> None:
+        """Handle a master's list of members."""
+        if master in self.masters and not self.is_refused(master):
+            self.learn_addresses(roster)
+            self.apply_roster(roster)
 
-    def _note_places(self, roster: Roster) -> None:
-        """Learn the addresses that it lacks: those that it has may be the only ones that work from this machine."""
-        for name, place in roster.members.items():
-            if place is not None:
-                self.places.setdefault(name, place)
+    def learn_addresses(self, roster: Roster) -> None:
+        """Add unknown addresses from a roster. Known ones are kept: they may be the only ones that work from here."""
+        for name, address in roster.members.items():
+            if address is not None:
+                self.addresses.setdefault(name, address)
 
-    def _follow(self, roster: Roster) -> None:
+    def apply_roster(self, roster: Roster) -> None:
+        """Update the set of masters from a roster."""
         left = self.members.hear(roster)
-        # A master that reads an old log sees others leave that have come back since.
-        for name in left - self._given:
-            self.places.pop(name, None)
-        self.meet(tuple(each for each in self.masters if each not in left))
+        # While replaying an old log, a master sees members leave that have since rejoined.
+        for name in left - self._configured:
+            self.addresses.pop(name, None)
+        self.set_masters(tuple(each for each in self.masters if each not in left))
 
-    # --- what its kinds do differently ----------------------------------------------------------------------
+    # --- extended by masters and workers --------------------------------------------------------------------
 
-    def meet(self, masters: tuple[NodeId, ...]) -> None:
-        """Know these masters from now on, and all members: a client may not have heard of the newest."""
+    def set_masters(self, masters: tuple[NodeId, ...]) -> None:
+        """Set the masters to connect to. Current members are always kept, since a client's list may be outdated."""
         masters = self.members.merged_with(masters)
         for gone in set(self.masters) - set(masters):
             self.links.leave(gone)
@@ -312,8 +316,8 @@ class NodeProcess:
                 self.links.keep(new)
         self.masters = masters
 
-    def _changed(self, peer: Peer, is_here: bool) -> None:
-        """Tell of nodes that are lost and found again; clients come and go."""
+    def _log_peer_change(self, peer: Peer, is_here: bool) -> None:
+        """Log lost and restored connections to nodes; clients are expected to come and go."""
         facts = {"node": self.id, "peer": peer.id}
         if is_here and peer.id in self._missing:
             self._missing.discard(peer.id)
@@ -323,13 +327,14 @@ class NodeProcess:
             _log.warning("%s lost the connection to %s", self.id, peer.id, extra=facts)
         if not is_here:
             self.standings.lose(peer.id)
-        self.met(peer, is_here)
+        self.on_peer_change(peer, is_here)
 
-    def met(self, peer: Peer, is_here: bool) -> None:
-        """Take note that a peer has come or gone."""
+    @abstractmethod
+    def on_peer_change(self, peer: Peer, is_here: bool) -> None:
+        """Handle a peer that has connected or disconnected."""
 
-    def tend(self) -> None:
-        """Look after the node; called every few seconds."""
+    def maintain(self) -> None:
+        """Do periodic housekeeping. Called every few seconds."""
         self._pack_trace()
 
     def _pack_trace(self) -> None:
@@ -337,27 +342,26 @@ class NodeProcess:
         self._packed.pack()
 
     def change(self, operation: ChangeMembership) -> None:
-        """Change the membership, or hand leadership on."""
+        """Change the membership or transfer leadership."""
         raise Refused(f"{self.id} is not a master; ask the leader")
 
-    def introduce(self) -> ClusterInfo:
-        """Tell what a client needs to know that has nothing but this node's address."""
+    def cluster_info(self) -> ClusterInfo:
+        """Return the cluster's settings, for a client that knows only this node's address."""
         raise Refused(f"{self.id} belongs to a home; open that on its machine, with af.Cluster(home=...)")
 
-    def look(self, asked: StatusRequest) -> NodeReport:
-        """Tell what the node is, and what happened since the asker looked last."""
+    def report(self, request: StatusRequest) -> NodeReport:
+        """Return the node's state, and the events that the client has not seen."""
         self._pack_trace()
-        news = self._packed.since(asked.seen)
-        facts: dict[str, Any] = self.host.network.describe()
+        batch = self._packed.since(request.seen)
         return NodeReport(
             now=self.driver.now,
             life=self._life,
-            faults=facts,
-            records=news.records,
-            next_record=news.next,
-            page=news.size if news.has_more else news.size + 1,
+            faults=self.host.network.describe(),
+            records=batch.records,
+            next_record=batch.next,
+            page=batch.size if batch.has_more else batch.size + 1,
             refused=self.links.refused.tallies(),
             expires=self.links.expires,
-            edition=self._edition,
+            edition=self._faults_version,
             is_out_of_files=is_out_of_files(),
         )

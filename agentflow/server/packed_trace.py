@@ -1,7 +1,8 @@
-"""The trace of a node's process, packed for the clients that ask for it.
+"""Stores a node's trace in encoded form for the clients that request it.
 
-Law: each record is packed once, however many ask; and what is kept is bounded in records and in bytes, however large the
-commands and the tables of the cluster are.
+Each record is encoded once, however many clients ask. Memory is bounded both in records and in bytes,
+whatever the size
+of the cluster's commands and tables.
 """
 
 from __future__ import annotations
@@ -13,27 +14,27 @@ from typing import Final, NamedTuple
 from agentflow.remote.record_codec import join_records, pack_records
 from agentflow.runtime.trace import Trace
 
-__all__ = ["News", "PackedTrace"]
+__all__ = ["PackedTrace", "RecordBatch"]
 
-RECORDS_A_PAGE: Final = 1_000
+PAGE_RECORDS: Final = 1_000
 
-RECORDS_AT_ONCE: Final = 20_000
-BYTES_AT_ONCE: Final = 4 << 20
-"""What one answer holds at most, unless it is a single page."""
+REPLY_RECORDS: Final = 20_000
+REPLY_BYTES: Final = 4 << 20
+"""The limits of one reply, which always holds at least one page."""
 
 KEPT_BYTES: Final = 32 << 20
-"""So much is kept, beside what was packed last."""
+"""The limit on stored pages, not counting those from the last call of `pack`."""
 
 
 class _Page(NamedTuple):
     first: int
     size: int
-    """How many records it has."""
+    """The number of records."""
     records: bytes
 
 
-class News(NamedTuple):
-    """Packed records: how many they are, the number of the one after them, and whether that is there already."""
+class RecordBatch(NamedTuple):
+    """Packed records, with their count, the next sequence number, and whether more are available."""
 
     records: bytes
     size: int
@@ -42,12 +43,12 @@ class News(NamedTuple):
 
 
 class PackedTrace:
-    """Takes the records out of a trace, and keeps them as bytes.
+    """Moves records out of a trace and stores them as bytes.
 
     Parameters
     ----------
     trace : Trace
-        Where they come from. Its limit is the number of records that are kept here.
+        The source. Its limit is the number of records to keep.
 
     Examples
     --------
@@ -65,7 +66,7 @@ class PackedTrace:
         self._next = self._size = self._bytes = 0
 
     def pack(self) -> None:
-        """Take what the trace has; to be called between two turns."""
+        """Encode and remove the trace's records. Call it between two turns of the host."""
         pages, limit = self._pages, self._trace.limit
         while pages and (
             self._bytes > KEPT_BYTES or (limit is not None and self._size - pages[0].size >= limit)
@@ -73,27 +74,27 @@ class PackedTrace:
             gone = pages.popleft()
             self._size -= gone.size
             self._bytes -= len(gone.records)
-        while news := self._trace.held(self._next, RECORDS_A_PAGE):
-            pages.append(_Page(news[0].seq, len(news), pack_records(news)))
-            self._next = news[-1].seq + 1
-            self._size += len(news)
+        while records := self._trace.held(self._next, PAGE_RECORDS):
+            pages.append(_Page(records[0].seq, len(records), pack_records(records)))
+            self._next = records[-1].seq + 1
+            self._size += len(records)
             self._bytes += len(pages[-1].records)
         self._trace.forget()
 
-    def since(self, seq: int) -> News:
-        """Return what follows an earlier answer, given its `next`; for -1 the newest that fit into one."""
+    def since(self, seq: int) -> RecordBatch:
+        """Return the records from `seq`, the `next` of an earlier batch; for -1, the newest that fit in one reply."""
         newest = list(takewhile(lambda page: page.first >= seq, reversed(self._pages)))
         pages = _fitting(newest)[::-1] if seq < 0 else _fitting(newest[::-1])
         after = pages[-1].first + pages[-1].size if pages else self._next
         records = join_records([page.records for page in pages])
-        return News(records, sum(page.size for page in pages), after, after < self._next)
+        return RecordBatch(records, sum(page.size for page in pages), after, after < self._next)
 
 
 def _fitting(pages: list[_Page]) -> list[_Page]:
-    """Return as many of the first pages as one answer holds."""
+    """Return the longest prefix of the pages that fits in one reply."""
     size = length = 0
     for at, page in enumerate(pages):
         size, length = size + page.size, length + len(page.records)
-        if at and (size > RECORDS_AT_ONCE or length > BYTES_AT_ONCE):
+        if at and (size > REPLY_RECORDS or length > REPLY_BYTES):
             return pages[:at]
     return pages

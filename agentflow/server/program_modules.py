@@ -1,9 +1,12 @@
-"""The modules that one process has imported for runs, and whether it can take another run.
+"""Tracks the modules that a process has imported for runs, and decides whether it can accept another run.
 
-Law: a process takes a run only if every module that it holds is the one that the run would import. While tasks run,
-neither `sys.path` nor a module that they may use is replaced.
-Law: the modules of a project are dropped only for another edition of that project. Importing has effects that cannot be
-undone, so another project with a conflicting module needs another process.
+Invariants:
+
+* A process accepts a run only if every module that it has imported is the one that the run would import.
+* While tasks are running, neither `sys.path` nor any module that they may use is replaced.
+* A project's modules are dropped only for another version of the same project. Imports have side effects
+  that cannot be
+  undone, so a different project with a conflicting module needs another process.
 """
 
 from __future__ import annotations
@@ -24,37 +27,37 @@ from agentflow._util.versions import python_here
 from agentflow.execution.run_code import RunCode, Source
 from agentflow.executors.own_modules import OwnModules, fact_of
 
-__all__ = ["Admission", "ProgramModules"]
+__all__ = ["Decision", "ProgramModules"]
 
 
-class Admission(enum.Enum):
-    """What a process has done for a run."""
+class Decision(enum.Enum):
+    """The outcome of `ProgramModules.admit`."""
 
     REFUSED = enum.auto()
-    """Nothing: the run needs another process."""
+    """The run needs another process."""
     KEPT = enum.auto()
-    """It keeps its modules."""
+    """The run is accepted, and the imported modules are unchanged."""
     DROPPED = enum.auto()
-    """It has dropped its modules, and objects made of them must be read again."""
+    """The run is accepted after dropping modules, so objects that depend on them must be loaded again."""
 
 
 class ProgramModules:
-    """The first finder of `sys.meta_path` in a process that runs tasks; one thread at a time may admit runs.
+    """The first finder in `sys.meta_path` of a process that runs tasks. `admit` is not thread-safe.
 
     Attributes
     ----------
     path : tuple of str or None
-        The import path of the runs that it has admitted; None before the first.
+        The import path of the admitted runs; None before the first.
     sources : dict
-        The sources that came with these runs, by module.
-    edition : int
-        Counts the changes after which runs that were admitted before must be admitted again.
+        The sources that these runs carry, by module name.
+    generation : int
+        Incremented whenever runs that were admitted earlier must be admitted again.
     """
 
     def __init__(self) -> None:
         self.path: tuple[str, ...] | None = None
         self.sources: dict[str, Source] = {}
-        self.edition = 0
+        self.generation = 0
         self._installed = [each for each in sys.path if is_installed(each)]
         self._own = OwnModules()
         sys.meta_path.insert(0, self)
@@ -71,40 +74,40 @@ class ProgramModules:
         return tuple(dict.fromkeys([*code.path[:first], *ours, *rest, beside]))
 
     def admit(
-        self, path: tuple[str, ...], sources: Mapping[str, Source], *, is_idle: bool, must: bool = False
-    ) -> Admission:
-        """Import for a run from here on, if that is possible.
+        self, path: tuple[str, ...], sources: Mapping[str, Source], *, is_idle: bool, force: bool = False
+    ) -> Decision:
+        """Switch this process's imports to those of a run, if possible.
 
         Parameters
         ----------
         path, sources
-            What the run imports from.
+            The run's import path, and the sources that it carries.
         is_idle : bool
-            Whether no task runs here.
-        must : bool
+            Whether no task is running in this process.
+        force : bool
             Whether to drop conflicting modules of any project, as in a process that was started for this run.
         """
         if path != self.path and not is_idle:
-            return Admission.REFUSED
+            return Decision.REFUSED
         importlib.invalidate_caches()
         conflicts = [] if path == self.path else _found_elsewhere(path, sources)
-        if conflicts and not must:
-            return Admission.REFUSED
+        if conflicts and not force:
+            return Decision.REFUSED
         # Running tasks may still import what came with their runs.
         held = self._imported() if is_idle else self.sources | self._imported()
         is_edited = any(not _is_current(source, sources.get(name)) for name, source in held.items())
         shadowed = [name for name in sources.keys() - held.keys() if _is_other_file(name, sources[name].file)]
-        if (is_edited or shadowed) and not (is_idle and (path == self.path or must)):
-            return Admission.REFUSED
+        if (is_edited or shadowed) and not (is_idle and (path == self.path or force)):
+            return Decision.REFUSED
         is_dropped = bool(conflicts or is_edited or shadowed)
         if is_dropped:
             self._drop({*conflicts, *shadowed})
         if is_dropped or path != self.path or (is_idle and sources != self.sources):
-            self.edition += 1
+            self.generation += 1
         self.sources = dict(sources) if is_idle else {**self.sources, **sources}
         if path != self.path:
             self.path, sys.path[:] = path, path
-        return Admission.DROPPED if is_dropped else Admission.KEPT
+        return Decision.DROPPED if is_dropped else Decision.KEPT
 
     def _imported(self) -> dict[str, Source]:
         """Return the sources of the modules that this finder has loaded."""
@@ -116,7 +119,7 @@ class ProgramModules:
         }
 
     def _drop(self, others: set[str]) -> None:
-        """Forget the program's own modules, which may refer to each other, and these packages."""
+        """Unload these packages and all of the program's own modules, which may refer to each other."""
         own = self._own.files().keys() | others
         for name in list(sys.modules):
             if name in own or name.partition(".")[0] in others:
@@ -130,7 +133,7 @@ class ProgramModules:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Load a module from the source that came with its run; else from its file, and remember what that contained."""
+        """Load a module from the source that its run carries, or else from its file, whose contents are recorded."""
         if (source := self.sources.get(name)) is not None:
             return importlib.util.spec_from_file_location(name, source.file, loader=_Loader(name, source))
         later = sys.meta_path[sys.meta_path.index(self) + 1 :]
@@ -157,7 +160,7 @@ class _Loader(SourceFileLoader):
 
 
 def _is_current(held: Source, wanted: Source | None) -> bool:
-    """Whether a source is the one that came with a run or, if none did, the one in its file."""
+    """Return whether a loaded source equals the run's source or, if the run has none, the file's contents."""
     if wanted is not None:
         return held == wanted
     with contextlib.suppress(OSError), open(held.file, "rb") as file:
@@ -170,27 +173,27 @@ def _is_other_file(name: str, file: str) -> bool:
 
 
 def _found_elsewhere(path: Sequence[str], sources: Mapping[str, Source]) -> list[str]:
-    """Name the imported top-level modules that a run with this path would not find, or would find in another place."""
+    """Return the imported top-level modules that this path would not find, or would find elsewhere."""
     folders = [each for each in path if not is_installed(each)]
     conflicts = []
     for name, module in sys.modules.copy().items():
         spec = fact_of(module, "__spec__")
         if "." in name or name == agentflow.__name__ or not isinstance(spec, ModuleSpec) or spec.name != name:
             continue
-        places = _places(spec)
-        if not places or (name in sources and sources[name].file in places):
+        locations = _locations(spec)
+        if not locations or (name in sources and sources[name].file in locations):
             continue
-        if all(map(is_installed, places)):
+        if all(map(is_installed, locations)):
             own = PathFinder.find_spec(name, folders)
             if own is None or not own.has_location:
                 continue
-        if _places(PathFinder.find_spec(name, path)) != places:
+        if _locations(PathFinder.find_spec(name, path)) != locations:
             conflicts.append(name)
     return conflicts
 
 
-def _places(spec: ModuleSpec | None) -> list[str]:
-    """Return the file of a module or the folders of a namespace package; nothing for one that is built in."""
+def _locations(spec: ModuleSpec | None) -> list[str]:
+    """Return a module's file or a namespace package's folders; empty for a built-in module."""
     if spec is None:
         return []
     if spec.has_location and spec.origin:

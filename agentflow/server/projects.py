@@ -1,7 +1,8 @@
-"""Decides which process of a home's worker runs an order, so that every run gets the code of its own program.
+"""Chooses the process in which a home's worker runs a task, so that every run imports its own program's code.
 
-Law: an order runs in the worker's own process if `ProgramModules` admits its run, and otherwise in a `GuestProcess` for
-its import path. A guest decides in the same way, so two editions of one project can run at the same time too.
+A task runs in the worker's process if `ProgramModules` admits its run, and otherwise in a `GuestProcess`
+for its import
+path. A guest chooses in the same way, so two versions of one project can also run at the same time.
 """
 
 from __future__ import annotations
@@ -23,39 +24,39 @@ from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
-from agentflow.server.program_modules import Admission, ProgramModules
+from agentflow.server.program_modules import Decision, ProgramModules
 
 __all__ = ["Projects"]
 
 REMEMBERED_RUNS: Final = 1024
-"""How many runs a process remembers the place of; it decides again for the others."""
+"""The number of runs whose route is cached."""
 
 IDLE_GUESTS: Final = 3
-"""How many guests without work are kept when another one is needed."""
+"""How many idle guests are kept when another one is started."""
 
 
-class _Place(NamedTuple):
-    """Where a run's orders go: to a guest, or to this process while its modules have this edition."""
+class _Route(NamedTuple):
+    """Where a run's tasks go: to a guest, or to this process for as long as its modules have this generation."""
 
     guest: GuestProcess | None
-    edition: int = -1
+    generation: int = -1
 
 
 class Projects:
-    """The processes in which a worker runs the projects that share its home; one thread at a time may launch.
+    """The processes in which a worker runs the projects that share its home. `launch` is not thread-safe.
 
     Parameters
     ----------
     home : Home
-        The worker's.
+        The worker's home.
     objects : SharedFiles
-        Its store.
+        The home's store.
     start_guest : callable
-        Starts a process that launches orders as this one does.
+        Starts an additional process with the same settings as this one.
     forget : callable
         Drops the cached calls of a payload.
     is_guest : bool
-        Whether this process is a guest: it takes its first run in any case.
+        Whether this process is itself a guest, which always accepts its first run.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class Projects:
         self._first_path = tuple(sys.path)
         self._modules = ProgramModules()
         self._guests: dict[tuple[str, ...], GuestProcess] = {}
-        self._places: dict[tuple[RunId, str], _Place] = {}
+        self._routes: dict[tuple[RunId, str], _Route] = {}
         self._admissions = 0
 
     def launch(
@@ -88,34 +89,34 @@ class Projects:
         *,
         is_idle: Callable[[], bool],
     ) -> bool:
-        """Give work to a guest and return True; or prepare this process for it and return False."""
+        """Send work to a guest and return True, or prepare this process for it and return False."""
         first = work if isinstance(work, Order) else work[0]
         run, payload = first.run, first.payload
-        place = self._places.get((run, payload))
-        if place is None or (
-            not place.guest.keep() if place.guest else place.edition != self._modules.edition
+        route = self._routes.get((run, payload))
+        if route is None or (
+            not route.guest.keep() if route.guest else route.generation != self._modules.generation
         ):
             if (code := self._code_of(payload)) is None:
-                return False  # reading the calls reports that they are lost
-            if len(self._places) >= REMEMBERED_RUNS:
-                del self._places[next(iter(self._places))]
-            place = self._places[run, payload] = self._place(code, is_idle())
+                return False  # the launcher will report that the calls are lost
+            if len(self._routes) >= REMEMBERED_RUNS:
+                del self._routes[next(iter(self._routes))]
+            route = self._routes[run, payload] = self._choose_route(code, is_idle())
             self._forget(payload)
-        if place.guest is None:
+        if route.guest is None:
             return False
-        place.guest.launch(node_id, incarnation, attempt, work, done)
+        route.guest.launch(node_id, incarnation, attempt, work, done)
         return True
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
-        """Abandon an attempt if a guest has it; return whether one has."""
+        """Abandon an attempt if a guest has it; return whether one does."""
         return any(each.abandon(node_id, incarnation, attempt) for each in list(self._guests.values()))
 
     def activities(self) -> list[Activity]:
-        """Return what the guests have reported last."""
+        """Return the last reported activity of each guest."""
         return [each.activity for each in list(self._guests.values())]
 
     def close(self, timeout_secs: float) -> None:
-        """End the guests; running tasks get this long."""
+        """Stop the guests, waiting up to `timeout_secs` for running tasks."""
         guests, limit = list(self._guests.values()), time.monotonic() + timeout_secs
         for each in guests:
             each.end()
@@ -123,9 +124,11 @@ class Projects:
             each.join(max(0.0, limit - time.monotonic()))
 
     def pool_setup(self) -> Callable[[], None]:
-        """Return what a process of this one's pool calls before a task, to import as this one does."""
+        """Return the function that a pool process calls before a task, to get this process's modules."""
         modules = self._modules
-        return functools.partial(_follow, self._admissions, modules.path or self._first_path, modules.sources)
+        return functools.partial(
+            _sync_pool_process, self._admissions, modules.path or self._first_path, modules.sources
+        )
 
     def _code_of(self, payload: str) -> RunCode | None:
         try:
@@ -138,27 +141,27 @@ class Projects:
             return RunCode(python_here(), path, tuple(filter(is_installed, path)), {})
         return None if packed is None else unpack_code(packed)
 
-    def _place(self, code: RunCode, is_idle: bool) -> _Place:
+    def _choose_route(self, code: RunCode, is_idle: bool) -> _Route:
         modules = self._modules
         path = modules.path_for(code)
         guest = self._guests.get(path)
         if guest is not None and not guest.keep():
             guest = None
         if guest is None or path == modules.path:  # else the guest has the project's modules and caches
-            must = self._is_guest and modules.path is None
-            admission = modules.admit(path, code.sources, is_idle=is_idle, must=must)
-            if admission is Admission.DROPPED:
+            force = self._is_guest and modules.path is None
+            admission = modules.admit(path, code.sources, is_idle=is_idle, force=force)
+            if admission is Decision.DROPPED:
                 self._objects.forget_calls()
                 self._objects.forget_values()
-            if admission is not Admission.REFUSED:
+            if admission is not Decision.REFUSED:
                 self._admissions += 1
-                return _Place(None, modules.edition)
+                return _Route(None, modules.generation)
         if guest is None:
             self._make_room()
             guest = self._start_guest()
         self._guests.pop(path, None)
-        self._guests[path] = guest  # the one that was used last comes last
-        return _Place(guest)
+        self._guests[path] = guest  # keep the most recently used one last
+        return _Route(guest)
 
     def _make_room(self) -> None:
         idle = [path for path, each in self._guests.items() if each.is_idle]
@@ -166,16 +169,16 @@ class Projects:
             self._guests.pop(path).end()
 
 
-class _Pooled:
-    """The state of a process of a worker's pool, which runs one task at a time."""
+class _PoolState:
+    """The state of a pool process, which runs one task at a time."""
 
     modules: ProgramModules | None = None
     admissions = -1
 
 
-def _follow(admissions: int, path: tuple[str, ...], sources: dict[str, Source]) -> None:
-    if admissions != _Pooled.admissions:
-        modules = _Pooled.modules = _Pooled.modules or ProgramModules()
-        if modules.admit(path, sources, is_idle=True, must=True) is Admission.DROPPED:
+def _sync_pool_process(admissions: int, path: tuple[str, ...], sources: dict[str, Source]) -> None:
+    if admissions != _PoolState.admissions:
+        modules = _PoolState.modules = _PoolState.modules or ProgramModules()
+        if modules.admit(path, sources, is_idle=True, force=True) is Decision.DROPPED:
             forget_shipped()
-        _Pooled.admissions = admissions
+        _PoolState.admissions = admissions

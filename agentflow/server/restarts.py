@@ -1,4 +1,4 @@
-"""Whether and when a worker of a home whose process has died is started again."""
+"""Decides whether and when a crashed worker of a home is restarted."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ from agentflow.remote.home import Home
 __all__ = ["Backoff", "cause_of", "is_wanted"]
 
 PAUSE_SECS: Final = 0.25
-"""How long a worker that has died stays down; each time twice as long, unless it lived for a while."""
+"""The delay before the first restart. It doubles with each crash, and resets after `STEADY_SECS`."""
 
-PAUSE_SECS_MOST: Final = 30.0
+PAUSE_SECS_MAX: Final = 30.0
 
 STEADY_SECS: Final = 60.0
-"""Who lived so long did not die of how it starts."""
+"""A worker that has run this long did not crash because of how it starts."""
 
 
 class Backoff:
-    """The pauses before the restarts of one worker; make it when the worker is first started."""
+    """The delays between the restarts of one worker. Create it when the worker is first started."""
 
     def __init__(self) -> None:
         self._began = time.monotonic()
         self._pause_secs = PAUSE_SECS
 
     def next_pause_secs(self) -> float:
-        """Return how long the worker stays down, now that it has died."""
+        """Return the delay before the next restart. Call it once for each crash."""
         now = time.monotonic()
         pause = PAUSE_SECS if now - self._began > STEADY_SECS else self._pause_secs
-        self._began, self._pause_secs = now, min(2 * pause, PAUSE_SECS_MOST)
+        self._began, self._pause_secs = now, min(2 * pause, PAUSE_SECS_MAX)
         return pause
 
 
 def is_wanted(home: Home, worker: NodeId) -> bool:
-    """Whether a worker that has died is to live: nobody has killed, removed or started it, and there is a master."""
+    """Return whether to restart a worker: it was not killed, removed or restarted, and a master is running."""
     try:
         settings = home.settings()
     except InvalidConfig:  # the home is gone
@@ -47,6 +47,6 @@ def is_wanted(home: Home, worker: NodeId) -> bool:
 
 
 def cause_of(code: int) -> str:
-    """Say why a worker is started again that has died with this exit code."""
+    """Return the reason for a restart, given the worker's exit code."""
     how = f"by signal {-code}" if code < 0 else f"with status {code}"
     return f"it had ended {how}, perhaps by one of its tasks"

@@ -1,7 +1,8 @@
-"""Starting the nodes of a home as new interpreters, where forking is impossible or unsafe.
+"""Starts the nodes of a home as new interpreters, on systems where forking is impossible or unsafe.
 
-This module is also the program of those interpreters: `node HOME NODE WHY` is a node, `guard HOME WORKER...` the
-workers' parent. Only a node imports the cluster's code.
+This module is also the program that those interpreters run: `node HOME NODE WHY` runs a node, and `guard
+HOME WORKER...`
+runs the workers' supervisor. Only a node imports the cluster's code.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _PROGRAM: Final = (sys.executable, "-m", "agentflow.server.spawned")
 
 
 def start_nodes(home: Home, nodes: Sequence[NodeId]) -> None:
-    """Start the nodes; return when each has begun or failed to, because until then clients show them as starting."""
+    """Start the nodes, and exit once each has started or failed. Until then, clients show them as starting."""
     before = {each: home.node(each) for each in nodes}
     workers = [each for each in nodes if each in home.settings().workers]
     parents = {each: _start_node(home, each) for each in nodes if each not in workers}
@@ -45,7 +46,7 @@ def start_nodes(home: Home, nodes: Sequence[NodeId]) -> None:
             if home.is_alive(node_id) or home.node(node_id) != before[node_id]:
                 break
             time.sleep(0.01)
-    os._exit(0)  # `Popen` would warn of the processes that go on
+    os._exit(0)  # `Popen` would warn about the processes that are still running
 
 
 def _start_node(home: Home, node_id: NodeId, why: str = "") -> subprocess.Popen[bytes]:
@@ -55,7 +56,7 @@ def _start_node(home: Home, node_id: NodeId, why: str = "") -> subprocess.Popen[
 
 
 def _keep_alive(home: Home, worker: NodeId) -> None:
-    """Run a worker until it ends in order or is not wanted any more."""
+    """Run a worker, and restart it after a crash for as long as it is wanted."""
     backoff, why = Backoff(), ""
     while code := _start_node(home, worker, why).wait():
         time.sleep(backoff.next_pause_secs())
@@ -64,19 +65,19 @@ def _keep_alive(home: Home, worker: NodeId) -> None:
         why = cause_of(code)
 
 
-def _be_node(home: Home, node_id: NodeId, why: str) -> NoReturn:
-    lock = home.lock_node(node_id)  # before the slow import: from here on others can find and end it
-    from agentflow.server.at_home import be_node
+def _run_node(home: Home, node_id: NodeId, why: str) -> NoReturn:
+    lock = home.lock_node(node_id)  # before the slow import, so that others can already find and stop it
+    from agentflow.server.at_home import run_node
 
     for stream in (sys.stdout, sys.stderr):
         assert isinstance(stream, io.TextIOWrapper)
         stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # Windows would use its code page
-    be_node(home, node_id, lock, why)
+    run_node(home, node_id, lock, why)
 
 
 if __name__ == "__main__":
     role, folder, *rest = sys.argv[1:]
     if role == "node":
-        _be_node(Home(folder), *rest)
+        _run_node(Home(folder), *rest)
     for name in rest:
         threading.Thread(target=_keep_alive, args=(Home(folder), name)).start()

@@ -1,6 +1,6 @@
-"""Running a node without a home: its command says what its process needs to know, and the other nodes are elsewhere.
+"""Runs a node without a home, configured by the options of `agentflow master` or `agentflow worker`.
 
-Law: the process ends only when it is told to. What cannot work is refused before the node takes part in anything.
+Such a node has no idle timeout. Invalid options are rejected before it joins the cluster.
 """
 
 from __future__ import annotations
@@ -16,23 +16,21 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from agentflow.core.nodes.standing import Objection, Standing
-from agentflow.core.raft import RaftConfig
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.execution.locks import ClusterLocks
 from agentflow.ids import NodeId
 from agentflow.objects.files import RemoteFiles
 from agentflow.remote.defaults import HEALTH, raft_config
-from agentflow.remote.operations import ClusterInfo
 from agentflow.remote.values import ADDRESS, OBJECTS, checked_url, mark_place, open_place
 from agentflow.runtime.wait import wait_until
+from agentflow.server.lifecycle import log_to_stderr, run_until_ended
 from agentflow.server.master import MasterProcess
-from agentflow.server.node import NodeProcess
+from agentflow.server.node import NodeProcess, NodeSettings
 from agentflow.server.task_programs import ending_programs
-from agentflow.server.until_ended import log_to_stderr, run_until_ended
 from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificate_folder import began_at
@@ -45,59 +43,46 @@ __all__ = ["run_master", "run_worker"]
 _log = logging.getLogger("agentflow")
 
 TRACE_LIMIT: Final = 100_000
-"""How many of the newest events a node keeps for those who ask."""
+"""How many of the newest events a node keeps for clients."""
 
 CONTACT_SECS: Final = 5.0
-"""How long a worker that begins looks for a master."""
+"""The timeout of one attempt to reach a master."""
 
 LEADER_SECS: Final = 5.0
-"""How long a worker waits for a leader before it says that it is up; it registers only once there is one."""
+"""How long a worker waits for a leader before it announces that it is up. It registers once there is one."""
 
 LOCK_TTL_SECS: Final = 10.0
 """How long a lock outlives its holder."""
 
-AGAIN_SECS: Final = 2.0
-"""How often it asks who listens where no master has answered yet."""
+PROBE_SECS: Final = 2.0
+"""How often a worker probes the addresses at which no master has answered yet."""
 
-FIRST_AGAIN_SECS: Final = 0.5
-"""How often a worker that waits for its first master asks again."""
+RETRY_SECS: Final = 0.5
+"""How often a starting worker retries while no master answers."""
 
 ANYWHERE: Final = ("0.0.0.0", "::")
-"""To listen there is to listen at every address of the machine."""
-
-
-class _Master(MasterProcess):
-    """A master that introduces clients to the others."""
-
-    raft: RaftConfig
-    saves_members = True
-    needs_all_founders = False
-
-    def introduce(self) -> ClusterInfo:
-        """Tell where the masters listen, and by which settings they go."""
-        # Its own options may name masters that have left since.
-        here = {self.id, *(peer.id for peer in self.links.peers()), *(self.members.names or self.masters)}
-        there = {each: self.places[each] for each in self.masters if each in here and each in self.places}
-        return ClusterInfo(there, _unusual(self.raft), dataclasses.asdict(HEALTH))
+"""The wildcard addresses, which stand for every interface of the machine."""
 
 
 class _Worker(WorkerProcess):
-    """A worker that looks for the masters at their addresses."""
+    """A worker that finds the masters by their addresses."""
 
-    credentials: Credentials
-    _search: asyncio.Task[None] | None = None
+    def __init__(self, settings: NodeSettings) -> None:
+        super().__init__(settings)
+        self._credentials = settings.credentials
 
-    def look_for(self, places: set[Address]) -> None:
-        """Wait until a master lets this worker in, and go on to ask who listens at these addresses."""
-        self._loops.run(let_in(self.links, CONTACT_SECS))
-        self._search = self.driver.call(lambda: asyncio.ensure_future(self._ask_again(places)))
+    def discover_masters(self, addresses: set[Address]) -> None:
+        """Wait until a master accepts this worker, then keep probing these addresses in the background."""
+        self.run(let_in(self.links, CONTACT_SECS))
+        search = self.driver.call(lambda: asyncio.ensure_future(self._keep_probing(addresses)))
+        self.on_close.callback(self.driver.call, search.cancel)
 
     def await_history(self, timeout_s: float | None) -> bool:
-        """Wait until a master with a leader has said which history this is, or the worker ends; False if time ran out."""
+        """Wait until a master that knows a leader has named the history, or the worker ends; False on timeout."""
         return wait_until(None, lambda: self.standings.is_bound or self.ended.is_set(), timeout_s)
 
     def open_values(self, url: str) -> RemoteFiles:
-        """Open the history's values. If they are elsewhere, tell the masters why this worker stays out, and raise."""
+        """Open the history's store. If `url` is the wrong one, report that to the masters and raise."""
         standing = self.standings.newest
         try:
             values = open_place(url, standing, waits_for_folder=False)
@@ -108,21 +93,15 @@ class _Worker(WorkerProcess):
         mark_place(values, standing)
         return values
 
-    async def _ask_again(self, places: set[Address]) -> None:
-        while places:
-            await asyncio.sleep(AGAIN_SECS)
-            for place in tuple(places):
-                with contextlib.suppress(AgentflowError):  # it is asked again
-                    master = await who_listens(self.credentials, place, CONTACT_SECS)
-                    places.discard(place)
-                    self.places[master.name] = place
-                    self.meet((*self.masters, master.name))
-
-    def close(self) -> None:
-        """Stop the worker."""
-        if self._search is not None:
-            self.driver.call(self._search.cancel)
-        super().close()
+    async def _keep_probing(self, addresses: set[Address]) -> None:
+        while addresses:
+            await asyncio.sleep(PROBE_SECS)
+            for address in tuple(addresses):
+                with contextlib.suppress(AgentflowError):  # retried in the next round
+                    master = await who_listens(self._credentials, address, CONTACT_SECS)
+                    addresses.discard(address)
+                    self.addresses[master.name] = address
+                    self.set_masters((*self.masters, master.name))
 
 
 def run_master(
@@ -139,32 +118,32 @@ def run_master(
     ready: Callable[[str], None],
     log_json: bool = False,
 ) -> int:
-    """Be a master until the process is told to end; return its status.
+    """Run a master until the process is asked to exit; return the exit status.
 
     Parameters
     ----------
     name : str
-        Its name, as its certificate has it.
+        The master's name, as in its certificate.
     listen : tuple
-        Host and port to listen at.
+        The host and port to listen at.
     peers : mapping
-        Where each master listens, this one too.
+        The address of every master, including this one.
     data : path
-        The folder of its disk.
+        The folder for its disk.
     tls : path
-        The folder of its certificate.
+        The folder with its certificate.
     join : bool
-        Whether it is to be added to masters that are there already.
+        Whether it joins an existing cluster.
     founders : sequence of str
-        The masters that the cluster began with; one that is not among them joins. By default all peers.
+        The cluster's initial masters; by default all peers. A master that is not among them joins.
     election_timeout_ms : float
-        As of `RaftConfig`.
+        See `RaftConfig`.
     metrics : str, optional
         Where to serve metrics and probes: `PORT` or `HOST:PORT`.
     ready : callable
-        Gets a line when others can connect.
+        Called with a message once the master accepts connections.
     log_json : bool
-        Whether the log is JSON lines.
+        Whether to log JSON lines.
     """
     credentials = credentials_for(tls, Role.MASTER, name)
     if name not in peers:
@@ -172,25 +151,26 @@ def run_master(
             f"--peers names {', '.join(peers)}, but not {name}: name every master with its address, this one too",
             field="peers",
         )
-    if strangers := [each for each in founders if each not in peers]:
+    if unknown := [each for each in founders if each not in peers]:
         raise InvalidConfig(
-            f"--founders names {', '.join(strangers)}, but --peers does not: every master needs an address there",
+            f"--founders names {', '.join(unknown)}, but --peers does not: every master needs an address there",
             field="founders",
         )
     members = [each for each in founders or peers if not (join and each == name)]
     raft = raft_config(election_timeout_ms, peers=members)
     began = began_at(credentials.cluster)
     log_to_stderr(name, json=log_json)
-    master = _Master(name, began=began, credentials=credentials, masters=peers, trace_limit=TRACE_LIMIT)
-    master.raft = raft
+    settings = NodeSettings(name, began, credentials, peers, TRACE_LIMIT)
+    master = MasterProcess(
+        settings, raft, HEALTH, lambda: SqliteDisk(data / f"{name}.db", name), is_standalone=True
+    )
 
     def begin() -> None:
-        pages = None if metrics is None else master.show(metrics)
-        place = _listen(master, listen)
-        disk = data / f"{name}.db"
-        master.start(lambda: master.add(raft, HEALTH, lambda: SqliteDisk(disk, name), secrets.randbits(32)))
-        ready(f"{name} listens at {spell(place)}")
-        _tell_pages(name, pages, ready)
+        metrics_url = _serve_http(master, metrics)
+        address = _listen(master, listen)
+        master.start(lambda: master.add(secrets.randbits(32)))
+        ready(f"{name} listens at {spell(address)}")
+        _announce_metrics(name, metrics_url, ready)
 
     return run_until_ended(master, begin)
 
@@ -209,60 +189,59 @@ def run_worker(
     ready: Callable[[str], None],
     log_json: bool = False,
 ) -> int:
-    """Be a worker until the process is told to end; return its status.
+    """Run a worker until the process is asked to exit; return the exit status.
 
     Parameters
     ----------
     name : str
-        Its name, as its certificate has it.
+        The worker's name, as in its certificate.
     masters : tuple
-        Where the masters listen. One that does not answer yet is asked again and again.
+        The masters' addresses. Those that do not answer are retried.
     listen : tuple, optional
-        Where clients can ask it how its tasks are; by default any port of the address by which it reaches a master.
+        Where it accepts clients' status requests; by default a free port on the interface that reaches a master.
     spec : WorkerSpec
-        What it offers.
+        Its slots and resources.
     objects : str
         The URL of the values.
     locks : str, optional
-        The database of the locks that tasks declare.
+        The URL of the lock database.
     tls : path
-        The folder of its certificate.
+        The folder with its certificate.
     wait_secs : float
-        How long to ask again if no master answers at first.
+        How long to keep retrying if no master answers at first.
     metrics : str, optional
         Where to serve metrics and probes: `PORT` or `HOST:PORT`.
     ready : callable
-        Gets a line when a master has answered.
+        Called with a message once a master has answered.
     log_json : bool
-        Whether the log is JSON lines, with what tasks log.
+        Whether to log JSON lines, including the tasks' records.
     """
     credentials = credentials_for(tls, Role.WORKER, name)
     began = began_at(credentials.cluster)
     url = checked_url(objects)
     if locks is not None:
-        ClusterLocks(locks)  # a database that cannot work is refused now, not at the first lock
-    # The first process of a container gets no signal that it does not ask for.
-    signal.signal(signal.SIGTERM, _leave)
+        ClusterLocks(locks)  # fail now rather than at the first lock
+    # Process 1 of a container ignores signals for which it has no handler.
+    signal.signal(signal.SIGTERM, _exit)
     found, here = asyncio.run(_first_masters(credentials, masters, wait_secs))
     log_to_stderr(name, json=log_json)
-    warn_of_a_file(name, locks)
-    worker = _Worker(name, began=began, credentials=credentials, masters=found, trace_limit=TRACE_LIMIT)
-    worker.credentials = credentials
+    warn_if_locks_are_local(name, locks)
+    worker = _Worker(NodeSettings(name, began, credentials, found, TRACE_LIMIT))
 
     def begin() -> None:
-        pages = None if metrics is None else worker.show(metrics)
-        # A life that begins later has a greater number.
+        metrics_url = _serve_http(worker, metrics)
+        # Derived from the clock, so that each start has a higher number than the last.
         life = int(10 * (time.time() - began))
         host, port = _listen(worker, listen or (here, 0))
-        # Whoever connects to the cluster reads there where its workers and its values are.
-        told = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: url}
-        offer = dataclasses.replace(spec, attributes={**spec.attributes, **told})
+        # Clients find the workers and the values through these attributes.
+        attributes = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: url}
+        offer = dataclasses.replace(spec, attributes={**spec.attributes, **attributes})
         worker.connect()
-        worker.look_for(set(masters) - set(found.values()))
+        worker.discover_masters(set(masters) - set(found.values()))
 
         def announce() -> None:
             ready(f"{name} works for {', '.join(found)}")
-            _tell_pages(name, pages, ready)
+            _announce_metrics(name, metrics_url, ready)
 
         has_leader = worker.await_history(LEADER_SECS)
         if not has_leader:
@@ -289,14 +268,8 @@ def run_worker(
         return run_until_ended(worker, begin)
 
 
-def _unusual(raft: RaftConfig) -> dict[str, Any]:
-    """Give the settings that are not the usual ones: an older client does not know all names."""
-    usual = dataclasses.asdict(RaftConfig())
-    return {name: value for name, value in dataclasses.asdict(raft).items() if value != usual[name]}
-
-
-def warn_of_a_file(name: NodeId, locks: str | None) -> None:
-    """Say that locks in a file hold on one machine: a task elsewhere would get the same lock at the same time."""
+def warn_if_locks_are_local(name: NodeId, locks: str | None) -> None:
+    """Warn about a SQLite lock database, which cannot exclude tasks on other machines."""
     if locks is not None and locks.startswith("sqlite:"):
         _log.warning(
             "%s has its locks in a file, which workers on other machines do not see; if there are any, name a database "
@@ -308,7 +281,7 @@ def warn_of_a_file(name: NodeId, locks: str | None) -> None:
 async def _first_masters(
     credentials: Credentials, addresses: tuple[Address, ...], wait_secs: float
 ) -> tuple[dict[NodeId, Address], str]:
-    """Wait for a master; return those that answer, and the address from which this machine reaches the first."""
+    """Wait for a master; return those that answer, and this machine's address on the route to the first."""
     limit = time.monotonic() + wait_secs
     while True:
         try:
@@ -317,20 +290,31 @@ async def _first_masters(
         except NoResponders:
             if not time.monotonic() < limit:
                 raise
-        await asyncio.sleep(FIRST_AGAIN_SECS)
+        await asyncio.sleep(RETRY_SECS)
 
 
-def _leave(*_: object) -> NoReturn:
+def _exit(*_: object) -> NoReturn:
     sys.exit(0)
 
 
-def _tell_pages(name: NodeId, url: str | None, ready: Callable[[str], None]) -> None:
+def _serve_http(node: NodeProcess, listen: str | None) -> str | None:
+    """Serve a node's metrics and probes until it closes, if an address is given; return their URL."""
+    if listen is None:
+        return None
+    from agentflow.server.endpoints import serve_endpoints  # tornado is slow to import
+
+    server = serve_endpoints(node, listen)
+    node.on_close.callback(server.close)
+    return server.url
+
+
+def _announce_metrics(name: NodeId, url: str | None, ready: Callable[[str], None]) -> None:
     if url is not None:
         ready(f"{name} has its metrics at {url}/metrics")
 
 
 def _listen(node: NodeProcess, address: Address) -> Address:
-    """Let others connect, or say why that cannot be."""
+    """Accept connections, or raise `InvalidConfig` with the reason why the address cannot be bound."""
     try:
         return node.listen(address)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Ends the programs that a worker's tasks started when the worker ends, however it ends; see `janitor`."""
+"""Kills the subprocesses of a worker's tasks when the worker exits or is killed. See `janitor`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["ending_programs", "ending_programs_at_home"]
 
 @contextlib.contextmanager
 def ending_programs(mark: int | None = None) -> Iterator[None]:
-    """Kill all that this process starts inside the block, when the block or the process ends."""
+    """Kill every process started inside the block when the block ends or this process dies."""
     mark = mark or janitor.new_mark()
     janitor.register(mark)
     janitor.carry_mark(mark)
@@ -27,16 +27,18 @@ def ending_programs(mark: int | None = None) -> Iterator[None]:
 
 
 def ending_programs_at_home(lock: int, life: int) -> contextlib.AbstractContextManager[None]:
-    """Do as `ending_programs` for a worker of a home, after killing what its previous life left.
+    """Like `ending_programs`, but first kill what the worker's previous process left running.
 
-    The previous life's janitor may be slow, or may have been killed too, and this life is about to retry its tasks.
+    The previous janitor may be slow or may have been killed too, and this process is about to retry the
+    same tasks.
 
     Parameters
     ----------
     lock : int
-        The descriptor of the node's lock file. No other file has its inode while it is open, so it names the worker.
+        The descriptor of the node's lock file. Its inode is unique while it is open, and so identifies
+        the worker.
     life : int
-        How often the worker was started.
+        How many times the worker has been started.
     """
     file = os.fstat(lock)
 

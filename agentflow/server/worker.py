@@ -19,21 +19,23 @@ from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.remote.operations import NodeReport, StatusRequest, WorkerReport
-from agentflow.server.node import NodeProcess
-from agentflow.server.work import worker_launcher
-from agentflow.transport.tcp import Peer, Role
+from agentflow.server.launcher import worker_launcher
+from agentflow.server.node import NodeProcess, NodeSettings
+from agentflow.transport.tcp import Limits, Peer, Role
 
 __all__ = ["WorkerProcess"]
 
-GOODBYE_SECS = 1.0
-"""How long its end waits for functions that still run."""
+CLOSE_SECS = 1.0
+"""How long to wait for running tasks when the worker closes."""
 
 
 class WorkerProcess(NodeProcess):
-    """A worker in a process of its own."""
+    """Runs a worker."""
 
-    _launcher: RunnerLauncher | None = None
-    _objects: SharedFiles | RemoteFiles | None = None
+    def __init__(self, settings: NodeSettings) -> None:
+        super().__init__(settings, Limits())
+        self._launcher: RunnerLauncher | None = None
+        self._objects: SharedFiles | RemoteFiles | None = None
 
     def add(
         self,
@@ -48,7 +50,7 @@ class WorkerProcess(NodeProcess):
         processes: int | None = None,
         home: Home | None = None,
     ) -> None:
-        """Start the worker; `life` counts how often this node was started. See `worker_launcher` for the rest."""
+        """Start the worker. `life` is the number of times it has been started; see `worker_launcher` for the rest."""
         self._objects = objects
         self._launcher = self.host.launcher = worker_launcher(
             objects,
@@ -58,12 +60,12 @@ class WorkerProcess(NodeProcess):
             locks_url=locks_url,
             lock_ttl_secs=lock_ttl_secs,
             clock=lambda: self.driver.now,
-            tell=self._tell,
+            tell=self._report_wait,
             max_result_bytes=max_result_bytes,
             processes=processes,
             home=home,
         )
-        self.__dict__.pop("meter", None)  # one that was read before this knows of no locks
+        self.__dict__.pop("meter", None)  # a cached meter would lack the lock statistics
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
             registration = spec.registration(node_id, life * EPOCHS_PER_LIFE, "threads")
@@ -71,61 +73,61 @@ class WorkerProcess(NodeProcess):
 
         self.host.add(self.id, make)
 
-    def _tell(self, worker: NodeId, wait: Wait) -> None:
+    def _report_wait(self, worker: NodeId, wait: Wait) -> None:
         self.driver.ask(worker, wait, nobody)
 
     @property
     def machine(self) -> Worker | None:
-        """The worker's machine; None until it is started, and if it failed."""
+        """The worker's state machine; None before it starts and after it has failed."""
         found = self.host.machine(self.id) if self.id in self.host.hosted else None
         assert found is None or isinstance(found, Worker)
         return found
 
     @property
     def lock_tally(self) -> LockTally | None:
-        """What became of the requests for the locks of its tasks."""
+        """The statistics of its tasks' lock requests."""
         launcher = self._launcher
         return None if launcher is None or launcher.locks is None else launcher.locks.tally
 
-    def meet(self, masters: tuple[NodeId, ...]) -> None:
-        """Know these masters from now on, and obey them."""
-        super().meet(masters)
+    def set_masters(self, masters: tuple[NodeId, ...]) -> None:
+        """Set the masters to connect to and to accept tasks from."""
+        super().set_masters(masters)
         if self.machine is not None:
             self.machine.masters = self.masters
 
-    def met(self, peer: Peer, is_here: bool) -> None:
-        """Tell a master which history this worker has served."""
+    def on_peer_change(self, peer: Peer, is_here: bool) -> None:
+        """Send a newly connected master the history that this worker has served."""
         if is_here and peer.role is Role.MASTER:
             self.links.send_standing(peer.id, self.standings.position)
 
     def review(self) -> None:
-        """End if the masters go on with another history: the worker's tasks, caches and term are of the former one."""
+        """Exit if the masters have switched to another history: its tasks, caches and term belong to the old one."""
         super().review()
         if why := self.standings.superseded(time.monotonic()):
             self.has_failed = True
             self.end(f"{why}. Start {self.id} again to let it work for that history")
 
-    def tend(self) -> None:
-        """Look after the node, and unmap the values that were deleted."""
-        super().tend()
+    def maintain(self) -> None:
+        """Do periodic housekeeping, and unmap values that were deleted."""
+        super().maintain()
         self.review()
         if isinstance(self._objects, SharedFiles):
             self._objects.forget_deleted()
 
     def close(self) -> None:
-        """Stop the worker; what its functions still do is waited for a moment."""
-        if self._launcher is None:  # it could not begin
+        """Stop the worker, and wait briefly for running tasks."""
+        if self._launcher is None:  # it failed to start
             super().close()
             return
         self._launcher.is_closing = True
         if isinstance(self._objects, RemoteFiles):
             self._objects.close()
         super().close()
-        self._launcher.close(GOODBYE_SECS)
+        self._launcher.close(CLOSE_SECS)
 
-    def look(self, asked: StatusRequest) -> NodeReport:
-        """Tell what the worker is, and what its tasks wait for."""
-        report, machine, launcher = super().look(asked), self.machine, self._launcher
+    def report(self, request: StatusRequest) -> NodeReport:
+        """Return the worker's state, including what its tasks are waiting for."""
+        report, machine, launcher = super().report(request), self.machine, self._launcher
         if machine is None or launcher is None:
             return report
         activity = launcher.activity()

@@ -177,7 +177,7 @@ NODE = """
 import contextlib, io, logging
 from agentflow.execution.current_task import CurrentTask, InTask
 from agentflow.core.nodes.messages import Order
-from agentflow.server.until_ended import log_to_stderr
+from agentflow.server.lifecycle import log_to_stderr
 
 log_to_stderr("w1", json=True)
 logging.getLogger("agentflow").info("of the node")

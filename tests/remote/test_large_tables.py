@@ -86,7 +86,7 @@ def test_full_tables_take_only_what_makes_room(at_home, monkeypatch):
 def test_tables_that_were_full_take_more_once_there_is_room(cluster):
     with pytest.raises(af.QueueFull):
         fill(cluster, range(1000))
-    assert "take nothing new past 300 MB" in cluster.home.log_of("master-1").read_text()
+    assert "accept nothing new past 300 MB" in cluster.home.log_of("master-1").read_text()
     cluster.client("me").set_many(dict.fromkeys(map(str, range(1000))), timeout=SOON)
     assert cluster.wait(None, lambda: cluster.read(lambda: cluster._mirrors.tables_bytes) < 1e6, SOON)
     assert cluster.submit(pow, 2, 5).result(timeout=SOON) == 32

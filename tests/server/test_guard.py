@@ -49,7 +49,7 @@ def test_nodes_that_are_new_interpreters_are_guarded_and_ended_alike(cluster, tm
     assert home.await_end("worker-1", SOON)
     log = home.log_of("worker-1").read_text()
     assert "worker-1 is started again: it had ended by signal 9" in log
-    assert "worker-1 has ended: it was told to by a signal" in log
+    assert "worker-1 has ended: it received a signal" in log
 
 
 def test_the_pause_doubles_up_to_a_limit_and_is_short_again_after_a_steady_life(monkeypatch):

@@ -24,8 +24,8 @@ def records_of(answers):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_clients_that_ask_at_their_own_times_each_get_every_record_once(seed, monkeypatch):
-    monkeypatch.setattr(packed_trace, "RECORDS_A_PAGE", 20)
-    monkeypatch.setattr(packed_trace, "RECORDS_AT_ONCE", 50)
+    monkeypatch.setattr(packed_trace, "PAGE_RECORDS", 20)
+    monkeypatch.setattr(packed_trace, "REPLY_RECORDS", 50)
     rng, trace, made = random.Random(seed), Trace(100_000), []
     packed, told = PackedTrace(trace), ([], [], [])
     for step in range(60):
@@ -40,8 +40,8 @@ def test_clients_that_ask_at_their_own_times_each_get_every_record_once(seed, mo
 
 
 def test_a_new_client_gets_the_newest_records_and_goes_on_from_there(monkeypatch):
-    monkeypatch.setattr(packed_trace, "RECORDS_A_PAGE", 10)
-    monkeypatch.setattr(packed_trace, "RECORDS_AT_ONCE", 30)
+    monkeypatch.setattr(packed_trace, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(packed_trace, "REPLY_RECORDS", 30)
     trace = Trace(1000)
     packed = PackedTrace(trace)
     made = [trace.append(0.0, "n", "note") for _ in range(100)]

@@ -4,7 +4,7 @@ import pytest
 
 from agentflow.core.nodes.master import Master, MasterConfig
 from agentflow.core.raft import RaftConfig, Stored
-from agentflow.server.readiness import BEHIND_MOST, why_unready
+from agentflow.server.endpoints import MAX_UNAPPLIED, why_unready
 
 
 @pytest.fixture
@@ -19,10 +19,10 @@ def test_a_node_that_reads_its_disk_is_not_ready():
 
 
 def test_a_master_is_ready_when_it_has_nearly_caught_up(master):
-    master.raft.log.commit = master.raft.log.applied + BEHIND_MOST
+    master.raft.log.commit = master.raft.log.applied + MAX_UNAPPLIED
     assert why_unready(master) == ""
     master.raft.log.commit += 1
-    assert why_unready(master) == f"it has {BEHIND_MOST + 1} committed entries to apply"
+    assert why_unready(master) == f"it has {MAX_UNAPPLIED + 1} committed entries to apply"
 
 
 def test_a_master_with_a_failed_disk_is_not_ready(master):

@@ -12,7 +12,7 @@ import threading
 import time
 
 from agentflow.execution.shared_values import shared_values
-from agentflow.server.work import worker_launcher
+from agentflow.server.launcher import worker_launcher
 
 
 def main(folder, settings):

@@ -6,7 +6,7 @@ import urllib.request
 from types import SimpleNamespace
 
 from agentflow.runtime.loops import LoopThread
-from agentflow.server import node_pages
+from agentflow.server import endpoints
 
 
 def status(url):
@@ -19,12 +19,12 @@ def status(url):
 
 
 def test_a_node_whose_loop_hangs_is_neither_live_nor_ready(monkeypatch):
-    monkeypatch.setattr(node_pages, "PATIENCE_SECS", 0.1)
+    monkeypatch.setattr(endpoints, "LOOP_TIMEOUT_SECS", 0.1)
     loops, goes_on = LoopThread.acquire(), threading.Event()
     node = SimpleNamespace(
         id="m1", loop=loops.loop, ended=threading.Event(), machine=None, meter=SimpleNamespace(read=list)
     )
-    server = node_pages.serve_pages(node, "0")
+    server = endpoints.serve_endpoints(node, "0")
     try:
         assert status(f"{server.url}/live") == 200
         loops.loop.call_soon_threadsafe(goes_on.wait, 60)

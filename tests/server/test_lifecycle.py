@@ -5,7 +5,7 @@ import sys
 
 HANGS = """
 import threading
-from agentflow.server import until_ended
+from agentflow.server import lifecycle
 
 class Hanging:
     id, reason, has_failed, ended = "worker-1", "it was told to", False, threading.Event()
@@ -13,10 +13,10 @@ class Hanging:
     def close(self):
         threading.Event().wait()
 
-until_ended.LAST_SECS = 0.2
-until_ended.log_to_stderr("hanging")
+lifecycle.SHUTDOWN_SECS = 0.2
+lifecycle.log_to_stderr("hanging")
 Hanging.ended.set()
-until_ended.run_until_ended(Hanging(), lambda: None)
+lifecycle.run_until_ended(Hanging(), lambda: None)
 """
 
 

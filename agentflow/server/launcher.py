@@ -1,7 +1,6 @@
-"""How a worker that is a process of its own carries out orders.
+"""Builds the launcher with which a worker's process runs tasks.
 
-Law: a task runs as it does in the notebook's process: the same classes carry out its order. What they need of the notebook
-comes from the store that both use.
+Tasks are run by the same classes as in a notebook's process. Functions and arguments come from the shared store.
 """
 
 from __future__ import annotations
@@ -30,8 +29,8 @@ from agentflow.remote.home import Home
 from agentflow.remote.values import home_values
 from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
+from agentflow.server.lifecycle import log_to_stderr
 from agentflow.server.projects import Projects
-from agentflow.server.until_ended import log_to_stderr
 
 __all__ = ["worker_launcher"]
 
@@ -53,44 +52,43 @@ def worker_launcher(
     home: Home | None = None,
     is_guest: bool = False,
 ) -> RunnerLauncher:
-    """Make what the host of a worker's process launches orders with.
+    """Create the launcher for the host of a worker's process.
 
     Parameters
     ----------
     objects : SharedFiles or RemoteFiles
-        The store that this process and the notebook's both use; see `execution.shared_values`.
+        The store shared with the clients; see `execution.shared_values`.
     name : str
-        The worker.
+        The worker's id.
     slots : int
         How many tasks it runs at once.
     executor : str or other
-        What runs their functions; see `executors.runner_for`. It ends with the worker.
+        Runs the tasks' functions, and is closed with the worker; see `executors.runner_for`.
     locks_url : str, optional
-        The database of the locks that tasks declare, checked before. Without one, tasks that declare locks fail.
+        The already validated URL of the lock database. Without one, tasks that declare locks fail.
     lock_ttl_secs : float or timedelta
         How long a lease outlives its holder.
     clock : callable
-        Gives the cluster's seconds.
+        Returns the cluster's time in seconds.
     tell : callable
-        `tell(worker id, wait)` tells the worker which of its attempts waits for a run; from any thread.
+        `tell(worker_id, wait)` reports that an attempt is waiting for a run. Must be thread-safe.
     max_result_bytes : int, optional
-        A task whose value is larger fails.
+        A task with a larger result fails.
     processes : int, optional
-        How many worker processes share this machine's cores, if others do besides this worker's.
+        The total number of task processes on this machine, if other workers have some too.
     home : Home, optional
-        The worker's home, whose runs bring their own modules. Without one, it imports from its own `sys.path`.
+        The worker's home, whose runs carry their own modules. Without one, modules are imported from `sys.path`.
     is_guest : bool
-        Whether this is a further process of the worker; see `guest_process`.
+        Whether this is an additional process of the worker; see `guest_process`.
 
     Raises
     ------
     InvalidConfig, MissingExtra
-        The executor cannot work.
+        If the executor is invalid or not installed.
     """
     hand_on()
-    runner_for(executor, name=name, slots=slots).close(
-        0.0
-    )  # what cannot work is refused now, not at the first task
+    # Fail now rather than at the first task if the executor cannot work.
+    runner_for(executor, name=name, slots=slots).close(0.0)
 
     def make(worker: NodeId) -> tuple[Runner, bool]:
         runner = runner_for(executor, name=worker, slots=slots, clock=clock, processes=processes)
@@ -103,9 +101,9 @@ def worker_launcher(
     def renew() -> None:
         if home is None and (names := edited.forget()):
             objects.forget_values()
-            _log.info("%s imports its program's modules anew: %s was edited", name, ", ".join(names))
+            _log.info("%s reloads its program's modules: %s was edited", name, ", ".join(names))
 
-    bench = CallRunner(objects, max_result_bytes, clock=clock, is_store_shared=True, prepare=renew)
+    call_runner = CallRunner(objects, max_result_bytes, clock=clock, is_store_shared=True, prepare=renew)
     projects = None
     if home is not None:
         assert isinstance(objects, SharedFiles), "a home has its values in a folder"
@@ -121,11 +119,11 @@ def worker_launcher(
             processes=processes,
         )
         start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, tell)
-        projects = Projects(home, objects, start_guest, bench.forget, is_guest=is_guest)
+        projects = Projects(home, objects, start_guest, call_runner.forget, is_guest=is_guest)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     if executor == "threads":
-        return RunnerLauncher(bench, make, locks, tell, projects)
-    return _LauncherBesideTheLoop(bench, make, locks, None, projects)
+        return RunnerLauncher(call_runner, make, locks, tell, projects)
+    return _ThreadedLauncher(call_runner, make, locks, None, projects)
 
 
 def _guest_launcher(home: Home, *, name: NodeId, **settings: Any) -> RunnerLauncher:
@@ -134,11 +132,12 @@ def _guest_launcher(home: Home, *, name: NodeId, **settings: Any) -> RunnerLaunc
     return worker_launcher(home_values(home), name=name, home=home, is_guest=True, **settings)
 
 
-class _LauncherBesideTheLoop(RunnerLauncher):
-    """Puts calls together on a thread of its own, one after another.
+class _ThreadedLauncher(RunnerLauncher):
+    """Prepares calls one at a time on a separate thread.
 
-    What leaves this process is unpickled first. That may import modules for seconds, and a worker that does not beat
-    meanwhile is taken for dead.
+    A call is unpickled before it is passed to another process. That can spend seconds on imports, and a
+    worker that sent no
+    heartbeats meanwhile would be declared dead.
     """
 
     def __init__(self, *settings: Any) -> None:
@@ -153,7 +152,7 @@ class _LauncherBesideTheLoop(RunnerLauncher):
         work: Order | Sequence[Order],
         done: ReportEnds,
     ) -> None:
-        """Start an order soon."""
+        """Queue an attempt for launching."""
         self._thread.submit(self._launch, node_id, incarnation, attempt, work, done)
 
     def _launch(
@@ -171,10 +170,10 @@ class _LauncherBesideTheLoop(RunnerLauncher):
             done([(attempt, error)])
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
-        """Want an attempt no more, once it has been put together."""
+        """Abandon an attempt, after its queued launch has run."""
         self._thread.submit(super().abandon, node_id, incarnation, attempt)
 
     def close(self, timeout_secs: float) -> list[str]:
-        """End every runner; give the names of work that still runs."""
+        """Close all runners; return the names of the tasks that are still running."""
         self._thread.shutdown(wait=False, cancel_futures=True)
         return super().close(timeout_secs)
