@@ -75,13 +75,13 @@ mutant(
     "sends a vote before it is on disk",
     (
         "raft.state",
-        "frozenset({RaftMessageType.APP_RESP, RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP})",
-        "frozenset({RaftMessageType.APP_RESP})",
+        "{RaftMessageType.APP_RESP, RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP}",
+        "{RaftMessageType.APP_RESP}",
     ),
     (
         "raft.state",
-        "        if message.type in PROMISES:\n",
-        "        if message.type in PROMISES or message.to == self.id:\n",
+        "        if message.type in AFTER_PERSIST:\n",
+        "        if message.type in AFTER_PERSIST or message.to == self.id:\n",
     ),
     killers=[MISTAKES + "test_02_a_vote_is_on_disk_before_anybody_hears_of_it"],
 )
@@ -89,7 +89,7 @@ mutant(
     2,
     "durable_term",
     "writes no term and no vote at all",
-    ("raft.handout", "        hard = HardState(*state)\n", "        hard = None\n"),
+    ("raft.ready", "        hard = HardState(*state)\n", "        hard = None\n"),
     killers=[MISTAKES + "test_02_a_whole_cluster_that_restarts_remembers_its_terms"],
 )
 mutant(
@@ -97,7 +97,7 @@ mutant(
     "term_with_vote",
     "writes the term first and the vote with the next write",
     (
-        "raft.handout",
+        "raft.ready",
         "    state = (raft.term, raft.vote, log.commit)\n",
         "    vote = raft.vote if raft.term == raft.handed_hard[0] else None\n"
         "    state = (raft.term, vote, log.commit)\n",
@@ -152,14 +152,14 @@ mutant(
     "counts votes of an earlier term",
     (
         "raft.steps",
-        "        if term < raft.term:\n            _take_lower(raft, message)\n            return\n",
+        "        if term < raft.term:\n            _handle_lower_term(raft, message)\n            return\n",
         "        if term < raft.term and kind is not _T.VOTE_RESP:\n"
-        "            _take_lower(raft, message)\n            return\n",
+        "            _handle_lower_term(raft, message)\n            return\n",
     ),
     (
         "raft.steps",
-        "        if not _take_higher(raft, message):\n",
-        "        if term > raft.term and not _take_higher(raft, message):\n",
+        "        if not _handle_higher_term(raft, message):\n",
+        "        if term > raft.term and not _handle_higher_term(raft, message):\n",
     ),
     killers=[MISTAKES + "test_06_votes_of_an_earlier_term_do_not_count"],
 )
@@ -196,14 +196,14 @@ mutant(
     "believes acknowledgements of an earlier term",
     (
         "raft.steps",
-        "        if term < raft.term:\n            _take_lower(raft, message)\n            return\n",
+        "        if term < raft.term:\n            _handle_lower_term(raft, message)\n            return\n",
         "        if term < raft.term and kind is not APP_RESP:\n"
-        "            _take_lower(raft, message)\n            return\n",
+        "            _handle_lower_term(raft, message)\n            return\n",
     ),
     (
         "raft.steps",
-        "        if not _take_higher(raft, message):\n",
-        "        if term > raft.term and not _take_higher(raft, message):\n",
+        "        if not _handle_higher_term(raft, message):\n",
+        "        if term > raft.term and not _handle_higher_term(raft, message):\n",
     ),
     killers=[MISTAKES + "test_08_an_acknowledgement_counts_only_in_its_own_term"],
 )
@@ -245,7 +245,7 @@ mutant(
     "commit_never_goes_back",
     "lets a heartbeat lower the commit index",
     (
-        "raft.following",
+        "raft.follower",
         "    raft.commit_to(message.commit)\n",
         "    raft.log.commit = message.commit\n",
     ),
@@ -256,7 +256,7 @@ mutant(
     "ack_what_is_on_disk",
     "acknowledges entries before they are on disk",
     (
-        "raft.handout",
+        "raft.ready",
         "        persist = _write(raft, own, snapshot)\n",
         "        persist = _write(raft, own, snapshot)\n        direct, others = direct + others, ()\n",
     ),
@@ -325,7 +325,7 @@ mutant(
     "commit_index_on_disk",
     "leaves the commit index out of its writes",
     (
-        "raft.handout",
+        "raft.ready",
         "    state = (raft.term, raft.vote, log.commit)\n",
         "    state = (raft.term, raft.vote, 0)\n",
     ),
@@ -347,7 +347,7 @@ mutant(
     "membership_from_the_snapshot",
     "keeps its own membership when it installs a snapshot",
     (
-        "raft.following",
+        "raft.follower",
         "    membership.restore(raft, snapshot.conf, snapshot.index)\n",
         "    membership.restore(raft, raft.tracker.conf, snapshot.index)\n",
     ),
@@ -370,7 +370,7 @@ mutant(
     "answers candidates although its leader is alive",
     (
         "raft.elections",
-        "    if message.context == TRANSFER_CONTEXT or not sticks_to_leader(raft):\n",
+        "    if message.context == TRANSFER_CONTEXT or not in_leader_lease(raft):\n",
         "    if True:\n",
     ),
     killers=[MISTAKES + "test_18_a_removed_node_deposes_nobody"],
@@ -379,7 +379,7 @@ mutant(
     19,
     "late_pre_votes_get_an_answer",
     "says nothing to a pre-candidate of a lower term",
-    ("raft.steps", "        elections.refuse_late_pre_vote(raft, message)\n", "        pass\n"),
+    ("raft.steps", "        elections.reject_stale_pre_vote(raft, message)\n", "        pass\n"),
     killers=[MISTAKES + "test_19_a_pre_candidate_of_a_low_term_learns_the_high_one"],
 )
 mutant(
@@ -398,7 +398,7 @@ mutant(
     "any_append_is_a_sign_of_life",
     "sets its election clock back only at heartbeats",
     (
-        "raft.following",
+        "raft.follower",
         "    raft.election_base = raft.heard_at = raft.now\n    raft.leader = message.source\n",
         "    if message.type is RaftMessageType.HEARTBEAT:\n        raft.election_base = raft.heard_at = raft.now\n"
         "    raft.leader = message.source\n",
@@ -468,12 +468,12 @@ mutant(
     "old_snapshots_are_ignored",
     "installs a snapshot older than its own state",
     (
-        "raft.following",
+        "raft.follower",
         "    if snapshot.index <= committed:\n",
         "    if False:\n",
     ),
     (
-        "raft.following",
+        "raft.follower",
         "log.matches(snapshot.index, snapshot.term):",
         "False:",
     ),
@@ -483,7 +483,7 @@ mutant(
     23,
     "a_known_snapshot_cuts_nothing_off",
     "throws its tail away for a snapshot that it agrees with",
-    ("raft.following", "    if log.matches(snapshot.index, snapshot.term):\n", "    if False:\n"),
+    ("raft.follower", "    if log.matches(snapshot.index, snapshot.term):\n", "    if False:\n"),
     killers=[MISTAKES + "test_23_a_snapshot_that_the_log_agrees_with_cuts_nothing_off"],
 )
 mutant(

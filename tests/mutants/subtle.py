@@ -159,7 +159,7 @@ mutant(
     "ack_what_was_vouched_for",
     "acknowledges its whole log, and not only what the append vouched for",
     (
-        "raft.following",
+        "raft.follower",
         "        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=agreed))\n",
         "        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=log.last))\n",
     ),

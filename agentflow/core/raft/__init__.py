@@ -1,7 +1,7 @@
-"""Raft as a pure machine: consensus without clocks, threads, sockets or files.
+"""The Raft consensus algorithm as a pure state machine, without clocks, threads, sockets or files.
 
-`RaftMachine` takes events by `handle` and hands out work by `ready`. The caller does the work. This loop drives three
-nodes that share a process:
+`RaftMachine` takes events through `handle` and returns work through `ready`; the caller does the work. This loop drives
+three nodes in one process:
 
 >>> names = ["a", "b", "c"]
 >>> nodes = {name: RaftMachine(name, RaftConfig(peers=names)) for name in names}
@@ -18,7 +18,7 @@ nodes that share a process:
 ...                 commands[node.id] += [entry.data for entry in ready.committed if entry.data]
 ...                 node.handle(Applied(ready.committed[-1].index), now)
 
-The node whose deadline comes first asks for votes and is elected. What it proposes is committed everywhere:
+The node with the earliest deadline campaigns and is elected. Its proposals are committed on every node:
 
 >>> first = min(nodes.values(), key=lambda node: node.deadline)
 >>> now = first.deadline
@@ -29,77 +29,77 @@ The node whose deadline comes first asks for votes and is elected. What it propo
 >>> first.is_leader, commands
 (True, {'a': [b'x = 1'], 'b': [b'x = 1'], 'c': [b'x = 1']})
 
-What the caller owes the machine, for each `Ready`, in this order:
+For each `Ready`, the caller must do the following, in order:
 
-1. Send `messages`. They may leave at once.
-2. Store the write in `persist` whole, after all earlier ones. When it is durable call `handle(Persisted(id), now)`, and
-   only then send `messages_after`: they promise what is in the write.
-3. If there is a `snapshot`, replace the applied state by it. Then apply `committed` in order, and report `Applied`.
-4. Serve each of `reads` once everything up to its index is applied. Ask again for `lost_reads`.
+1. Send `messages`. They need not wait for anything.
+2. Store the write in `persist` atomically, after all earlier ones. When it is durable, call
+   `handle(Persisted(id), now)`, and only then send `messages_after`, which depend on the write.
+3. If there is a `snapshot`, restore the state machine from it. Then apply `committed` in order, and report `Applied`.
+4. Serve each of `reads` once its index is applied. Retry `lost_reads`.
 
-Between turns the caller passes on each message (`Receive`), and calls `handle(Woken(), now)` when `deadline` has come.
-A node that restarts gets what its disk holds as `stored`.
+The caller also passes in each incoming message (`Receive`), and calls `handle(Woken(), now)` when `deadline` is reached.
+To restart a node, pass the contents of its disk as `stored`.
 
-What happens with a message
----------------------------
-`steps.receive` compares terms first: a higher term makes the node a follower. Then `steps.STEPS` names the function:
+How a message is handled
+------------------------
+`steps.receive` first compares terms: a higher term makes the node a follower. Then `steps.STEPS` selects the handler:
 
-=================  ==============  ====================================
-message            taken by        function
-=================  ==============  ====================================
-MsgVote            any role        elections.answer_candidate
-MsgPreVote         any role        elections.answer_candidate
-MsgVoteResp        candidate       elections.take_vote_response
-MsgPreVoteResp     pre-candidate   elections.take_vote_response
-MsgProp            any role        proposals.take_proposal
-MsgApp             all but leader  following.take_append
-MsgAppResp         leader          replication.take_append_response
-MsgHeartbeat       all but leader  following.take_heartbeat
-MsgHeartbeatResp   leader          replication.take_heartbeat_response
-MsgSnap            all but leader  following.take_snapshot
-MsgReadIndex       leader          reads.take_request
-MsgReadIndexResp   follower        reads.take_answer
-MsgTransferLeader  leader          elections.take_transfer
-MsgTimeoutNow      follower        elections.take_timeout_now
-=================  ==============  ====================================
+=================  ==============  =====================================
+message            role            handler
+=================  ==============  =====================================
+MsgVote            any role        elections.handle_vote_request
+MsgPreVote         any role        elections.handle_vote_request
+MsgVoteResp        candidate       elections.handle_vote_response
+MsgPreVoteResp     pre-candidate   elections.handle_vote_response
+MsgProp            any role        proposals.handle_proposal
+MsgApp             all but leader  follower.handle_append
+MsgAppResp         leader          replication.handle_append_response
+MsgHeartbeat       all but leader  follower.handle_heartbeat
+MsgHeartbeatResp   leader          replication.handle_heartbeat_response
+MsgSnap            all but leader  follower.handle_snapshot
+MsgReadIndex       leader          reads.handle_read_index
+MsgReadIndexResp   follower        reads.handle_read_index_response
+MsgTransferLeader  leader          elections.handle_transfer
+MsgTimeoutNow      follower        elections.handle_timeout_now
+=================  ==============  =====================================
 
-`machine.HANDLERS` does the same for each event: `Propose`, `Read`, `Transfer`, ...
+`machine.HANDLERS` is the same kind of table for events such as `Propose`, `Read` and `Transfer`.
 
-**A vote request** of a higher term:
+**A vote request** with a higher term:
 
-1. `steps._take_higher` drops it if `elections.ignores_candidate`: the node heard from a leader a moment ago.
+1. `steps._handle_higher_term` drops it if the node has recently heard from a leader (`elections.ignores_candidate`).
    Otherwise `elections.become_follower` enters the new term, in which the node has not voted.
-2. `elections.answer_candidate` grants the vote if `RaftLog.is_up_to_date` says that the candidate's log is at least as
-   good as its own, and notes it in `vote`.
-3. `RaftState.post` puts the answer with the messages that wait for the disk.
-4. `handout.take_ready` hands out term and vote in `persist`, and the answer in `messages_after`.
+2. `elections.handle_vote_request` grants the vote if the candidate's log is at least as up-to-date as the node's own
+   (`RaftLog.is_up_to_date`), and records it in `vote`.
+3. `RaftState.post` queues the response with the messages that wait for the disk.
+4. `ready.take_ready` returns the term and the vote in `persist`, and the response in `messages_after`.
 
 **A proposal**:
 
-1. `proposals.propose` refuses it unless the node leads. `replication.append` puts the entries into the log, and
-   `replication.send_entries` sends them to the members.
-2. `following.take_append` compares the entry before them with the member's log, appends them, and acknowledges them
-   once they are durable. The leader hears its own acknowledgement from `durability.persisted`.
-3. `replication.take_append_response` counts. When a quorum has stored the entries, `replication.advance_commit` commits
-   them, and the next appends tell the members.
-4. `handout.take_ready` hands them out in `committed`; `durability.applied` notes that they are applied.
+1. `proposals.propose` rejects it unless the node is leader. `replication.append` adds the entries to the log, and
+   `replication.send_entries` sends them to the followers.
+2. `follower.handle_append` checks that the preceding entry matches, appends the entries, and acknowledges them once
+   they are durable. The leader's own acknowledgement comes from `durability.persisted`.
+3. `replication.handle_append_response` counts the acknowledgements. When a quorum has stored the entries,
+   `replication.advance_commit` commits them, and the next appends carry the commit index to the followers.
+4. `ready.take_ready` returns them in `committed`, and `durability.applied` records that they were applied.
 
-Where this differs from etcd-io/raft
-------------------------------------
-Messages and rules are etcd's, and its own test data judges them (`tests/external/etcd_raft.py`). But:
+Differences from etcd-io/raft
+-----------------------------
+The messages and rules are etcd's, and are tested against its test data (`tests/external/etcd_raft.py`), except that:
 
-- Time is in seconds, and the machine says when it wants to be woken; there are no ticks. By default an election
-  time-out is drawn from [T/2, T), not from [T, 2T).
-- `Persisted` and `Applied` take the place of `Advance`. Several writes may be under way, as with etcd's
-  `AsyncStorageWrites`.
-- A request that cannot be taken raises an exception that says why: `NotLeader`, `QueueFull`, `Refused`.
-- Requests for votes and the answers say how far the log is committed (`commit_by_votes`), as in TiKV's raft-rs.
-- A leader follows each membership change with an empty entry (`seal_changes`): once that is committed, removed members
-  may be switched off.
-- A snapshot of which nothing is heard is sent again (`snapshot_timeout_ms`).
+- There are no ticks: time is in seconds, and the machine exposes its next deadline. By default the election timeout is
+  drawn from [T/2, T), not from [T, 2T).
+- `Persisted` and `Applied` replace `Advance`. Several writes may be in progress, as with etcd's `AsyncStorageWrites`.
+- A request that cannot be accepted raises an exception with the reason: `NotLeader`, `QueueFull` or `Refused`.
+- Vote requests and responses carry the commit index (`commit_by_votes`), as in TiKV's raft-rs.
+- The leader appends an empty entry after each membership change (`seal_changes`). Once that is committed, removed
+  members can be shut down.
+- A snapshot that gets no response is sent again (`snapshot_timeout_ms`).
 
-To read on: `messages` and `state` (the data), `steps`, `elections`, `replication` and `following`, then `handout` and
-`durability`. `membership` and `reads` come last. `quorum`, `confchange` and `log` can be read by themselves.
+To read the code, start with the data in `messages` and `state`. Continue with `steps`, `elections`, `replication` and
+`follower`, then `ready` and `durability`, and finally `membership` and `reads`. `quorum`, `confchange` and `log` stand
+alone.
 """
 
 from agentflow.core.machine import Persisted as Persisted
@@ -144,7 +144,7 @@ from agentflow.core.raft.messages import RaftMessageType as RaftMessageType
 from agentflow.core.raft.messages import Snapshot as Snapshot
 from agentflow.core.raft.messages import Stored as Stored
 from agentflow.core.raft.messages import Write as Write
-from agentflow.core.raft.ready import ReadState as ReadState
 from agentflow.core.raft.ready import Ready as Ready
-from agentflow.core.raft.ready import SoftState as SoftState
+from agentflow.core.raft.state import ReadState as ReadState
+from agentflow.core.raft.state import SoftState as SoftState
 from agentflow.core.raft.status import RaftStatus as RaftStatus

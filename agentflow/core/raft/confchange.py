@@ -1,10 +1,11 @@
-"""The algebra of membership: from one configuration and a change to the next, or a refusal.
+"""Computes the configuration that results from a membership change, or rejects the change.
 
-Law: at most one voter changes in a simple change, so that the majorities before and after share a voter
-(Raft thesis, 4.1); any other change goes through a joint configuration in which both majorities must
-agree (4.3). A configuration is a `ConfState`: a value, valid before and after.
+A simple change affects at most one voter, so the majorities before and after it overlap (Raft thesis,
+4.1). Any other change goes through a joint configuration, in which both majorities must agree (4.3). A
+configuration is an immutable `ConfState`.
 
-Learners receive the log and do not vote. A voter of the outgoing half cannot be a learner yet; it waits in `learners_next` until the joint configuration is left.
+Learners receive the log but do not vote. A voter of the outgoing configuration cannot be a learner yet:
+it waits in `learners_next` until the joint configuration is left.
 """
 
 from __future__ import annotations
@@ -20,28 +21,28 @@ from agentflow.ids import NodeId
 
 
 class ChangeKind(IntEnum):
-    """What is to become of one member."""
+    """The kind of change to one member."""
 
     VOTER = 0
     REMOVE = 1
     UPDATE = 2
-    """Nothing: a way to pass a blob through the log among the membership changes."""
+    """Changes nothing; it only carries a context through the log, in order with the membership changes."""
     LEARNER = 3
 
 
 class Transition(IntEnum):
-    """How a change of several members is made."""
+    """Whether a change uses a joint configuration, and how that is left."""
 
     AUTO = 0
-    """Simple if one voter changes, else joint and left automatically."""
+    """A simple change if one member changes; otherwise a joint configuration that is left automatically."""
     IMPLICIT = 1
-    """Joint, and left automatically as soon as it is in force."""
+    """A joint configuration that is left automatically once it is applied."""
     EXPLICIT = 2
-    """Joint until somebody proposes to leave it with an empty change."""
+    """A joint configuration that stays until the application proposes an empty change."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """What is to become of one member."""
+    """A change to one member."""
 
     kind: ChangeKind
     node: NodeId
@@ -55,9 +56,9 @@ class ConfigChange(msgspec.Struct, frozen=True, array_like=True):
     changes : tuple of Change
         Empty to leave a joint configuration.
     transition : Transition
-        How to get there.
+        Whether to use a joint configuration.
     context : bytes
-        The proposer's own; it travels with the entry.
+        Opaque data from the proposer, stored in the entry.
 
     Examples
     --------
@@ -80,7 +81,7 @@ class ConfigChange(msgspec.Struct, frozen=True, array_like=True):
         remove: Iterable[NodeId] = (),
         transition: Transition = Transition.AUTO,
     ) -> ConfigChange:
-        """Return the change that adds voters, adds or demotes to learners, and removes members."""
+        """Return a change that adds voters (`add`), adds or demotes learners (`learn`) and removes members."""
         changes = [Change(ChangeKind.REMOVE, node) for node in remove]
         changes += [Change(ChangeKind.VOTER, node) for node in add]
         changes += [Change(ChangeKind.LEARNER, node) for node in learn]
@@ -88,17 +89,17 @@ class ConfigChange(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def leaves_joint(self) -> bool:
-        """Whether this asks to leave a joint configuration."""
+        """Whether this change leaves a joint configuration."""
         return not self.changes and self.transition is Transition.AUTO
 
     @property
     def enters_joint(self) -> bool:
-        """Whether this goes through a joint configuration."""
+        """Whether this change enters a joint configuration."""
         return self.transition is not Transition.AUTO or len(self.changes) > 1
 
     @property
     def leaves_by_itself(self) -> bool:
-        """Whether the leader leaves the joint configuration without being asked."""
+        """Whether the leader leaves the joint configuration automatically."""
         return self.transition is not Transition.EXPLICIT
 
 
@@ -108,12 +109,12 @@ _decoder = msgspec.msgpack.Decoder(ConfigChange)
 
 
 def encode_change(change: ConfigChange) -> bytes:
-    """Return the data of the entry that proposes `change`; leaving a joint configuration takes none."""
+    """Encode a change as entry data. Leaving a joint configuration is encoded as no data."""
     return b"" if change == _LEAVE else _encoder.encode(change)
 
 
 def decode_change(data: bytes) -> ConfigChange:
-    """Return the change that an entry's data describes.
+    """Decode the change in an entry's data.
 
     Examples
     --------
@@ -125,9 +126,9 @@ def decode_change(data: bytes) -> ConfigChange:
 
 
 class Objection(StrEnum):
-    """Why a change cannot be made."""
+    """The reason why a change is invalid."""
 
-    ALREADY_JOINT = "the configuration is joint already"
+    ALREADY_JOINT = "the configuration is already joint"
     NO_VOTERS = "a configuration without voters cannot become joint"
     NOT_JOINT = "the configuration is not joint"
     SIMPLE_IN_JOINT = "a joint configuration must be left first"
@@ -136,19 +137,19 @@ class Objection(StrEnum):
 
 
 class NewConfig(msgspec.Struct, frozen=True):
-    """The configuration after a change, and the members of whose logs nothing is known yet."""
+    """The configuration after a change, and the new members, whose progress is unknown."""
 
     conf: ConfState
     fresh: frozenset[NodeId] = frozenset()
 
 
 def apply_change(conf: ConfState, change: ConfigChange) -> NewConfig:
-    """Return what `change` makes of `conf`.
+    """Return the configuration that results from applying `change` to `conf`.
 
     Raises
     ------
     InvalidConfig
-        With the `Objection` as `objection`; nothing was changed.
+        If the change is invalid; its `objection` is the reason.
 
     Examples
     --------
@@ -169,7 +170,7 @@ def apply_change(conf: ConfState, change: ConfigChange) -> NewConfig:
 
 
 def simple(conf: ConfState, changes: Iterable[Change]) -> NewConfig:
-    """Make changes of which at most one concerns a voter."""
+    """Apply changes without a joint configuration; at most one voter may change."""
     check_conf(conf)
     if conf.voters_outgoing:
         raise _refused(Objection.SIMPLE_IN_JOINT, conf)
@@ -181,7 +182,7 @@ def simple(conf: ConfState, changes: Iterable[Change]) -> NewConfig:
 
 
 def enter_joint(conf: ConfState, changes: Iterable[Change], *, auto_leave: bool = False) -> NewConfig:
-    """Keep today's voters as the outgoing half and make the changes in the incoming one."""
+    """Keep the current voters as the outgoing configuration, and apply the changes to the incoming one."""
     check_conf(conf)
     if conf.voters_outgoing:
         raise _refused(Objection.ALREADY_JOINT, conf)
@@ -195,7 +196,7 @@ def enter_joint(conf: ConfState, changes: Iterable[Change], *, auto_leave: bool 
 
 
 def leave_joint(conf: ConfState) -> NewConfig:
-    """Drop the outgoing half; members that waited to become learners become learners."""
+    """Drop the outgoing configuration, and make learners of the members in `learners_next`."""
     check_conf(conf)
     if not conf.voters_outgoing:
         raise _refused(Objection.NOT_JOINT, conf)
@@ -208,7 +209,7 @@ def leave_joint(conf: ConfState) -> NewConfig:
 
 
 def members(conf: ConfState) -> tuple[NodeId, ...]:
-    """Return everyone who receives the log, sorted.
+    """Return all nodes that receive the log, sorted.
 
     Examples
     --------
@@ -219,7 +220,7 @@ def members(conf: ConfState) -> tuple[NodeId, ...]:
 
 
 def check_conf(conf: ConfState) -> None:
-    """Assert that `conf` is a configuration that the functions above can make."""
+    """Assert the invariants of a configuration."""
     voters, outgoing = set(conf.voters), set(conf.voters_outgoing)
     learners, waiting = set(conf.learners), set(conf.learners_next)
     assert not learners & (voters | outgoing), f"a learner votes: {conf}"
@@ -229,7 +230,7 @@ def check_conf(conf: ConfState) -> None:
 
 
 class _Draft:
-    """A configuration while it is being changed."""
+    """A mutable copy of a configuration."""
 
     __slots__ = ("auto_leave", "fresh", "learners", "learners_next", "outgoing", "source", "voters")
 

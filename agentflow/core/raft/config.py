@@ -1,4 +1,4 @@
-"""The settings of a Raft node, with the checks that refuse those that cannot work."""
+"""`RaftConfig`: the settings of a Raft node, and their validation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from agentflow._util.numeric import number, whole
+from agentflow._util import validate
+from agentflow._util.numeric import number
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -31,73 +32,76 @@ _LIMITS = ("max_inflight_bytes", "max_uncommitted_bytes", "max_committed_bytes_p
 
 @dataclass(frozen=True, init=True)
 class RaftConfig:
-    """How a node elects, replicates and limits itself.
+    """The timeouts, limits and optional features of a Raft node.
 
     Parameters
     ----------
     election_timeout_ms : float
-        T. A follower that hears nothing campaigns after a random time from [T/2, T). A leader steps down after T
-        without a quorum, and gives up a transfer after T.
+        T. A follower that hears from no leader campaigns after a random time in [T/2, T). A leader steps
+        down after T without a quorum, and aborts a leadership transfer after T.
     heartbeat_interval_ms : float
-        How often an idle leader sends a heartbeat. Must be below T/2, or followers would campaign between two of
-        them.
+        How often an idle leader sends a heartbeat. It must be below T/2, or followers would campaign
+        between heartbeats.
     replication_timeout_ms : float
-        How long a proposer waits before it calls the outcome unknown.
+        How long a proposer waits before it reports the outcome as unknown.
     peers : iterable of str
-        The founding members, the same list on every node, with or without the node itself. A stored snapshot
-        that names other members takes precedence.
+        The initial members: the same list on every node, with or without the node itself. The members in
+        a stored snapshot take precedence.
     pre_vote : bool
-        Ask whether a vote could be won before raising the term (thesis 9.6).
+        Check that an election could be won before incrementing the term (thesis 9.6).
     check_quorum : bool
-        A leader without a quorum steps down, and a node that has heard from a leader lately ignores candidates
-        (thesis 4.2.3, 6.2).
+        A leader steps down when it loses its quorum, and a node that has recently heard from a leader
+        ignores vote requests (thesis 4.2.3, 6.2).
     lease_reads : bool
-        Serve linearizable reads without a round trip while a lease holds (thesis 6.4.1). Needs
-        `check_quorum`, and clocks whose speeds differ by no more than `max_clock_drift`.
+        Serve linearizable reads without a round trip while the leader holds a lease (thesis 6.4.1). This
+        needs `check_quorum`, and clocks whose rates differ by at most `max_clock_drift`.
     max_clock_drift : float
-        The largest relative difference in speed between two members' clocks.
+        The largest relative difference between the clock rates of two members.
     max_size_per_message : int
-        Bytes of entries in one append; a single entry may exceed it.
+        The maximum bytes of entries in one append message. A single entry may exceed it.
     max_inflight_messages, max_inflight_bytes
-        The window of unacknowledged appends to one follower.
+        The limits of unacknowledged append messages to one follower.
     max_uncommitted_bytes : int or None
-        Bytes of uncommitted commands that a leader holds before it refuses proposals.
+        The bytes of uncommitted commands above which a leader rejects proposals.
     max_committed_bytes_per_ready : int or None
-        Bytes of committed entries that may be handed out and not yet reported applied.
+        The maximum bytes of committed entries that `ready` has returned and that are not yet reported as applied.
     commit_notice_ms : float
-        How long a new commit index may wait for an append that can carry it. 0 sends it at once, as etcd does.
-        With more, followers apply up to that much later, and a busy leader sends half as many messages. It does
-        not wait while a membership change is under way.
+        How long the leader may delay a new commit index, so that the next append message can carry it. 0
+        sends it immediately, as etcd does. With a delay, a busy leader sends half as many messages, and
+        followers apply entries up to that much later. There is no delay during a membership change.
     snapshot_timeout_ms : float or None
-        How long a leader waits for an answer to a snapshot before it sends another; by default four election
-        time-outs. Give more than a snapshot takes to arrive: a second copy is ignored, but costs traffic.
+        How long a leader waits for the response to a snapshot before it sends another; by default four
+        election timeouts. Set it above the time that a snapshot takes to arrive: a second copy is
+        ignored, but costs traffic.
     disable_proposal_forwarding : bool
-        A follower refuses proposals instead of passing them to its leader.
+        A follower rejects proposals instead of forwarding them to the leader.
     disable_config_validation : bool
-        Do not check membership changes against the configuration in force when they are proposed.
+        Do not validate proposed membership changes against the current configuration.
     step_down_on_removal : bool
-        A leader that leaves the voters becomes a follower (thesis 4.2.2).
+        A leader that is removed from the voters becomes a follower (thesis 4.2.2).
     commit_by_votes : bool
-        Candidates and voters tell one another how far the log is committed. Without it an election may wait
-        for ever for the vote of a member whose removal is committed, but not yet known to be.
+        Vote requests and responses carry the commit index. Without this, a candidate may wait forever for
+        the vote of a member whose removal it does not know to be committed.
     apply_before_durable : bool
-        Hand out committed entries before they are on this node's own disk; a quorum has stored them.
+        Return committed entries from `ready` before they are on this node's disk. A quorum has already
+        stored them.
     join : bool
-        This node is not a founding member: no configuration names it until a leader adds it.
+        This node is not an initial member: it is in no configuration until a leader adds it.
     election_spread : tuple of float
-        The bounds of the draw in units of T.
+        The bounds of the randomized election timeout, in units of T.
     seal_changes : bool
-        A leader follows each membership change with an empty entry. Once that is committed, `status().is_settled` is
-        True, and any majority of the members can elect a leader without those that left.
+        The leader appends an empty entry after each membership change. Once that is committed,
+        `status().is_settled` is True, and any majority of the members can elect a leader without the
+        removed ones.
     thrifty : bool
-        Send new entries at first only to as many members as a majority needs: those that were quickest last time. The
-        others get them up to `commit_notice_ms` later, many at once; or they help out, if the first do not answer by
-        then. This pays where the members share processors: with three of them a write costs a fifth less.
+        Send new entries first only to the quorum that responded fastest last time. The other members get
+        them in a batch up to `commit_notice_ms` later, and complete the quorum if the first ones have not
+        responded. This helps when the members share CPUs: with three members, a write costs a fifth less.
 
     Raises
     ------
     InvalidConfig
-        With the offending `field`.
+        If a setting is invalid; its `field` names the setting.
 
     Examples
     --------
@@ -106,7 +110,7 @@ class RaftConfig:
     >>> RaftConfig(election_timeout_ms=100, heartbeat_interval_ms=100)
     Traceback (most recent call last):
     ...
-    agentflow.errors.InvalidConfig: heartbeat_interval_ms=100 is not below the shortest election time-out,
+    agentflow.errors.InvalidConfig: heartbeat_interval_ms=100 is not below the shortest election timeout,
     50.0 ms; lower it or raise election_timeout_ms=100
     """
 
@@ -138,25 +142,28 @@ class RaftConfig:
     def __post_init__(self) -> None:
         object.__setattr__(self, "peers", _check_peers(self.peers))
         for field in ("election_timeout_ms", "heartbeat_interval_ms", "replication_timeout_ms"):
-            self._take(field, _duration)
+            self._validate(field, _duration)
         if self.commit_notice_ms != 0:
-            self._take("commit_notice_ms", _duration)
+            self._validate("commit_notice_ms", _duration)
         if self.snapshot_timeout_ms is not None:
-            self._take("snapshot_timeout_ms", _duration)
+            self._validate("snapshot_timeout_ms", _duration)
         for field in _FLAGS:
             if not isinstance(getattr(self, field), bool):
                 raise _invalid(field, getattr(self, field), "is neither True nor False", "use one of them")
         for field in ("max_size_per_message", "max_inflight_messages"):
-            self._take(field, _limit)
+            self._validate(field, _limit)
         for field in _LIMITS:
             if getattr(self, field) is not None:
-                self._take(field, _limit)
+                self._validate(field, _limit)
         self._check_spread()
         self._check_heartbeat()
         self._check_lease()
         if self.thrifty and not self.commit_notice_ms:
             raise _invalid(
-                "thrifty", True, "needs a time after which the others hear too", "set commit_notice_ms"
+                "thrifty",
+                True,
+                "needs a delay after which the other members get the entries",
+                "set commit_notice_ms",
             )
         inflight = self.max_inflight_bytes
         if inflight is not None and inflight < self.max_size_per_message:
@@ -169,9 +176,9 @@ class RaftConfig:
 
     @classmethod
     def fast(cls, **overrides: Any) -> RaftConfig:
-        """Return settings for members in one process.
+        """Return settings for members that share one process.
 
-        Elections after 300 ms, heartbeats every 50 ms, and word of commits within 5 ms.
+        The election timeout is 300 ms, the heartbeat interval 50 ms, and the commit index is sent within 5 ms.
 
         Parameters
         ----------
@@ -187,7 +194,7 @@ class RaftConfig:
         return cls(**{**fast, **overrides})
 
     def replace(self, **changes: Any) -> RaftConfig:
-        """Return these settings with some fields changed.
+        """Return a copy of these settings with some fields changed.
 
         Examples
         --------
@@ -198,12 +205,12 @@ class RaftConfig:
 
     @cached_property
     def election_timeout(self) -> float:
-        """T in seconds."""
+        """The election timeout T, in seconds."""
         return self.election_timeout_ms / 1000
 
     @cached_property
     def shortest_election_timeout(self) -> float:
-        """The least time without a leader after which a follower campaigns, in seconds."""
+        """The lower bound of the randomized election timeout, in seconds."""
         return self.election_timeout * self.election_spread[0]
 
     @cached_property
@@ -213,26 +220,26 @@ class RaftConfig:
 
     @cached_property
     def quorum_interval(self) -> float:
-        """Seconds after which a leader looks at its quorum with the next heartbeat: T, less half of the time between two."""
+        """Seconds after which the next heartbeat also checks the quorum: T minus half a heartbeat interval."""
         return self.election_timeout - self.heartbeat_interval / 2
 
     @cached_property
     def commit_notice(self) -> float:
-        """How many seconds a new commit index may wait for an append."""
+        """Seconds for which the leader may delay sending a new commit index."""
         return self.commit_notice_ms / 1000
 
     @cached_property
     def snapshot_timeout(self) -> float:
-        """Seconds after which a snapshot without an answer is taken for lost."""
+        """Seconds after which a snapshot without a response counts as lost."""
         given = self.snapshot_timeout_ms
         return 4 * self.election_timeout if given is None else given / 1000
 
     @cached_property
     def lease(self) -> float:
-        """How many seconds an acknowledged heartbeat protects reads, from when it was sent."""
+        """Seconds for which an acknowledged heartbeat allows lease reads, counted from when it was sent."""
         return self.shortest_election_timeout * (1 - self.max_clock_drift)
 
-    def _take(self, field: str, read: Callable[[str, object], float]) -> None:
+    def _validate(self, field: str, read: Callable[[str, object], float]) -> None:
         object.__setattr__(self, field, read(field, getattr(self, field)))
 
     def _check_spread(self) -> None:
@@ -252,7 +259,7 @@ class RaftConfig:
             raise _invalid(
                 "heartbeat_interval_ms",
                 self.heartbeat_interval_ms,
-                f"is not below the shortest election time-out, {shortest} ms",
+                f"is not below the shortest election timeout, {shortest} ms",
                 f"lower it or raise election_timeout_ms={self.election_timeout_ms}",
             )
 
@@ -279,21 +286,12 @@ def _check_peers(peers: object) -> tuple[NodeId, ...]:
 
 
 def _duration(field: str, value: object) -> float:
-    found = number(value)
-    if found is None or not math.isfinite(found):
-        raise _invalid(field, value, "is not a number of milliseconds", "use a positive number")
-    if found <= 0:
-        raise _invalid(field, value, "is not positive", "use a positive number of milliseconds")
-    return found
+    checked = validate.number(field, value, positive=True, unit="milliseconds")
+    return number(value) or checked  # an integer stays one, for the repr
 
 
 def _limit(field: str, value: object) -> int:
-    found = whole(value)
-    if found is None:
-        raise _invalid(field, value, "is not a whole number", "use a positive integer")
-    if found <= 0:
-        raise _invalid(field, value, "is not positive", "use a positive integer")
-    return found
+    return validate.integer(field, value, minimum=1)
 
 
 def _invalid(field: str, value: object, fact: str, advice: str) -> InvalidConfig:

@@ -1,7 +1,7 @@
-"""Reports from the disk and from the state machine: what is stored, and what is applied.
+"""Handles the caller's reports that writes are durable and that entries are applied.
 
-Law: the node hears its own promises, its vote and its acknowledgement, when they are on disk, in the order
-in which they were written; what a failed disk lost was never promised.
+A node counts its own vote and its own acknowledgements only once they are on disk, in the order of the
+writes. It therefore never relies on state that a disk failure can lose.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from agentflow.ids import Index
 
 
 def persisted(raft: RaftState, event: Persisted) -> None:
-    """Take a write, and with it all that were handed out before it, for durable."""
+    """Mark a write and all earlier ones as durable, and deliver the responses that waited for them."""
     writes = raft.writes
     while writes and writes[0].id <= event.id:
         write = writes.popleft()
-        for promise in write.promises:
-            steps.step(raft, promise)
-        settle(raft, write)
-    _note_work(raft)
+        for response in write.responses:
+            steps.step(raft, response)
+        mark_stable(raft, write)
+    _touch_if_ready(raft)
 
 
-def _note_work(raft: RaftState) -> None:
-    """Have the node asked for its work only if there is some: most reports lead to none."""
+def _touch_if_ready(raft: RaftState) -> None:
+    """Mark the node as touched only if `ready` has something to return; most reports lead to no work."""
     log = raft.log
     if log.applying < log.commit or raft.outbox or raft.after or raft.events or raft.read_states:
         raft.touched = True
 
 
-def settle(raft: RaftState, write: PendingWrite) -> None:
-    """Note what of the log is on disk now.
+def mark_stable(raft: RaftState, write: PendingWrite) -> None:
+    """Mark the entries and the snapshot of a completed write as stable.
 
-    If the term has changed since, entries may have been replaced, and even put back, by writes that are
-    still under way; a later write will vouch for them (the ABA problem).
+    If the term has changed since the write began, later writes may have replaced its entries and even
+    restored them (the ABA problem). The entries then stay unstable until one of those writes completes.
     """
     if write.last_index:
         if write.term == raft.term:
@@ -52,7 +52,7 @@ def settle(raft: RaftState, write: PendingWrite) -> None:
 
 
 def persist_failed(raft: RaftState, event: PersistFailed) -> None:
-    """Step down and fall silent: nothing this node holds in memory can be promised any more."""
+    """Step down and stop responding, because the state in memory can no longer be made durable."""
     raft.failure = event.reason
     raft.writes.clear()
     if raft.role is not FOLLOWER or raft.leader is not None:
@@ -62,11 +62,11 @@ def persist_failed(raft: RaftState, event: PersistFailed) -> None:
 
 
 def applied(raft: RaftState, event: Applied) -> None:
-    """Note how far the state machine has come; while a snapshot is being installed that means nothing."""
+    """Advance the applied index. The report is ignored while a snapshot is being installed."""
     if event.index > raft.log.applied and raft.log.incoming is None:
-        assert event.index <= raft.log.applying, "only what was handed out is applied"
+        assert event.index <= raft.log.applying, "only entries returned by ready() are applied"
         _apply_to(raft, event.index)
-        _note_work(raft)
+        _touch_if_ready(raft)
 
 
 def _apply_to(raft: RaftState, index: Index) -> None:
@@ -85,20 +85,20 @@ def _apply_to(raft: RaftState, index: Index) -> None:
 
 
 def apply_config(raft: RaftState, event: ApplyConfig) -> None:
-    """Put one membership change in force ahead of the batch it belongs to."""
+    """Apply one membership change before the rest of its batch is reported as applied."""
     index = event.index
     if index > max(raft.conf_history[-1][0], raft.log.applied):
-        assert index <= raft.log.applying, "only what was handed out is applied"
+        assert index <= raft.log.applying, "only entries returned by ready() are applied"
         (entry,) = raft.log.entries(index, index + 1)
         membership.apply_entry(raft, entry)
 
 
 def compact(raft: RaftState, event: Compact) -> None:
-    """Keep a snapshot of the node's own state; an older one than the newest changes nothing."""
+    """Store a snapshot of the node's state and drop the entries it covers. An outdated snapshot is ignored."""
     log, index = raft.log, event.index
     if index > log.applied:
         raise InvalidConfig(
-            f"{raft.id} has applied up to {log.applied}, so there is no state at {index} to keep; "
+            f"{raft.id} has applied up to {log.applied}, so there is no state at {index} to snapshot; "
             "use an applied index",
             field="index",
         )

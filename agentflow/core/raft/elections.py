@@ -1,11 +1,12 @@
-"""How a node becomes follower, candidate and leader, and when.
+"""Leader election, role changes and leadership transfer.
 
-Law: a node grants at most one vote a term, and only to a candidate whose log is at least as good as its
-own (Raft paper, 5.4.1); the vote is on disk before it is heard of.
+Invariant: a node grants at most one vote per term, and only to a candidate whose log is at least as
+up-to-date as its own (Raft paper, 5.4.1). The vote is on disk before it is sent.
 
-Before it raises its term a node asks whether it could win (pre-vote, thesis 9.6). A node that has heard from a
-leader within the shortest time-out does not answer candidates (4.2.3), and a leader that hears from no quorum
-steps down (6.2). So a node that was cut off does not disturb the others when it comes back.
+Three rules keep a node that rejoins after a partition from disrupting the cluster. A node checks that it
+could win before it increments its term (pre-vote, thesis 9.6). A node ignores vote requests within the
+minimum election timeout of hearing from a leader (4.2.3). A leader that hears from no quorum steps down
+(6.2).
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from agentflow.errors import InvalidConfig, NotLeader
 from agentflow.ids import Index, NodeId, Term
 
 TRANSFER_CONTEXT = b"CampaignTransfer"
-"""Marks a request for votes that a leader itself asked for: no lease stands against it."""
+"""Marks a vote request that the leader initiated, which voters grant even during the leader's lease."""
 
 VOTE, PRE_VOTE = RaftMessageType.VOTE, RaftMessageType.PRE_VOTE
 VOTE_RESP, PRE_VOTE_RESP = RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP
@@ -51,19 +52,19 @@ VOTE_RESP, PRE_VOTE_RESP = RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_R
 
 
 def wake(raft: RaftState) -> None:
-    """Do what is due: a heartbeat and a look at the quorum as a leader, else an election."""
+    """Handle the timers: a leader checks its quorum and sends heartbeats, and other nodes campaign."""
     now = raft.now
     if raft.role is not LEADER:
         if raft.is_promotable and now >= raft.election_base + raft.election_timeout:
             raft.election_base = now
             campaign_if_allowed(raft, cause="timeout")
         return
-    # The look at the quorum has no timer of its own: it goes with the heartbeat that is nearest to its time.
+    # The quorum check has no timer of its own: it runs with the nearest heartbeat.
     if now >= raft.election_base + raft.config.quorum_interval:
         raft.election_base = now
         if raft.config.check_quorum and not check_quorum(raft):
             return
-        # A member that could not take over within one time-out will not (thesis 3.10).
+        # Abort a transfer that has not completed within one election timeout (thesis 3.10).
         if raft.transferee is not None:
             abort_transfer(raft, "timeout")
     if now >= raft.notice_due:
@@ -74,21 +75,21 @@ def wake(raft: RaftState) -> None:
 
 
 def stall(raft: RaftState, event: Stalled) -> None:
-    """Discount time in which the host stood still: silence then proves nothing about others.
+    """Extend the election timer by the time that the host was stalled, when no message could arrive.
 
-    Leases are counted from when heartbeats were sent, and are not moved.
+    Leases are counted from when heartbeats were sent, and are not extended.
     """
     raft.election_base = min(raft.election_base + event.seconds, raft.now)
 
 
-def redraw(raft: RaftState) -> None:
-    """Draw the next time-out, so that candidates seldom meet (Raft paper, 5.2)."""
+def randomize_timeout(raft: RaftState) -> None:
+    """Randomize the election timeout, so that split votes are rare (Raft paper, 5.2)."""
     low, high = raft.config.election_spread
     raft.election_timeout = raft.config.election_timeout * (low + (high - low) * raft.random.random())
 
 
 def check_quorum(raft: RaftState) -> bool:
-    """Step down if no quorum was heard from since the last look; True if one was."""
+    """Step down unless a quorum was active since the last check. Return whether one was."""
     active = raft.tracker.is_quorum_active()
     if not active:
         raft.events.append(QuorumLost(raft.term))
@@ -99,7 +100,7 @@ def check_quorum(raft: RaftState) -> bool:
     return active
 
 
-# --- becoming ---------------------------------------------------------------------------------------------
+# --- role changes -------------------------------------------------------------------------------------
 
 
 def _reset(raft: RaftState, term: Term) -> None:
@@ -110,7 +111,7 @@ def _reset(raft: RaftState, term: Term) -> None:
     raft.election_base = raft.now
     raft.heartbeat_due = raft.now + raft.config.heartbeat_interval
     raft.notice_due = math.inf
-    redraw(raft)
+    randomize_timeout(raft)
     raft.transferee = None
     raft.lease_forfeited = False
     raft.tracker.restart(raft.id, raft.log.last)
@@ -125,7 +126,7 @@ def _enter(raft: RaftState, role: Role, leader: NodeId | None, cause: str) -> No
 
 
 def become_follower(raft: RaftState, term: Term, leader: NodeId | None, *, cause: str) -> None:
-    """Follow `leader` in `term`; None if the leader is not known yet."""
+    """Become a follower in `term`. `leader` is None if it is not known yet."""
     _reset(raft, term)
     _enter(raft, FOLLOWER, leader, cause)
 
@@ -138,7 +139,7 @@ def _become_candidate(raft: RaftState, cause: str) -> None:
 
 
 def _become_pre_candidate(raft: RaftState, cause: str) -> None:
-    """Ask around without touching term or vote: nothing is at stake yet."""
+    """Start a pre-vote, which changes neither the term nor the vote."""
     assert raft.role is not LEADER, "a leader does not campaign"
     raft.tracker.votes = {}
     reads.forget(raft)
@@ -152,8 +153,8 @@ def _become_leader(raft: RaftState) -> None:
     own = raft.tracker.progress[raft.id]
     own.become_replicate()
     own.is_active = True
-    # There may be a membership change in the tail that was inherited; none is proposed until all of it is
-    # applied. Searching the tail would cost more than it gains.
+    # The inherited tail of the log may contain a membership change, so no new one is accepted until all of it
+    # is applied. That is cheaper than scanning the tail.
     raft.pending_config_index = raft.log.last
     replication.append(raft, (b"",))
     raft.seal = raft.log.last
@@ -163,13 +164,14 @@ def _become_leader(raft: RaftState) -> None:
 
 
 def campaign_if_allowed(raft: RaftState, *, cause: str) -> bool:
-    """Start an election unless the node leads, may not, or has a membership change to apply first."""
+    """Start an election, unless the node is leader, is not promotable or has a membership change to apply."""
     if raft.role is LEADER:
         refusal = "leader"
     elif not raft.is_promotable:
         refusal = "unpromotable"
     elif raft.log.has_unapplied_change():
-        # Configurations take force when they are applied: a node that is behind could count two majorities.
+        # Configurations take effect when they are applied, so a node that lags could count an outdated
+        # majority.
         refusal = "pending-config"
     else:
         raft.events.append(ElectionStarted(raft.term, cause))
@@ -180,8 +182,8 @@ def campaign_if_allowed(raft: RaftState, *, cause: str) -> bool:
 
 
 def campaign_on_request(raft: RaftState, event: Campaign) -> None:
-    """Campaign because the user asks for it, unless a leader's lease may rest on this node's silence."""
-    if raft.config.lease_reads and raft.role is FOLLOWER and sticks_to_leader(raft):
+    """Campaign at the caller's request, unless a leader's lease may depend on this node."""
+    if raft.config.lease_reads and raft.role is FOLLOWER and in_leader_lease(raft):
         _refuse_campaign(raft, "lease")
     else:
         campaign_if_allowed(raft, cause="campaign")
@@ -203,15 +205,15 @@ def _campaign(raft: RaftState, cause: str, *, pre_vote: bool) -> None:
     context = TRANSFER_CONTEXT if cause == "transfer" else b""
     for voter in raft.tracker.voters:
         if voter == me:
-            # The candidate's own vote counts when it is on disk, like everybody's.
+            # Like any other vote, the candidate's own counts only once it is on disk.
             raft.post(Message(response, me, me, term))
             continue
         raft.events.append(VoteRequested(voter, raft.term, pre_vote, *end))
         raft.post(Message(kind, voter, me, term, *end, commit=commit, context=context, commit_term=its_term))
 
 
-def take_vote_response(raft: RaftState, message: Message) -> None:
-    """Count an answer: each voter's first, in this very campaign."""
+def handle_vote_response(raft: RaftState, message: Message) -> None:
+    """Count a vote or pre-vote, and change role if that decides the election."""
     if not _learn_commit(raft, message):
         return
     raft.tracker.record_vote(message.source, not message.reject)
@@ -230,31 +232,31 @@ def take_vote_response(raft: RaftState, message: Message) -> None:
 # --- voting -----------------------------------------------------------------------------------------------
 
 
-def sticks_to_leader(raft: RaftState) -> bool:
-    """Whether a leader was heard within the shortest time-out, so that candidates get no answer."""
+def in_leader_lease(raft: RaftState) -> bool:
+    """Return whether the node has heard from a leader within the minimum election timeout."""
     config = raft.config
     if not config.check_quorum:
         return False
     if raft.role is LEADER:
         return True
     if config.lease_reads:
-        # Somebody's lease may rest on this node even if it forgot whom it followed, or was restarted.
+        # A leader's lease may depend on this node even after it forgot the leader or restarted.
         return raft.now < raft.heard_at + config.shortest_election_timeout
     return raft.leader is not None and raft.now < raft.election_base + config.shortest_election_timeout
 
 
 def ignores_candidate(raft: RaftState, message: Message) -> bool:
-    """Whether a request for a vote goes unanswered because a leader was heard lately."""
-    if message.context == TRANSFER_CONTEXT or not sticks_to_leader(raft):
+    """Return whether to ignore a vote request because the node has recently heard from a leader."""
+    if message.context == TRANSFER_CONTEXT or not in_leader_lease(raft):
         return False
     trace.vote_ignored(raft, message)
     return True
 
 
-def answer_candidate(raft: RaftState, message: Message) -> None:
-    """Grant or refuse a vote in the node's own term, or a pre-vote for a later one.
+def handle_vote_request(raft: RaftState, message: Message) -> None:
+    """Grant or reject a vote in the current term, or a pre-vote for a later one.
 
-    Learners vote too: a learner may have been promoted and not know it yet.
+    Learners vote too, because a learner may have been promoted without knowing it yet.
     """
     _learn_commit(raft, message)
     pre_vote = message.type is PRE_VOTE
@@ -266,7 +268,7 @@ def answer_candidate(raft: RaftState, message: Message) -> None:
     granted = may_vote and raft.log.is_up_to_date(message.index, message.log_term)
     trace.voted(raft, message, granted)
     response = PRE_VOTE_RESP if pre_vote else VOTE_RESP
-    # A granted pre-vote echoes the term asked for; a refusal brings the node's own.
+    # A granted pre-vote carries the requested term; a rejection carries the node's own.
     term = message.term if granted else raft.term
     _answer(raft, response, message.source, term, granted)
     if granted and not pre_vote:
@@ -274,8 +276,8 @@ def answer_candidate(raft: RaftState, message: Message) -> None:
         raft.vote = message.source
 
 
-def refuse_late_pre_vote(raft: RaftState, message: Message) -> None:
-    """Tell a pre-candidate of a lower term about the higher one, or both could wait for ever."""
+def reject_stale_pre_vote(raft: RaftState, message: Message) -> None:
+    """Reject a pre-vote for a lower term. Without this response the two nodes could deadlock."""
     _learn_commit(raft, message)
     trace.voted(raft, message, False)
     _answer(raft, PRE_VOTE_RESP, message.source, raft.term, False)
@@ -287,7 +289,7 @@ def _answer(raft: RaftState, kind: RaftMessageType, to: NodeId, term: Term, gran
 
 
 def _known_commit(raft: RaftState) -> tuple[Index, Term]:
-    """How far this node knows the log to be committed, for others to learn."""
+    """Return the commit index and its term, to be sent with vote requests and responses."""
     if not raft.config.commit_by_votes:
         return 0, 0
     log = raft.log
@@ -295,12 +297,14 @@ def _known_commit(raft: RaftState) -> tuple[Index, Term]:
 
 
 def _learn_commit(raft: RaftState, message: Message) -> bool:
-    """Commit what the other knows to be committed if this log has that very entry; False if a campaign is over.
+    """Adopt the sender's commit index if this log has that entry. Return False if that ends the campaign.
 
-    Configurations take force when they are applied. So a candidate may need the vote of a member which is
-    removed by an entry that it does not know to be committed, and which refuses since its own log is longer:
-    nobody could ever be elected. An entry of the same index and term is the same entry, and so are all before
-    it (Raft paper, 5.3), whoever says that it is committed. (TiKV's raft-rs does so too.)
+    Configurations take effect when they are applied. A candidate that does not know a removal to be
+    committed still needs the removed member's vote, and that member rejects it if its own log is longer;
+    no leader could then be elected.
+
+    Adopting the index is safe whichever node sent it: two logs with the same index and term are identical
+    up to that entry (Raft paper, 5.3). TiKV's raft-rs does the same.
     """
     log, index = raft.log, message.commit
     if not message.commit_term or index <= log.commit or raft.role is LEADER:
@@ -315,7 +319,7 @@ def _learn_commit(raft: RaftState, message: Message) -> bool:
 
 
 def forget_leader(raft: RaftState, event: ForgetLeader) -> None:
-    """Forget whom the node follows, not its term; without effect where a lease may rest on it."""
+    """Forget the current leader but keep the term. With lease reads this does nothing."""
     if raft.role is not FOLLOWER:
         return
     if raft.config.lease_reads:
@@ -327,14 +331,16 @@ def forget_leader(raft: RaftState, event: ForgetLeader) -> None:
     raft.leader = None
 
 
-# --- handing over -----------------------------------------------------------------------------------------
+# --- leadership transfer ------------------------------------------------------------------------------
 
 
 def transfer_on_request(raft: RaftState, event: Transfer) -> None:
-    """Begin a transfer for the node's own user, or say why not."""
+    """Start a leadership transfer at the caller's request, or raise if it is not possible."""
     if raft.role is not LEADER:
         hint = f"ask {raft.leader}" if raft.leader else "retry later"
-        raise NotLeader(f"{raft.id} has no leadership to hand over; {hint}", leader=raft.leader)
+        raise NotLeader(
+            f"{raft.id} is not the leader, so it cannot transfer leadership; {hint}", leader=raft.leader
+        )
     to, voters = event.to, raft.tracker.voters
     if to not in voters:
         raise InvalidConfig(
@@ -343,14 +349,14 @@ def transfer_on_request(raft: RaftState, event: Transfer) -> None:
     transfer(raft, to)
 
 
-def take_transfer(raft: RaftState, message: Message) -> None:
-    """Take a wish to transfer leadership that a follower passed on."""
+def handle_transfer(raft: RaftState, message: Message) -> None:
+    """Handle a transfer request that a follower forwarded."""
     if message.vote is not None:
         transfer(raft, message.vote)
 
 
 def transfer(raft: RaftState, to: NodeId) -> None:
-    """Begin to hand leadership to `to`: take no more proposals, bring it up to date, let it campaign."""
+    """Start a transfer to `to`: stop accepting proposals, update its log, then send it MsgTimeoutNow."""
     progress = raft.tracker.progress.get(to)
     if progress is None or progress.is_learner:
         raft.events.append(TransferIgnored(raft.term, to, "learner" if progress else "stranger"))
@@ -374,13 +380,13 @@ def transfer(raft: RaftState, to: NodeId) -> None:
 
 
 def abort_transfer(raft: RaftState, reason: str) -> None:
-    """Give a transfer up; proposals are taken again."""
+    """Abort the transfer, so that proposals are accepted again."""
     assert raft.transferee is not None
     raft.events.append(TransferAborted(raft.term, raft.transferee, reason))
     raft.transferee = None
 
 
-def take_timeout_now(raft: RaftState, message: Message) -> None:
-    """Campaign at once because the leader said so; without pre-vote, as this node was not cut off."""
+def handle_timeout_now(raft: RaftState, message: Message) -> None:
+    """Campaign immediately at the leader's request. No pre-vote is needed, as this node is not partitioned."""
     raft.events.append(TimeoutNowReceived(raft.term, message.source))
     campaign_if_allowed(raft, cause="transfer")

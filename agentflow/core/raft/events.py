@@ -1,7 +1,9 @@
-"""What a Raft machine reports for the trace, part 1: roles, elections and transfers.
+"""Trace events about roles, elections and leadership transfer; the others are in `log_events`.
 
-The events leave through `Ready.events`. The master puts each into the trace, where the judges, the frames and the
-pictures find them. Only `CommitAdvanced` comes with every commit; the others are rare.
+Events are returned in `Ready.events`. The master appends each one to the trace, where checkers, tables
+and views read them. `CommitAdvanced` occurs with every commit; the others are rare.
+
+Trace records name an event's class by its module, so events cannot move between the two modules.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from agentflow.ids import Index, NodeId, Term
 
 
 class Role(StrEnum):
-    """What a master is at the moment."""
+    """The role of a Raft node."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -47,14 +49,14 @@ class Role(StrEnum):
 
 FOLLOWER, PRE_CANDIDATE = Role.FOLLOWER, Role.PRE_CANDIDATE
 CANDIDATE, LEADER = Role.CANDIDATE, Role.LEADER
-"""Names of their own, as reading a member off its class takes longer than a call."""
+"""Module-level aliases: looking up a member on the enum class is slower than a function call."""
 
 
 # --- roles and elections ----------------------------------------------------------------------------------
 
 
 class Started(msgspec.Struct, frozen=True, tag="started"):
-    """The node began, with what its disk held."""
+    """The node started from the state on its disk."""
 
     voters: tuple[NodeId, ...]
     term: Term
@@ -65,10 +67,10 @@ class Started(msgspec.Struct, frozen=True, tag="started"):
 
 
 class RoleChanged(msgspec.Struct, frozen=True, tag="role"):
-    """The node became `role` in `term`; `leader` is the one it follows, if known.
+    """The node took `role` in `term`. `leader` is the current leader, if it is known.
 
-    `cause` says why: `start`, `timeout`, `campaign`, `transfer`, `vote`, `lost`, `higher-term`, `append`,
-    `check-quorum`, `removed`, `disk`.
+    `cause` is one of `start`, `timeout`, `campaign`, `transfer`, `vote`, `lost`, `higher-term`, `append`,
+    `check-quorum`, `removed` and `disk`.
     """
 
     role: Role
@@ -78,35 +80,35 @@ class RoleChanged(msgspec.Struct, frozen=True, tag="role"):
 
 
 class LeaderForgotten(msgspec.Struct, frozen=True, tag="forget"):
-    """A follower was told to forget its leader, so that it may vote for another."""
+    """A follower forgot its leader on request, so that it can vote for another node."""
 
     leader: NodeId
     term: Term
 
 
 class LeaderKept(msgspec.Struct, frozen=True, tag="keep-leader"):
-    """A follower was told to forget its leader and did not: a leader's lease may rest on it."""
+    """A follower ignored a request to forget its leader, because the leader's lease may depend on it."""
 
     leader: NodeId | None
     term: Term
 
 
 class ElectionStarted(msgspec.Struct, frozen=True, tag="election"):
-    """The node campaigns, from `term`."""
+    """The node started a campaign; `term` is its term before the campaign."""
 
     term: Term
     cause: str = ""
 
 
 class CampaignRefused(msgspec.Struct, frozen=True, tag="no-campaign"):
-    """The node should have campaigned but may not: `leader`, `unpromotable`, `pending-config`, `lease`."""
+    """The node could not campaign. `reason` is `leader`, `unpromotable`, `pending-config` or `lease`."""
 
     term: Term
     reason: str
 
 
 class VoteRequested(msgspec.Struct, frozen=True, tag="vote-requested"):
-    """A candidate asked one voter; (`log_term`, `index`) is the end of its log."""
+    """A candidate requested a vote. `log_term` and `index` identify its last entry."""
 
     voter: NodeId
     term: Term
@@ -116,9 +118,9 @@ class VoteRequested(msgspec.Struct, frozen=True, tag="vote-requested"):
 
 
 class Voted(msgspec.Struct, frozen=True, tag="vote"):
-    """The node answered a request for its vote.
+    """The node responded to a vote request.
 
-    `vote` is the candidate it had voted for before; (`log_term`, `index`) is the end of its own log.
+    `vote` is the candidate that it had voted for before. `log_term` and `index` identify its own last entry.
     """
 
     term: Term
@@ -133,9 +135,9 @@ class Voted(msgspec.Struct, frozen=True, tag="vote"):
 
 
 class VoteIgnored(msgspec.Struct, frozen=True, tag="no-vote"):
-    """A request for a vote was left unanswered because a leader was heard within the last time-out.
+    """The node ignored a vote request because it had recently heard from a leader.
 
-    `remaining` is how many seconds the node will go on doing so.
+    It will ignore such requests for another `remaining` seconds.
     """
 
     term: Term
@@ -150,7 +152,7 @@ class VoteIgnored(msgspec.Struct, frozen=True, tag="no-vote"):
 
 
 class VoteCounted(msgspec.Struct, frozen=True, tag="count"):
-    """A candidate counted an answer; `votes` of `voters` are granted and `rejections` refused so far."""
+    """A candidate counted a response. So far it has `votes` and `rejections` from a total of `voters`."""
 
     term: Term
     voter: NodeId
@@ -162,13 +164,13 @@ class VoteCounted(msgspec.Struct, frozen=True, tag="count"):
 
 
 class QuorumLost(msgspec.Struct, frozen=True, tag="quorum-lost"):
-    """A leader heard of no quorum for an election time-out, and steps down."""
+    """A leader stepped down because no quorum was active for an election timeout."""
 
     term: Term
 
 
 class HigherTermSeen(msgspec.Struct, frozen=True, tag="higher-term"):
-    """A message carried a term above the node's own, `term`."""
+    """A message had a higher term than the node's own `term`."""
 
     term: Term
     source: NodeId
@@ -177,7 +179,7 @@ class HigherTermSeen(msgspec.Struct, frozen=True, tag="higher-term"):
 
 
 class MessageIgnored(msgspec.Struct, frozen=True, tag="ignored"):
-    """A message was dropped. `reason`: `lower-term`, `stranger`, `no-progress`, or the role."""
+    """A message was dropped. `reason` is `lower-term`, `stranger`, `no-progress` or the node's role."""
 
     term: Term
     source: NodeId
@@ -190,14 +192,14 @@ class MessageIgnored(msgspec.Struct, frozen=True, tag="ignored"):
 
 
 class TransferStarted(msgspec.Struct, frozen=True, tag="transfer"):
-    """A leader starts to hand its leadership to `to`."""
+    """A leader started to transfer leadership to `to`."""
 
     term: Term
     to: NodeId
 
 
 class TransferIgnored(msgspec.Struct, frozen=True, tag="no-transfer"):
-    """A request to transfer was ignored: `learner`, `self`, `same` (already on its way there), `no-leader`."""
+    """A transfer request was ignored: `learner`, `stranger`, `self` or `same` (already in progress)."""
 
     term: Term
     to: NodeId
@@ -205,7 +207,7 @@ class TransferIgnored(msgspec.Struct, frozen=True, tag="no-transfer"):
 
 
 class TransferAborted(msgspec.Struct, frozen=True, tag="transfer-aborted"):
-    """A transfer was given up: `superseded`, `timeout`, `removed`."""
+    """A transfer was aborted. `reason` is `superseded`, `timeout` or `removed`."""
 
     term: Term
     to: NodeId
@@ -213,14 +215,14 @@ class TransferAborted(msgspec.Struct, frozen=True, tag="transfer-aborted"):
 
 
 class TimeoutNowSent(msgspec.Struct, frozen=True, tag="timeout-now"):
-    """The leader told its transferee to campaign: `immediately`, or after an acknowledgement."""
+    """The leader sent MsgTimeoutNow to the transferee, `immediately` or once its log had caught up."""
 
     to: NodeId
     immediately: bool
 
 
 class TimeoutNowReceived(msgspec.Struct, frozen=True, tag="timeout-now-received"):
-    """A leader told this node to campaign at once."""
+    """The node received MsgTimeoutNow from the leader."""
 
     term: Term
     source: NodeId

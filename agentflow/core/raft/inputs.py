@@ -1,8 +1,8 @@
-"""The events that go into a Raft machine.
+"""The input events of a Raft machine.
 
-Beside these it takes `Woken`, `Persisted`, `PersistFailed` and `Stalled` of `agentflow.core.machine`.
-A request of the node's own user that cannot be taken raises an exception, and nothing has changed. A message from
-another member is never refused, only ignored.
+It also accepts `Woken`, `Persisted`, `PersistFailed` and `Stalled` from `agentflow.core.machine`. A
+request from the caller that cannot be accepted raises an exception and changes nothing. A message from
+another member never raises; it may be ignored.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from agentflow.ids import Index, NodeId
 
 
 class Receive(msgspec.Struct, frozen=True, gc=False):
-    """A message from another member arrived. Its source must have been stamped by the transport."""
+    """A message from another member has arrived. The transport must have verified its source."""
 
     message: Message
 
 
 class Propose(msgspec.Struct, frozen=True, gc=False):
-    """Append these commands to the log, in one step and in this order.
+    """Append these commands to the log, atomically and in order.
 
-    At a leader they are then the last entries of the log, in its term: `machine.last_index` and
-    `machine.term` say which. A node that does not lead raises `NotLeader`, or passes them on if `forward`
-    is set and the settings allow it; the proposer must then find out what became of them.
+    On a leader they become the last entries of the log; `machine.last_index` and `machine.term` identify
+    them. Any other node raises `NotLeader`, or forwards them if `forward` is set and the settings allow
+    it. The outcome of a forwarded proposal is not reported.
     """
 
     data: tuple[bytes, ...]
@@ -36,76 +36,77 @@ class Propose(msgspec.Struct, frozen=True, gc=False):
 
 
 class ProposeConfig(msgspec.Struct, frozen=True, gc=False):
-    """Append a change of the membership; it takes force at each node when that node applies it."""
+    """Append a membership change. It takes effect on each node when that node applies it."""
 
     change: ConfigChange
     forward: bool = False
 
 
 class Campaign(msgspec.Struct, frozen=True, gc=False):
-    """Start an election now, as if the time-out had come."""
+    """Start an election now, as if the election timeout had elapsed."""
 
 
 class Read(msgspec.Struct, frozen=True, gc=False):
-    """Ask for the index up to which the state must be applied to be read (thesis 6.4).
+    """Request the index for a linearizable read (ReadIndex, thesis 6.4).
 
-    The answer leaves through `Ready.reads` with the same context; when everything up to its index is
-    applied, the state shows every write that was acknowledged before this was asked. Followers ask their
-    leader. `context` must differ from that of every read still under way.
+    The result appears in `Ready.reads` with the same context. Once the state machine has applied that
+    index, it reflects every write that was acknowledged before the request. Followers forward the request
+    to the leader. `context` must be unique among the pending reads.
     """
 
     context: bytes
 
 
 class Transfer(msgspec.Struct, frozen=True, gc=False):
-    """Hand leadership to another voter (thesis 3.10)."""
+    """Transfer leadership to another voter (thesis 3.10)."""
 
     to: NodeId
 
 
 class ForgetLeader(msgspec.Struct, frozen=True, gc=False):
-    """Forget the leader, to vote for another sooner; its next message brings it back."""
+    """Forget the leader, so that the node can vote sooner. The leader's next message undoes this."""
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
-    """Everything handed out up to `index` is applied, membership changes included."""
+    """All entries up to `index` have been applied, including membership changes."""
 
     index: Index
 
 
 class ApplyConfig(msgspec.Struct, frozen=True, gc=False):
-    """The membership change at `index` takes force now, ahead of the `Applied` that covers it.
+    """Apply the membership change at `index` now, before the `Applied` that covers it.
 
-    Only for callers that apply in the background and want a change in force before its batch is done.
+    This is for callers that apply entries in the background and need a change to take effect before its
+    batch is done.
     """
 
     index: Index
 
 
 class UnreachableReported(msgspec.Struct, frozen=True, gc=False):
-    """The transport could not deliver to `peer`: what was sent ahead is probably lost."""
+    """The transport could not reach `peer`, so the appends in flight are probably lost."""
 
     peer: NodeId
 
 
 class SnapshotReported(msgspec.Struct, frozen=True, gc=False):
-    """The snapshot sent to `peer` arrived, or did not."""
+    """The snapshot sent to `peer` was delivered (`ok`) or lost."""
 
     peer: NodeId
     ok: bool
 
 
 class Compact(msgspec.Struct, frozen=True, gc=False):
-    """`data` is the state as of `index`: keep it as a snapshot, and forget entries it covers.
+    """Store `data` as the snapshot at `index`, and drop the entries that it covers.
 
     Parameters
     ----------
     index : int
         An applied index.
     data : bytes
-        The state.
+        The state machine's state at that index.
     keep : int
-        How many of the covered entries stay in memory, so that a follower a little behind needs no
+        How many of the covered entries to keep in memory, so that a follower that lags slightly needs no
         snapshot.
     """
 

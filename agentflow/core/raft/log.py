@@ -1,12 +1,12 @@
-"""The replicated log as one node sees it, in memory from the last compaction on.
+"""One node's copy of the replicated log, held in memory from the last compaction on.
 
-Law: applied <= applying <= commit <= last; commit never goes back; nothing at or below commit is ever
-replaced; an entry is cut off only where another term contradicts it (Raft paper, 5.3).
+Invariant: applied <= applying <= commit <= last. The commit index never decreases, and committed entries
+are never replaced. An entry is truncated only if it conflicts with one of another term (Raft paper, 5.3).
 
-Beside these indexes the log knows which of its entries are on disk. Entries up to `stable` are; those up
-to `handed` are on their way. A write that was overtaken by a truncation must not count when it completes
-late: `stable_to` is therefore asked with the term as well as the index, and its caller asks only if the
-node's term has not changed meanwhile, for terms and indexes alone can come back (the ABA problem).
+Entries up to `stable` are on disk, and those up to `handed` are being written. A write that completes
+after its entries were truncated must not count, so `stable_to` checks the term as well as the index. The
+same index and term can reappear (the ABA problem), so its caller also checks that the node's term has not
+changed.
 """
 
 from __future__ import annotations
@@ -27,32 +27,32 @@ from agentflow.core.raft.messages import NORMAL, Entry, Snapshot
 from agentflow.ids import Index, Term
 
 ENTRY_OVERHEAD = 16
-"""Bytes an entry is charged beyond its data: index, term, kind and framing."""
+"""The bytes counted for an entry in addition to its data: index, term, kind and framing."""
 
 _term_of, _data_of = attrgetter("term"), attrgetter("data")
 
 
 def entry_size(entry: Entry) -> int:
-    """Return what an entry costs on the wire, about."""
+    """Return the approximate encoded size of an entry."""
     return len(entry.data) + ENTRY_OVERHEAD
 
 
 def payload_size(entries: tuple[Entry, ...]) -> int:
-    """Return the bytes of users' data in these entries; a no-op has none."""
+    """Return the total bytes of data in these entries; a no-op has none."""
     return sum(map(len, map(_data_of, entries)))
 
 
 class RaftLog:
-    """Entries, and how far they are stored, committed and applied.
+    """The entries, and the indexes up to which they are stable, committed and applied.
 
     Parameters
     ----------
     snapshot : Snapshot
-        What the entries follow.
+        The snapshot that precedes the entries.
     entries : tuple of Entry
-        All of them durable.
+        The entries that are on disk.
     max_applying_bytes : int or None
-        How much may be handed out to be applied and not yet be reported applied.
+        The maximum size of the entries that were taken for applying and are not yet reported as applied.
     """
 
     __slots__ = (
@@ -80,9 +80,9 @@ class RaftLog:
         self, snapshot: Snapshot, entries: tuple[Entry, ...], max_applying_bytes: int | None = None
     ) -> None:
         self.snapshot = snapshot
-        """The newest snapshot of this node's own state: what a follower far behind is sent."""
+        """The newest snapshot of this node's state, which is sent to followers that are far behind."""
         self.base: Index = snapshot.index
-        """The entry before the first one; its term is still known."""
+        """The index of the entry before the first one; its term is still known."""
         self.base_term: Term = snapshot.term
         self._entries = list(entries)
         self.last: Index = self.base + len(entries)
@@ -90,38 +90,38 @@ class RaftLog:
         self.stable = self.handed = self.last
         self.commit = self.applying = self.applied = self.base
         self.incoming: Snapshot | None = None
-        """A leader's snapshot that is being installed."""
+        """A snapshot from the leader that is being installed."""
         self.incoming_handed = False
         self.max_applying_bytes = max_applying_bytes
         self._applying: deque[tuple[Index, int]] = deque()
-        """The batches handed out to be applied: last index and bytes."""
+        """The last index and the size of each batch that is being applied."""
         self._applying_bytes = 0
         self._applying_paused = False
         self.events: list[RaftEvent] = []
 
     @property
     def first(self) -> Index:
-        """The first entry that is still there, or would be."""
+        """The index of the first entry, even if the log is empty."""
         return self.base + 1
 
-    # --- looking ------------------------------------------------------------------------------------------
+    # --- reading ------------------------------------------------------------------------------------------
 
     def term(self, index: Index) -> Term | None:
-        """Return the term of an entry; None if it was compacted away or does not exist."""
+        """Return the term of an entry, or None if it was compacted or does not exist."""
         position = index - self.base
         if position > 0:
             return self._entries[position - 1].term if index <= self.last else None
         return self.base_term if position == 0 else None
 
     def entries(self, lo: Index, hi: Index | None = None, max_bytes: int | None = None) -> tuple[Entry, ...]:
-        """Return entries from `lo` up to but not including `hi`.
+        """Return the entries from `lo` up to but not including `hi`.
 
         Parameters
         ----------
         lo, hi : int
-            The range; without `hi` to the end.
+            The range; by default `hi` is the end of the log.
         max_bytes : int or None
-            Stop before this is exceeded, but never before the first entry.
+            A limit on the total size. The first entry is returned even if it exceeds the limit.
         """
         if hi is None:
             hi = self.last + 1
@@ -137,18 +137,18 @@ class RaftLog:
         return tuple(found)
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:
-        """Whether a log that ends so is at least as good as this one (Raft paper, 5.4.1)."""
+        """Return whether a log with this last entry is at least as up-to-date as ours (Raft paper, 5.4.1)."""
         return term > self.last_term or (term == self.last_term and index >= self.last)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether this log holds an entry of that term at that index."""
+        """Return whether the entry at `index` has this term."""
         return self.term(index) == term
 
     def conflict_by_term(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Guess where this log and another agree, of which one (index, term) is known.
+        """Return the last entry that could match another log, which has `term` at `index`.
 
-        Returns the highest index up to `index` whose entry has no higher term, for all entries between
-        must differ: terms only rise within a log. The term returned is 0 if it is not known.
+        That is the highest index up to `index` whose term is not above `term`. Terms never decrease
+        within a log, so the entries after it cannot match. The returned term is 0 if it is unknown.
         """
         base = self.base
         if index > self.last or index < base:
@@ -161,21 +161,21 @@ class RaftLog:
         return base - 1, 0
 
     def has_unapplied_change(self) -> bool:
-        """Whether a committed membership change still waits to be applied."""
+        """Return whether a committed membership change has not been applied yet."""
         applied, commit = self.applied, self.commit
         if applied >= commit or self.incoming is not None:
             return False
         start = max(applied - self.base, 0)
         return any(entry.kind is not NORMAL for entry in self._entries[start : commit - self.base])
 
-    # --- growing ------------------------------------------------------------------------------------------
+    # --- appending ----------------------------------------------------------------------------------------
 
     def append(self, entries: tuple[Entry, ...]) -> None:
-        """Put entries at the end, or in the place of the tail that they contradict."""
+        """Append entries, replacing any existing ones from the first one's index on."""
         if not entries:
             return
         start = entries[0].index
-        assert start > self.commit, f"entry {start} is committed (up to {self.commit}) and stays"
+        assert start > self.commit, f"entry {start} is committed (up to {self.commit}) and cannot be replaced"
         if start != self.last + 1:
             self._truncate(start)
         self._entries.extend(entries)
@@ -194,10 +194,10 @@ class RaftLog:
     def maybe_append(
         self, prev: Index, prev_term: Term, entries: tuple[Entry, ...], commit: Index
     ) -> Index | None:
-        """Take a leader's entries if they follow on ours; return the last index that agrees, or None.
+        """Append the leader's entries if the log matches at `prev`. Return the last matching index, or None.
 
-        The commit index moves to the leader's, but never past what this very message vouches for: what
-        lies behind it may be another leader's.
+        The commit index advances to the leader's, but not past the last entry of this message: later
+        entries may be from another leader.
         """
         if self.term(prev) != prev_term:
             return None
@@ -216,7 +216,7 @@ class RaftLog:
         return agreed
 
     def _find_conflict(self, entries: tuple[Entry, ...]) -> int | None:
-        """Return the position of the first entry that is not in the log, or differs there."""
+        """Return the position of the first entry that the log lacks or has with another term."""
         for position, entry in enumerate(entries):
             ours = self.term(entry.index)
             if ours != entry.term:
@@ -225,16 +225,16 @@ class RaftLog:
                 return position
         return None
 
-    # --- becoming durable ---------------------------------------------------------------------------------
+    # --- persisting ---------------------------------------------------------------------------------------
 
     def take_unhanded(self) -> tuple[Entry, ...]:
-        """Return the entries to be written now, and count them as on their way."""
+        """Return the entries that are not being written yet, and mark them as being written."""
         entries = tuple(self._entries[self.handed - self.base :])
         self.handed = self.last
         return entries
 
     def stable_to(self, index: Index, term: Term) -> None:
-        """Note that everything up to `index` is on disk, if the entry there is still of that term."""
+        """Mark the entries up to `index` as on disk, if the entry there still has this term."""
         if index <= self.stable or index > self.last:
             pending = self.incoming
             if pending is not None and pending.index == index:
@@ -250,10 +250,10 @@ class RaftLog:
         self.stable = index
         self.handed = max(self.handed, index)
 
-    # --- being committed and applied ----------------------------------------------------------------------
+    # --- committing and applying --------------------------------------------------------------------------
 
     def commit_to(self, index: Index) -> bool:
-        """Move the commit index forward; True if it moved."""
+        """Advance the commit index, and return whether it changed."""
         if index <= self.commit:
             return False
         assert index <= self.last, f"commit {index} is beyond the last entry, {self.last}: was its disk lost?"
@@ -261,17 +261,17 @@ class RaftLog:
         return True
 
     def has_appliable(self, unstable: bool) -> bool:
-        """Whether entries wait to be handed out for applying."""
+        """Return whether `take_appliable` would return any entries."""
         limit = self.commit if unstable or self.commit <= self.stable else self.stable
         return self.applying < limit and not self._applying_paused and self.incoming is None
 
     def take_appliable(self, unstable: bool) -> tuple[Entry, ...]:
-        """Return the next committed entries to apply, within the limit; see `applied_to`.
+        """Return the next committed entries to apply, within the size limit.
 
         Parameters
         ----------
         unstable : bool
-            Whether entries may be applied here before they are on disk here. (They are on a quorum's.)
+            Whether to include entries that are not yet on this node's disk. A quorum has stored them.
         """
         if not self.has_appliable(unstable):
             return ()
@@ -286,12 +286,12 @@ class RaftLog:
         size = sum(map(entry_size, entries))
         self._applying.append((self.applying, size))
         self._applying_bytes += size
-        # Paused, too, if the next entry was left out for its size: smaller ones must not keep slipping by.
+        # Also pause if the next entry did not fit, until the applied index advances.
         self._applying_paused = self._applying_bytes >= quota or self.applying < limit
         return entries
 
     def applied_to(self, index: Index) -> None:
-        """Note that everything up to `index` was applied."""
+        """Record that all entries up to `index` have been applied."""
         assert self.applied <= index <= self.commit, (
             f"applied {index} is not between {self.applied} and {self.commit}"
         )
@@ -308,7 +308,7 @@ class RaftLog:
     # --- snapshots ----------------------------------------------------------------------------------------
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by a leader's snapshot, which still has to be stored and installed."""
+        """Replace the log with a snapshot from the leader, which still has to be stored and installed."""
         self._entries.clear()
         self.base = self.last = snapshot.index
         self.base_term = self.last_term = snapshot.term
@@ -316,19 +316,19 @@ class RaftLog:
         self.incoming, self.incoming_handed = snapshot, False
 
     def take_incoming(self) -> Snapshot | None:
-        """Return the snapshot to be installed now, once."""
+        """Return the incoming snapshot, but only the first time."""
         if self.incoming is None or self.incoming_handed:
             return None
         self.incoming_handed = True
         return self.incoming
 
     def installed(self, index: Index) -> None:
-        """Note that the snapshot at `index` is stored and installed."""
+        """Record that the snapshot at `index` has been stored and installed."""
         if self.incoming is not None and self.incoming.index == index:
             self.snapshot, self.incoming, self.incoming_handed = self.incoming, None, False
 
     def compact(self, index: Index) -> None:
-        """Forget entries up to `index`, as far as they are on disk; the last one's term stays known."""
+        """Drop the entries up to `index` that are on disk, keeping the term of the last one."""
         assert index <= self.applied, f"entry {index} was not applied yet (up to {self.applied})"
         index = min(index, self.stable)
         if index <= self.base:
@@ -338,28 +338,30 @@ class RaftLog:
         del self._entries[: index - self.base]
         self.base, self.base_term = index, term
 
-    # --- the whole ----------------------------------------------------------------------------------------
+    # --- copying and checking -----------------------------------------------------------------------------
 
     def copy(self, events: list[RaftEvent]) -> RaftLog:
-        """Return an equal log of its own that reports to `events`; the entries themselves are shared."""
-        twin = RaftLog.__new__(RaftLog)
+        """Return an independent copy that appends its events to `events`. The immutable entries are shared."""
+        clone = RaftLog.__new__(RaftLog)
         for name in RaftLog.__slots__:
-            setattr(twin, name, getattr(self, name))
-        twin._entries = self._entries.copy()
-        twin._applying = self._applying.copy()
-        twin.events = events
-        return twin
+            setattr(clone, name, getattr(self, name))
+        clone._entries = self._entries.copy()
+        clone._applying = self._applying.copy()
+        clone.events = events
+        return clone
 
     def state(self) -> tuple[Any, ...]:
-        """Return everything that makes two logs equal."""
+        """Return the fields that determine equality."""
         return tuple(getattr(self, name) for name in RaftLog.__slots__ if name != "events")
 
     def check_invariants(self) -> None:
-        """Assert the law of this module."""
+        """Assert the invariants of the log."""
         assert self.last == self.base + len(self._entries), "entries are contiguous"
-        assert self.base <= self.commit <= self.last, "commit points at something that is held"
+        assert self.base <= self.commit <= self.last, "base <= commit <= last"
         assert self.applied <= self.applying or self.incoming is not None, "applied <= applying"
         assert self.applying <= self.commit, "applying <= commit"
         assert self.base <= self.stable <= self.handed <= self.last, "base <= stable <= handed <= last"
         tail = self._entries[-1] if self._entries else None
-        assert tail is None or (tail.index, tail.term) == (self.last, self.last_term), "the end is known"
+        assert tail is None or (tail.index, tail.term) == (self.last, self.last_term), (
+            "last matches the entries"
+        )

@@ -1,7 +1,4 @@
-"""What a Raft machine reports for the trace, part 2: replication, snapshots and membership.
-
-The union of both parts is `events.RaftEvent`.
-"""
+"""Trace events about replication, snapshots and membership. `events.RaftEvent` is the union of all events."""
 
 from __future__ import annotations
 
@@ -12,22 +9,26 @@ from agentflow.ids import Index, NodeId, Term
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a leader knows of one member.
+    """A snapshot of the leader's progress record for one member.
 
     Parameters
     ----------
     match, next : int
-        Its log is known to equal the leader's up to `match`; `next` is sent next.
+        The highest index known to be replicated on the member, and the next index to send.
     state : str
         `probe`, `replicate` or `snapshot`.
-    is_active, is_learner, is_paused : bool
-        Heard from lately; receives without voting; is sent nothing until it is heard from.
+    is_active : bool
+        Whether the member has responded since the last quorum check.
+    is_learner : bool
+        Whether it receives the log without voting.
+    is_paused : bool
+        Whether appends to it are paused until it responds.
     inflight : int
-        Messages under way to it.
+        The number of unacknowledged append messages.
     is_full : bool
-        Whether the window of those is used up.
+        Whether that number, or their size, has reached its limit.
     pending_snapshot : int
-        Index of the snapshot it is to install, or 0.
+        The index of the snapshot that was sent to it, or 0.
     """
 
     match: Index
@@ -45,20 +46,20 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 class CommitAdvanced(msgspec.Struct, frozen=True, gc=False, tag="commit"):
-    """The node's commit index moved to `index`."""
+    """The node's commit index advanced to `index`."""
 
     index: Index
     term: Term
 
 
 class EntriesApplied(msgspec.Struct, frozen=True, gc=False, tag="apply"):
-    """The node's state machine applied these entries, in order; reported by the caller."""
+    """The state machine applied these entries, in order. The caller emits this event."""
 
     entries: tuple[Entry, ...]
 
 
 class AppendRejected(msgspec.Struct, frozen=True, tag="reject"):
-    """A follower refused an append after (`index`, `log_term`); its own term there is `own_term`."""
+    """A follower rejected an append after (`index`, `log_term`); its entry there has `own_term`."""
 
     source: NodeId
     index: Index
@@ -67,7 +68,7 @@ class AppendRejected(msgspec.Struct, frozen=True, tag="reject"):
 
 
 class RejectionReceived(msgspec.Struct, frozen=True, tag="rejected"):
-    """A leader learned that its append after `index` was refused; `peer` is None if it knew that already."""
+    """A leader's append after `index` was rejected. `peer` is None if the rejection was stale."""
 
     source: NodeId
     index: Index
@@ -77,7 +78,7 @@ class RejectionReceived(msgspec.Struct, frozen=True, tag="rejected"):
 
 
 class ConflictFound(msgspec.Struct, frozen=True, tag="conflict"):
-    """A leader's entry has another term than the one in this node's log."""
+    """An entry from the leader conflicts with this node's entry at the same index."""
 
     index: Index
     own_term: Term
@@ -85,22 +86,22 @@ class ConflictFound(msgspec.Struct, frozen=True, tag="conflict"):
 
 
 class TailTruncated(msgspec.Struct, frozen=True, tag="truncate"):
-    """Entries from `index` on, all still in memory only, make room for a leader's."""
+    """The entries from `index` on were replaced by the leader's; some earlier ones are still unstable."""
 
     index: Index
 
 
 class TailReplaced(msgspec.Struct, frozen=True, tag="replace"):
-    """Entries from `index` on, some of them on disk, make room for a leader's."""
+    """The entries from `index` on were replaced by the leader's, including all unstable ones."""
 
     index: Index
 
 
 class WriteOvertaken(msgspec.Struct, frozen=True, tag="overtaken"):
-    """A completed write says nothing about the log as it is now.
+    """A write completed, but the log has changed since, so it makes no entry stable.
 
-    `reason`: `missing` (no such entry waits to be stored), `snapshot`, `mismatch` (the entry has the term
-    `found`), `term` (the node's term moved from `term` to `found`).
+    `reason` is `missing` (no such entry is unstable), `snapshot`, `mismatch` (the entry has the term
+    `found`) or `term` (the node's term changed from `term` to `found`).
     """
 
     index: Index
@@ -117,7 +118,7 @@ class PeerUnreachable(msgspec.Struct, frozen=True, tag="peer-unreachable"):
 
 
 class ProposalDropped(msgspec.Struct, frozen=True, tag="dropped"):
-    """Proposals were not taken: `no-leader`, `no-forwarding`, `transfer`, `limit`, `removed`."""
+    """A proposal was dropped: `no-leader`, `no-forwarding`, `transfer`, `limit` or `removed`."""
 
     term: Term
     reason: str
@@ -125,7 +126,7 @@ class ProposalDropped(msgspec.Struct, frozen=True, tag="dropped"):
 
 
 class ReadsDropped(msgspec.Struct, frozen=True, tag="reads-dropped"):
-    """Reads will not be answered: `no-leader`, `deposed`."""
+    """Pending reads will not be answered: `no-leader` or `deposed`."""
 
     term: Term
     contexts: tuple[bytes, ...]
@@ -136,7 +137,7 @@ class ReadsDropped(msgspec.Struct, frozen=True, tag="reads-dropped"):
 
 
 class SnapshotSent(msgspec.Struct, frozen=True, tag="send-snapshot"):
-    """A leader sends its snapshot to a follower whose next entry it no longer has."""
+    """A leader sent its snapshot to a follower whose next entry has been compacted."""
 
     peer: NodeId
     index: Index
@@ -148,14 +149,14 @@ class SnapshotSent(msgspec.Struct, frozen=True, tag="send-snapshot"):
 
 
 class SnapshotWithheld(msgspec.Struct, frozen=True, tag="no-snapshot"):
-    """A follower needs a snapshot and gets none yet: `inactive`, `unavailable`."""
+    """A follower needs a snapshot that cannot be sent yet: `inactive` or `unavailable`."""
 
     peer: NodeId
     reason: str
 
 
 class SnapshotSettled(msgspec.Struct, frozen=True, tag="snapshot-settled"):
-    """What became of a snapshot: `acked`, `reported`, `failed`."""
+    """The leader learned the outcome of a snapshot: `acked`, `reported` or `failed`."""
 
     peer: NodeId
     outcome: str
@@ -163,7 +164,7 @@ class SnapshotSettled(msgspec.Struct, frozen=True, tag="snapshot-settled"):
 
 
 class SnapshotReceived(msgspec.Struct, frozen=True, tag="receive-snapshot"):
-    """A follower replaces its log by a leader's snapshot; the numbers are those of its log before."""
+    """A follower is about to install a snapshot. The indexes describe its log before that."""
 
     index: Index
     term: Term
@@ -176,7 +177,7 @@ class SnapshotReceived(msgspec.Struct, frozen=True, tag="receive-snapshot"):
 
 
 class SnapshotInstalled(msgspec.Struct, frozen=True, tag="snapshot"):
-    """The node replaced its log by a snapshot."""
+    """The node replaced its log with a snapshot."""
 
     index: Index
     term: Term
@@ -186,9 +187,9 @@ class SnapshotInstalled(msgspec.Struct, frozen=True, tag="snapshot"):
 
 
 class SnapshotIgnored(msgspec.Struct, frozen=True, tag="ignore-snapshot"):
-    """A leader's snapshot was not installed: `old`, or `known` (the log agrees with it).
+    """A snapshot was not installed: it is `old`, or `known` (the log already contains its last entry).
 
-    A known snapshot moves the commit index, from `own_commit` to `commit`.
+    A known snapshot advances the commit index from `own_commit` to `commit`.
     """
 
     index: Index
@@ -204,17 +205,17 @@ class SnapshotIgnored(msgspec.Struct, frozen=True, tag="ignore-snapshot"):
 
 
 class ConfigChanged(msgspec.Struct, frozen=True, tag="config"):
-    """A new configuration is in force at the node."""
+    """A new configuration took effect on the node."""
 
     index: Index
     conf: ConfState
 
 
 class ConfigIgnored(msgspec.Struct, frozen=True, tag="no-config"):
-    """A forwarded change came at the wrong time, and an empty entry took its place.
+    """A forwarded membership change was not allowed, so an empty entry was appended instead.
 
-    `reason`: `pending` (an earlier one, at `pending`, is not applied yet), `joint`, `not-joint`,
-    `impossible`.
+    `reason` is `pending` (an earlier change, at index `pending`, is not applied yet), `joint`,
+    `not-joint` or `impossible`.
     """
 
     entry: Entry
@@ -225,7 +226,7 @@ class ConfigIgnored(msgspec.Struct, frozen=True, tag="no-config"):
 
 
 class AutoLeave(msgspec.Struct, frozen=True, tag="auto-leave"):
-    """The leader proposes to leave the joint configuration; it tries again later if `refused`."""
+    """The leader proposed to leave the joint configuration. If `refused`, it retries later."""
 
     conf: ConfState
     refused: bool = False

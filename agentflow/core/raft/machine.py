@@ -1,11 +1,10 @@
-"""The door: one Raft node as a machine that takes events and hands out work.
+"""`RaftMachine`: one Raft node, which takes events through `handle` and returns work through `ready`.
 
-Law: `handle` only changes the node's state; everything that is to happen outside leaves through `ready`,
-and nothing that promises leaves before the `Persist` it waits for (thesis 3.8). The protocol choices are
-etcd-io/raft's, so that its transcripts can judge ours.
+`handle` only changes the node's state; all output goes through `ready`. Votes and acknowledgements are
+never sent before the `Persist` that they depend on (thesis 3.8). The protocol follows etcd-io/raft, so
+that its test transcripts apply.
 
-Which function takes which message stands in the package's docstring. `HANDLERS`, below, names the function for each
-event.
+The package docstring lists the handler of each message, and `HANDLERS` below has the handler of each event.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from agentflow.core.machine import Persisted, PersistFailed, Stalled, Woken
 from agentflow.core.raft import (
     durability,
     elections,
-    handout,
     inputs,
     membership,
     proposals,
@@ -34,8 +32,8 @@ from agentflow.core.raft.inputs import RaftInput
 from agentflow.core.raft.log import RaftLog
 from agentflow.core.raft.messages import NORMAL, ConfState, HardState, Snapshot, Stored
 from agentflow.core.raft.readqueue import ReadQueue
-from agentflow.core.raft.ready import SoftState
-from agentflow.core.raft.state import RaftState, comparable, copy_state
+from agentflow.core.raft.ready import take_ready
+from agentflow.core.raft.state import RaftState, SoftState, comparable, copy_state
 from agentflow.core.raft.status import RaftStatus, status_of
 from agentflow.core.raft.tracker import Tracker
 from agentflow.errors import InvalidConfig, NotLeader
@@ -50,22 +48,22 @@ class RaftMachine(RaftState):
     Parameters
     ----------
     node_id : str
-        Its name.
+        The name of the node.
     config : RaftConfig
-        Settings. The voters are `config.peers` unless the stored snapshot names others.
+        The settings. The voters are `config.peers`, unless the stored snapshot has a configuration.
     stored : Stored
-        What its disk holds; leave it out for a new node.
+        The contents of its disk; omit it for a new node.
     seed : int
-        Seed of its election time-outs, together with its name.
+        Together with the name, the seed of its randomized election timeouts.
     now : float
-        The time of its start, in seconds on the clock that `handle` is given.
+        The start time, in seconds on the clock that is passed to `handle`.
     applied : int or None
-        How far the user's state has been applied already; by default as far as the stored snapshot.
+        The last index that the state machine has already applied; by default the index of the stored snapshot.
 
     Raises
     ------
     InvalidConfig
-        If what is stored cannot be started from.
+        If the stored state is inconsistent.
 
     Examples
     --------
@@ -102,7 +100,7 @@ class RaftMachine(RaftState):
         if not log.base <= start <= log.last or hard.commit > log.last:
             raise InvalidConfig(
                 f"{node_id} holds entries {log.first} to {log.last}, which do not reach applied={start} and "
-                f"commit={hard.commit}; start from a complete disk",
+                f"commit={hard.commit}; the disk is incomplete",
                 field="stored",
             )
         log.commit = max(hard.commit, start)
@@ -118,7 +116,7 @@ class RaftMachine(RaftState):
             None,
             None,
         )
-        # After a restart the node may be one on whose silence a lease still rests.
+        # A leader's lease may still depend on what this node acknowledged before its restart.
         self.heard_at = now if config.lease_reads and hard.term else -math.inf
         self.heartbeat_due = self.notice_due = self.election_timeout = math.inf
         self.pending_config_index = self.seal = self.uncommitted_bytes = 0
@@ -150,7 +148,7 @@ class RaftMachine(RaftState):
         voters = self.tracker.voters
         self.events.append(Started(voters, self.term, log.commit, log.applied, log.last, log.last_term))
 
-    # --- looking ------------------------------------------------------------------------------------------
+    # --- state --------------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> float:
@@ -158,13 +156,13 @@ class RaftMachine(RaftState):
         return self.due()
 
     def due(self) -> float:
-        """Return the deadline. For callers that ask after every event: a property takes twice as long."""
+        """Return `deadline`. This is for callers that read it after every event: the property takes twice as long."""
         if self.failure is not None:
             return math.inf
         progress = self.tracker.progress
         if self.role is LEADER:
             if len(progress) == 1 and self.seal and self.id in progress:
-                return math.inf  # there is nobody to tell anything
+                return math.inf  # a single member needs no heartbeats
             return self.notice_due if self.notice_due < self.heartbeat_due else self.heartbeat_due
         own = progress.get(self.id)
         if own is None or own.is_learner or self.log.incoming is not None:
@@ -183,7 +181,7 @@ class RaftMachine(RaftState):
 
     @property
     def last_index(self) -> Index:
-        """The end of the log."""
+        """The index of the last entry."""
         return self.log.last
 
     @property
@@ -193,21 +191,28 @@ class RaftMachine(RaftState):
 
     @property
     def conf(self) -> ConfState:
-        """The membership in force at the node."""
+        """The configuration in effect on this node."""
         return self.tracker.conf
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit index as they are now, stored or not."""
+        """The current term, vote and commit index, whether or not they are on disk."""
         return HardState(self.term, self.vote, self.log.commit)
 
     @property
     def is_settled(self) -> bool:
-        """Whether it leads, and any majority of the members in force can go on without those that left."""
+        """Whether this node is leader and any majority of the current members can work without removed ones."""
         return membership.is_settled(self)
 
     def status(self) -> RaftStatus:
-        """Return the node's status."""
+        """Return a snapshot of the node's role, term, indexes and membership.
+
+        Examples
+        --------
+        >>> status = RaftMachine("a", RaftConfig(peers=["a", "b", "c"])).status()
+        >>> status.role.value, status.term, status.conf.voters
+        ('follower', 0, ('a', 'b', 'c'))
+        """
         return status_of(self)
 
     def __repr__(self) -> str:
@@ -216,15 +221,15 @@ class RaftMachine(RaftState):
             f"commit {self.log.commit} of {self.log.last}>"
         )
 
-    # --- the door in --------------------------------------------------------------------------------------
+    # --- input --------------------------------------------------------------------------------------------
 
     def handle(self, event: RaftInput, now: float) -> None:
-        """Take one event at one instant.
+        """Process one event at time `now`.
 
         Raises
         ------
         Refused
-            If a request of the node's own user cannot be taken; then nothing has changed.
+            If a request from the caller cannot be accepted. Nothing has changed in that case.
         """
         self.now = now
         kind = type(event)
@@ -236,20 +241,20 @@ class RaftMachine(RaftState):
             HANDLERS[kind](self, event)
 
     receive = steps.receive
-    """What `handle(Receive(message), now)` does, without the detour: for callers that take thousands a second."""
+    """A faster equivalent of `handle(Receive(message), now)`, for callers that handle thousands per second."""
 
-    # --- the door out -------------------------------------------------------------------------------------
+    # --- output -------------------------------------------------------------------------------------------
 
-    ready = handout.take_ready
-    """Hand out the work of this turn, once; None if there is none."""
+    ready = take_ready
+    """Return the pending work, or None if there is none. Each piece of work is returned only once."""
 
-    # --- the whole ----------------------------------------------------------------------------------------
+    # --- copying and checking -----------------------------------------------------------------------------
 
     def copy(self) -> RaftMachine:
         """Return an independent copy; frozen values are shared."""
-        twin = RaftMachine.__new__(RaftMachine)
-        copy_state(self, twin)
-        return twin
+        clone = RaftMachine.__new__(RaftMachine)
+        copy_state(self, clone)
+        return clone
 
     def __copy__(self) -> RaftMachine:
         return self.copy()
@@ -265,17 +270,17 @@ class RaftMachine(RaftState):
     __hash__ = object.__hash__
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the invariants that hold between any two events."""
         log, role = self.log, self.role
         log.check_invariants()
         self.tracker.check_invariants()
         assert role is not LEADER or self.leader == self.id, "a leader follows itself"
         assert role is LEADER or self.leader != self.id, "only a leader follows itself"
         assert role is not CANDIDATE or self.vote == self.id, "a candidate voted for itself"
-        assert role is LEADER or self.transferee is None, "only a leader hands over"
+        assert role is LEADER or self.transferee is None, "only a leader transfers leadership"
         assert log.last == log.base or log.last_term <= self.term, "no entry is of a later term"
-        assert self.handed_hard[0] <= self.term, "the term never goes back"
-        assert self.handed_hard[2] <= log.commit, "the commit index never goes back"
+        assert self.handed_hard[0] <= self.term, "the term never decreases"
+        assert self.handed_hard[2] <= log.commit, "the commit index never decreases"
         ids = [write.id for write in self.writes]
         assert ids == sorted(ids), "writes keep their order"
         own = self.tracker.progress.get(self.id)
@@ -283,7 +288,7 @@ class RaftMachine(RaftState):
 
 
 def _refuse(raft: RaftState, event: RaftInput) -> None:
-    """Stay silent for the rest of this life, but say so to the node's own user."""
+    """After a disk failure, reject the caller's requests and ignore all other events."""
     if isinstance(event, inputs.Propose | inputs.ProposeConfig | inputs.Read | inputs.Transfer):
         raise NotLeader(
             f"{raft.id} stopped because its disk failed ({raft.failure}); ask another node", leader=None
@@ -297,7 +302,7 @@ def _receive(raft: RaftState, event: inputs.Receive) -> None:
 def _wake(raft: RaftState, event: Woken) -> None:
     elections.wake(raft)
     if raft.tracker.conf.auto_leave:
-        # A transfer that came to nothing may have kept the leader from this.
+        # Retry: a leadership transfer, since aborted, may have blocked this.
         membership.leave_joint_if_due(raft)
     elif raft.seal == 0:
         membership.seal_if_due(raft)
@@ -310,15 +315,15 @@ HANDLERS: dict[type, Callable[[RaftState, Any], None]] = {
     Woken: _wake,
     inputs.Propose: proposals.propose,
     inputs.ProposeConfig: proposals.propose_config,
-    inputs.Read: reads.ask,
+    inputs.Read: reads.request_read,
     inputs.Campaign: elections.campaign_on_request,
     inputs.Transfer: elections.transfer_on_request,
     inputs.ForgetLeader: elections.forget_leader,
-    inputs.UnreachableReported: replication.take_unreachable,
-    inputs.SnapshotReported: replication.take_snapshot_report,
+    inputs.UnreachableReported: replication.handle_unreachable,
+    inputs.SnapshotReported: replication.handle_snapshot_report,
     inputs.Compact: durability.compact,
     inputs.ApplyConfig: durability.apply_config,
     PersistFailed: durability.persist_failed,
     Stalled: elections.stall,
 }
-"""The function for each event."""
+"""The handler of each type of event."""

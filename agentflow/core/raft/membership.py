@@ -1,9 +1,11 @@
-"""How the membership changes.
+"""Membership changes: validating, applying and completing them.
 
-Law: a change takes force at a node when that node applies it, and one at a time: none is proposed before
-the leader has applied the one before. (The thesis, 4.1, puts changes in force when they are appended;
-like etcd we wait until they are committed, so that a change need never be taken back. The price is that a
-node must not campaign while a committed change waits to be applied: `elections` sees to that.)
+A change takes effect on a node when that node applies it. Changes happen one at a time: the leader
+accepts none until it has applied the previous one.
+
+The thesis (4.1) lets a change take effect when it is appended. Like etcd, we wait until it is committed,
+so that it never has to be rolled back. In return, a node must not campaign while it has a committed
+change to apply; `elections` enforces that.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from agentflow.ids import Index
 
 
 def restore(raft: RaftState, conf: ConfState, index: Index) -> None:
-    """Put a stored configuration in force; nothing is known of the members' logs."""
+    """Switch to a stored configuration, and reset the progress of all members."""
     raft.tracker.progress = {}
     raft.tracker.switch(NewConfig(conf, frozenset(members(conf))), raft.log.last)
     raft.conf_history = [(index, conf)]
@@ -32,7 +34,7 @@ def restore(raft: RaftState, conf: ConfState, index: Index) -> None:
 
 
 def apply_entry(raft: RaftState, entry: Entry) -> None:
-    """Put the change that a committed entry carries in force."""
+    """Apply the membership change in a committed entry."""
     new = apply_change(raft.tracker.conf, decode_change(entry.data))
     raft.conf_history.append((entry.index, new.conf))
     _switch(raft, new, entry.index)
@@ -46,17 +48,17 @@ def _switch(raft: RaftState, new: NewConfig, index: Index) -> None:
     raft.seal = 0
     own = raft.tracker.progress.get(raft.id)
     if own is None or own.is_learner:
-        # A leader that has left the members manages the log without counting itself until the change is
-        # committed, and it is by now (thesis 4.2.2).
+        # A removed leader manages the log, without counting itself, only until the change is committed
+        # (thesis 4.2.2). An applied change is committed.
         if raft.config.step_down_on_removal:
             elections.become_follower(raft, raft.term, None, cause="removed")
         return
     seal_if_due(raft)
     if replication.advance_commit(raft):
-        reads.start_early(raft)
+        reads.serve_early(raft)
         replication.broadcast(raft)
     else:
-        # Do not let new members wait for the next heartbeat.
+        # Probe new members now instead of at the next heartbeat.
         for node, progress in raft.tracker.progress.items():
             if node != raft.id:
                 replication.send_append(raft, node, progress, if_empty=False)
@@ -65,30 +67,31 @@ def _switch(raft: RaftState, new: NewConfig, index: Index) -> None:
 
 
 def seal_if_due(raft: RaftState) -> None:
-    """Append an empty entry behind a change that is in force at the leader: its commit ends the change.
+    """Append the empty entry, the *seal*, whose commit completes the membership change that was just applied.
 
-    Others have the former configuration in force until they hear that the change is committed, and may need the
-    votes of removed members to elect a leader. Word of the commit can be lost with the leader. But a member stores with
-    each entry how far the log was committed when it was sent. So when this entry is on a majority, any majority has a
-    member that knows, also after a restart, and whose log is good enough to lead.
+    Followers use the old configuration until they learn that the change is committed, so they may still
+    need the votes of removed members, and the commit index can be lost with the leader. However, a member
+    stores the leader's commit index with each entry. Once the seal is on a majority, every majority
+    includes a member that knows of the commit, even after a restart, and whose log is up-to-date enough
+    to lead.
     """
     if not raft.config.seal_changes or not raft.is_leader or raft.tracker.conf.voters_outgoing:
         return
-    # A transferee that was told to campaign must not be made to lag behind; we come back to it.
+    # A new entry would put the transferee behind and cost it the election. `_wake` retries later.
     if raft.transferee is None and raft.id in raft.tracker.progress:
         replication.append(raft, (b"",))
         raft.seal = raft.log.last
 
 
 def is_settled(raft: RaftState) -> bool:
-    """Whether the node leads, no change is under way, and a majority has the configuration in force for good."""
+    """Return whether the node is leader, no change is in progress, and the last one's seal is committed."""
     log = raft.log
     is_quiet = not raft.tracker.conf.voters_outgoing and raft.pending_config_index <= log.applied
     return raft.is_leader and is_quiet and 0 < raft.seal <= log.commit
 
 
 def objection(raft: RaftState, change: ConfigChange) -> str:
-    """Return why a change must not be proposed now: `pending`, `joint`, `not-joint`, or nothing."""
+    """Return why a change cannot be proposed now (`pending`, `joint` or `not-joint`), or an empty string."""
     if raft.config.disable_config_validation:
         return ""
     if raft.pending_config_index > raft.log.applied:
@@ -100,8 +103,8 @@ def objection(raft: RaftState, change: ConfigChange) -> str:
     return "not-joint" if leaves and not is_joint else ""
 
 
-def _objection_to(raft: RaftState, data: bytes) -> str:
-    """Return why a change that was passed on must not be appended; it could not be refused any more."""
+def _objection_to_forwarded(raft: RaftState, data: bytes) -> str:
+    """Return why a forwarded change must not be appended. Once in the log, it could not be rejected."""
     change = decode_change(data)
     reason = objection(raft, change)
     if not reason and not raft.config.disable_config_validation:
@@ -113,11 +116,11 @@ def _objection_to(raft: RaftState, data: bytes) -> str:
 
 
 def checked(raft: RaftState, index: Index, proposed: Entry) -> Entry:
-    """Return what is appended at `index` for a proposal that was passed on: an empty entry if it must not be."""
+    """Return the entry to append for a forwarded proposal; an invalid membership change becomes a no-op."""
     entry = Entry(index, raft.term, proposed.data, proposed.kind)
     if entry.kind is NORMAL:
         return entry
-    reason = _objection_to(raft, entry.data)
+    reason = _objection_to_forwarded(raft, entry.data)
     if reason:
         pending, applied = raft.pending_config_index, raft.log.applied
         raft.events.append(ConfigIgnored(entry, raft.tracker.conf, reason, pending, applied))
@@ -127,11 +130,11 @@ def checked(raft: RaftState, index: Index, proposed: Entry) -> Entry:
 
 
 def leave_joint_if_due(raft: RaftState) -> None:
-    """Propose to leave a joint configuration that is to be left automatically and is in force."""
+    """Propose to leave the joint configuration, if it has been applied and has `auto_leave` set."""
     conf = raft.tracker.conf
     if not conf.auto_leave or not raft.is_leader or raft.log.applied < raft.pending_config_index:
         return
-    # Refused while leadership is being handed over: then the transferee does it, or we ask again later.
+    # During a leadership transfer this is left to the transferee, or retried later.
     is_member = raft.id in raft.tracker.progress
     if raft.transferee is not None or not is_member:
         reason = "transfer" if is_member else "removed"
@@ -145,7 +148,7 @@ def leave_joint_if_due(raft: RaftState) -> None:
 
 
 def conf_at(raft: RaftState, index: Index) -> ConfState:
-    """Return the configuration that was in force when everything up to `index` was applied."""
+    """Return the configuration that was in effect once the entry at `index` was applied."""
     for since, conf in reversed(raft.conf_history):
         if since <= index:
             return conf

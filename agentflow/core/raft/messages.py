@@ -1,7 +1,8 @@
-"""The messages between masters, and what they keep on disk.
+"""The messages between Raft nodes, and the state that they store on disk.
 
-The message set is etcd-io/raft's (raftpb), so that its transcripts can be compared line by line. All are
-frozen values: a message may be handed to many nodes, kept in a trace and sent again without a copy.
+The message types are those of etcd-io/raft (raftpb), so that its test transcripts can be compared line by
+line. All values are immutable: a message can be delivered to several nodes, kept in a trace and resent
+without a copy.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from agentflow.ids import Index, NodeId, Term
 
 
 class RaftMessageType(StrEnum):
-    """The kinds of message between masters; the values are etcd's names for them."""
+    """The types of Raft message. The values are etcd's names."""
 
     HUP = "MsgHup"
     BEAT = "MsgBeat"
@@ -41,7 +42,7 @@ class RaftMessageType(StrEnum):
 
 
 class EntryKind(IntEnum):
-    """What an entry's data means to Raft itself."""
+    """Whether an entry holds a command or a membership change."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -49,11 +50,11 @@ class EntryKind(IntEnum):
 
 
 NORMAL = EntryKind.NORMAL
-"""The same by a name of its own, which is read faster than off its class."""
+"""A module-level alias, which is faster to look up than the enum member."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One position of the replicated log. `data` is opaque to Raft; empty is a leader's no-op."""
+    """One entry of the replicated log. `data` is opaque to Raft; a leader's no-op has none."""
 
     index: Index
     term: Term
@@ -62,7 +63,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What must be durable before any answer that depends on it (thesis 3.8)."""
+    """The state that must be durable before any response that depends on it is sent (thesis 3.8)."""
 
     term: Term = 0
     vote: NodeId | None = None
@@ -70,7 +71,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConfState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Voters and learners; two sets of voters while a joint change is under way (thesis 4.3)."""
+    """A configuration: voters and learners, with a second set of voters while it is joint (thesis 4.3)."""
 
     voters: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
@@ -80,7 +81,7 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The applied state at `index`, with the configuration in force there (thesis 5)."""
+    """The state machine's state at `index`, and the configuration at that index (thesis 5)."""
 
     index: Index = 0
     term: Term = 0
@@ -89,7 +90,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
-    """One message between masters; the fields that a type does not use keep their defaults."""
+    """A message between Raft nodes. Fields that its type does not use keep their defaults."""
 
     type: RaftMessageType
     to: NodeId
@@ -109,12 +110,13 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 
 class Write(msgspec.Struct, frozen=True, gc=False):
-    """One atomic write to a master's disk: all of it becomes durable, or none.
+    """One atomic write to a node's disk.
 
-    Entries replace whatever the log holds from the first one's index on. A snapshot replaces the log up
-    to its index. `compact_to` drops entries up to that index, which a snapshot kept earlier covers.
+    The entries replace the stored log from the first one's index on. A snapshot replaces the log up to
+    its index. `compact_to` drops the entries up to that index, which an earlier snapshot covers.
 
-    An empty write stores nothing and still completes in its turn: answers wait for the writes before it.
+    An empty write stores nothing but still completes in order, so responses can wait on it for the writes
+    before it.
     """
 
     hard_state: HardState | None = None
@@ -124,7 +126,7 @@ class Write(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """Everything that a master's disk holds, and a restarted master begins with."""
+    """The contents of a node's disk, from which it restarts."""
 
     hard_state: HardState = HardState()
     snapshot: Snapshot = Snapshot()

@@ -1,11 +1,11 @@
-"""What the leader knows of each follower, and how much it may send to it.
+"""The leader's record of each follower's log, and the flow control for sending to it.
 
-Law: 0 <= match < next. Only `Progress` moves these numbers, and match never goes back within a term.
+Invariant: 0 <= match < next. Only `Progress` changes these indexes, and `match` never decreases within a term.
 
-A follower is *probed* until the place where its log and the leader's agree is known: one message, then
-silence until it answers or a heartbeat does. Then the leader *replicates*: it sends ahead without waiting,
-within a window counted in messages and in bytes (Raft thesis, 10.2.2). If the leader's log no longer
-reaches back far enough it sends a *snapshot* and waits.
+A follower is in one of three states. In *probe*, the leader does not know where their logs match, and
+sends one append at a time until a response arrives. In *replicate*, it pipelines appends within a window
+of messages and bytes (Raft thesis, 10.2.2). In *snapshot*, the entries that the follower needs have been
+compacted, and the leader waits for it to install a snapshot.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _PROBE, _REPLICATE, _SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, Pr
 
 
 class Inflights:
-    """The window of append messages that were sent and not yet acknowledged.
+    """The sliding window of append messages that have been sent but not acknowledged.
 
     Parameters
     ----------
     max_messages : int
-        How many may be under way.
+        The maximum number of messages in flight.
     max_bytes : int or None
-        How many bytes may be under way; the message that passes the limit is still sent.
+        The maximum bytes in flight. The message that crosses the limit is still sent.
 
     Examples
     --------
@@ -65,56 +65,56 @@ class Inflights:
         return iter(self._sent)
 
     def add(self, last: Index, size: int) -> None:
-        """Note that a message was sent whose last entry is `last`; indexes must not fall."""
+        """Record a message whose last entry is `last`. Indexes must not decrease."""
         assert not self.is_full, "a full window takes no more messages"
         self._sent.append((last, size))
         self.bytes += size
-        self._weigh()
+        self._update_is_full()
 
     def free(self, acked: Index) -> None:
-        """Forget every message that ends at or before `acked`."""
+        """Remove all messages that end at or before `acked`."""
         sent = self._sent
         if not sent or sent[0][0] > acked:
             return
         while sent and sent[0][0] <= acked:
             self.bytes -= sent.popleft()[1]
-        self._weigh()
+        self._update_is_full()
 
     def clear(self) -> None:
-        """Forget all of them."""
+        """Remove all messages."""
         if self._sent:
             self._sent.clear()
             self.bytes = 0
         self.is_full = False
 
-    def _weigh(self) -> None:
+    def _update_is_full(self) -> None:
         self.is_full = len(self._sent) >= self.max_messages or (
             self.max_bytes is not None and self.bytes >= self.max_bytes
         )
 
     def copy(self) -> Inflights:
-        """Return an equal window of its own."""
-        twin = Inflights(self.max_messages, self.max_bytes)
-        twin._sent = self._sent.copy()
-        twin.bytes, twin.is_full = self.bytes, self.is_full
-        return twin
+        """Return an independent copy."""
+        clone = Inflights(self.max_messages, self.max_bytes)
+        clone._sent = self._sent.copy()
+        clone.bytes, clone.is_full = self.bytes, self.is_full
+        return clone
 
 
 class Progress:
-    """The leader's knowledge of one member, itself included.
+    """The leader's record of one member's log. The leader has one for itself too.
 
     Parameters
     ----------
     match : int
-        The member's log is known to equal the leader's up to here.
+        The highest index known to be replicated on the member.
     next : int
-        The next entry to send. Entries between `match` and `next` are under way.
+        The next index to send. The entries between `match` and `next` are in flight.
     inflights : Inflights
-        The window.
+        The unacknowledged append messages.
     is_learner : bool
-        Whether its acknowledgements do not count.
+        Whether the member is a learner, whose acknowledgements do not count.
     is_active : bool
-        Whether it was heard from since the last look at the quorum.
+        Whether the member has responded since the last quorum check.
     """
 
     __slots__ = (
@@ -148,7 +148,7 @@ class Progress:
         self.state = _PROBE
         self.is_paused_flow = False
         self.is_withheld = False
-        """Whether it was told already that the snapshot it needs cannot be sent."""
+        """Whether `SnapshotWithheld` was already emitted for this member."""
         self.pending_snapshot: Index = 0
         self.waiting_since = 0.0
         """When the snapshot was sent."""
@@ -156,25 +156,25 @@ class Progress:
 
     @property
     def is_paused(self) -> bool:
-        """Whether nothing may be sent until the member is heard from again."""
+        """Whether appends are paused until the member responds."""
         return self.state is _SNAPSHOT or self.is_paused_flow
 
     # --- transitions --------------------------------------------------------------------------------------
 
     def become_probe(self) -> None:
-        """Find out where the logs agree; after a snapshot, look right behind it."""
+        """Start probing after `match`, or after the snapshot that was just sent."""
         after_snapshot = self.pending_snapshot if self.state is _SNAPSHOT else 0
         self._reset(_PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Send ahead from behind the last known match."""
+        """Start pipelining appends after `match`."""
         self._reset(_REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: Index, now: float = 0.0) -> None:
-        """Wait until the snapshot at `index`, sent at `now`, is installed or lost."""
+        """Pause until the snapshot at `index`, sent at `now`, is installed or lost."""
         self._reset(_SNAPSHOT)
         self.waiting_since = now
         self.is_withheld = False
@@ -188,15 +188,15 @@ class Progress:
         self.state = state
         self.inflights.clear()
 
-    # --- what was sent ------------------------------------------------------------------------------------
+    # --- sending ------------------------------------------------------------------------------------------
 
     def sent_entries(self, count: int, size: int) -> None:
-        """Note that an append with `count` entries of `size` bytes left for this member."""
+        """Record that an append with `count` entries and `size` bytes was sent."""
         if self.state is _REPLICATE:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            # A message into a full window is a probe: one, then silence until something comes back.
+            # With a full window, send one message as a probe and then wait for a response.
             self.is_paused_flow = self.inflights.is_full
         else:
             assert self.state is _PROBE, "a member that waits for a snapshot is sent no entries"
@@ -204,13 +204,13 @@ class Progress:
                 self.is_paused_flow = True
 
     def can_bump_commit(self, commit: Index) -> bool:
-        """Whether telling the member `commit` can move its commit index."""
+        """Return whether sending `commit` could advance the member's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
-    # --- what came back -----------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------
 
     def acked(self, index: Index) -> bool:
-        """Note that the member holds everything up to `index`; False if that was known."""
+        """Record that the member has all entries up to `index`. Return False if the response is stale."""
         if index <= self.match:
             return False
         self.match = index
@@ -219,14 +219,14 @@ class Progress:
         return True
 
     def rejected(self, index: Index, hint: Index) -> bool:
-        """Note that the member refused an append after `index` and would try `hint`; False if stale."""
+        """Record that the member rejected an append after `index` and suggests `hint`. Return False if stale."""
         if self.state is _REPLICATE:
             if index <= self.match:
                 return False
             self.next = self.match + 1
             self.sent_commit = min(self.sent_commit, self.next - 1)
             return True
-        # A probed member has one message under way, so any other index is a late answer.
+        # Only one probe is in flight, so a rejection of any other index is stale.
         if self.next - 1 != index:
             return False
         self.next = max(min(index, hint + 1), self.match + 1)
@@ -235,15 +235,15 @@ class Progress:
         return True
 
     def copy(self) -> Progress:
-        """Return an equal progress of its own."""
-        twin = Progress.__new__(Progress)
+        """Return an independent copy."""
+        clone = Progress.__new__(Progress)
         for name in Progress.__slots__:
-            setattr(twin, name, getattr(self, name))
-        twin.inflights = self.inflights.copy()
-        return twin
+            setattr(clone, name, getattr(self, name))
+        clone.inflights = self.inflights.copy()
+        return clone
 
     def state_tuple(self) -> tuple[Any, ...]:
-        """Return everything that makes two progresses equal."""
+        """Return the fields that determine equality."""
         plain = (getattr(self, name) for name in Progress.__slots__ if name != "inflights")
         window = self.inflights
         return (*plain, window.max_messages, window.max_bytes, tuple(window))

@@ -1,8 +1,8 @@
 """How commands and membership changes enter the log.
 
-Law: a proposal of this node's own user is refused at once, with a reason and before anything changes; or it is in
-the leader's log when the call returns (or on its way to the leader, if `forward` is set). Only the log can tell what
-becomes of it then.
+A proposal from the caller either raises an exception before anything changes, or is in the leader's log
+when the call returns. With `forward` it may be on its way to the leader instead. Only the log shows
+whether it is eventually committed.
 """
 
 from __future__ import annotations
@@ -25,42 +25,42 @@ _OBJECTIONS = {
 
 
 def propose(raft: RaftState, event: Propose) -> None:
-    """Append commands, or pass them on; see `Propose`."""
+    """Append commands or forward them to the leader; see `Propose`."""
     data = event.data
     if not data:
         raise InvalidConfig("a proposal without commands changes nothing; pass at least one", field="data")
     if raft.role is not LEADER:
-        _pass_on_own(raft, data, NORMAL, event.forward)
+        _forward(raft, data, NORMAL, event.forward)
         return
     _check_leadership(raft)
     _append(raft, data, NORMAL)
 
 
 def propose_config(raft: RaftState, event: ProposeConfig) -> None:
-    """Append a membership change, or pass it on; see `ProposeConfig`."""
+    """Append a membership change or forward it to the leader; see `ProposeConfig`."""
     change = event.change
     data = (encode_change(change),)
     if raft.role is not LEADER:
-        _pass_on_own(raft, data, EntryKind.CONF_CHANGE_V2, event.forward)
+        _forward(raft, data, EntryKind.CONF_CHANGE_V2, event.forward)
         return
     _check_leadership(raft)
     reason = membership.objection(raft, change)
     if reason:
         raise Refused(
-            f"{raft.id} cannot change the membership now: {_OBJECTIONS[reason]}; wait until it is and retry",
+            f"{raft.id} cannot change the membership now: {_OBJECTIONS[reason]}; retry later",
             reason=reason,
             pending=raft.pending_config_index,
         )
     if not raft.config.disable_config_validation and change.changes:
-        # An impossible change must not reach the log, where it could not be refused any more.
+        # Raises for an invalid change, which could not be rejected once it is in the log.
         apply_change(raft.tracker.conf, change)
     index = raft.log.last + 1
     _append(raft, data, EntryKind.CONF_CHANGE_V2)
     raft.pending_config_index = index
 
 
-def take_proposal(raft: RaftState, message: Message) -> None:
-    """Take a proposal that a follower passed on, which does not learn here what becomes of it."""
+def handle_proposal(raft: RaftState, message: Message) -> None:
+    """Handle a forwarded proposal. The follower that sent it gets no response."""
     reason = _reason_to_drop(raft, message)
     if not reason and raft.role is LEADER:
         entries = tuple(
@@ -76,7 +76,7 @@ def take_proposal(raft: RaftState, message: Message) -> None:
     if reason:
         raft.events.append(ProposalDropped(raft.term, reason, raft.transferee or raft.leader))
         if message.source == raft.id:
-            raise Refused(f"{raft.id} did not take the proposal: {reason}; retry later", reason=reason)
+            raise Refused(f"{raft.id} dropped the proposal: {reason}; retry later", reason=reason)
         return
     assert raft.leader is not None
     raft.post(Message(PROP, raft.leader, raft.id, entries=message.entries))
@@ -92,22 +92,25 @@ def _reason_to_drop(raft: RaftState, message: Message) -> str:
     return "no-forwarding" if raft.config.disable_proposal_forwarding else ""
 
 
-def _pass_on_own(raft: RaftState, data: tuple[bytes, ...], kind: EntryKind, forward: bool) -> None:
+def _forward(raft: RaftState, data: tuple[bytes, ...], kind: EntryKind, forward: bool) -> None:
     leader = raft.leader
     if leader is None:
         raise NotLeader(f"{raft.id} knows no leader in term {raft.term}; retry later", leader=None)
     if not forward or raft.config.disable_proposal_forwarding:
-        raise NotLeader(f"{raft.id} follows {leader}; ask that one", leader=leader)
+        raise NotLeader(f"{raft.id} is not the leader; ask {leader}", leader=leader)
     entries = tuple([Entry(0, 0, each, kind) for each in data])
     raft.post(Message(PROP, leader, raft.id, entries=entries))
 
 
 def _check_leadership(raft: RaftState) -> None:
     if raft.id not in raft.tracker.progress:
-        raise NotLeader(f"{raft.id} leads but was removed; ask the others for the next leader", leader=None)
+        raise NotLeader(
+            f"{raft.id} was removed from the cluster; ask another node for the next leader", leader=None
+        )
     if raft.transferee is not None:
         raise NotLeader(
-            f"{raft.id} is handing leadership to {raft.transferee}; ask that one soon", leader=raft.transferee
+            f"{raft.id} is transferring leadership to {raft.transferee}; retry there shortly",
+            leader=raft.transferee,
         )
 
 

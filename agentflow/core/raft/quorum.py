@@ -1,9 +1,9 @@
-"""What a majority has agreed on; two majorities while the membership changes.
+"""Majority decisions, for simple and joint configurations.
 
-Law: any two quorums of one configuration share a voter, and a joint decision is a decision of both halves
-(Raft thesis, 4.3). An empty half agrees with everything.
+Any two quorums of one configuration share a voter. A joint configuration needs a majority of both its
+incoming and its outgoing voters (Raft thesis, 4.3); an empty set of voters agrees with everything.
 
-Nothing here knows of logs or elections: a function takes the voters and what each of them said.
+The functions are independent of logs and elections: each takes the voters and their responses.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ from enum import Enum
 from agentflow.ids import Index, NodeId
 
 EVERYTHING: Index = sys.maxsize
-"""The committed index of a configuration without voters: it objects to nothing."""
+"""The committed index of an empty set of voters, which does not limit the other half of a joint one."""
 
 
 class VoteResult(Enum):
-    """Where a vote stands."""
+    """The state of a vote."""
 
     PENDING = "pending"
-    """Undecided: the missing votes could turn it either way."""
+    """The outcome depends on the missing votes."""
     LOST = "lost"
-    """No majority can come together any more."""
+    """A majority can no longer be reached."""
     WON = "won"
-    """A majority said yes."""
+    """A majority has voted yes."""
 
 
 _PENDING, _LOST, WON = VoteResult.PENDING, VoteResult.LOST, VoteResult.WON
 
 
 def majority(voters: Collection[NodeId]) -> int:
-    """How many of the voters make a majority.
+    """Return the number of voters that make a majority.
 
     Examples
     --------
@@ -50,7 +50,7 @@ def committed_index(voters: Collection[NodeId], acked: Mapping[NodeId, Index]) -
     Parameters
     ----------
     voters : collection of str
-        One half of a configuration.
+        The incoming or the outgoing voters of a configuration.
     acked : mapping
         The index each voter has acknowledged; a voter that is missing has acknowledged nothing.
 
@@ -65,7 +65,7 @@ def committed_index(voters: Collection[NodeId], acked: Mapping[NodeId, Index]) -
 
 
 def majority_index(indexes: list[Index]) -> Index:
-    """Return the highest index that a majority of these has reached; the list is sorted in place.
+    """Return the highest index that a majority of `indexes` has reached. The list is sorted in place.
 
     Examples
     --------
@@ -80,7 +80,7 @@ def majority_index(indexes: list[Index]) -> Index:
 
 
 def agreed_since(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> float:
-    """Return the latest instant at or after which a majority has been heard of.
+    """Return the latest time that a majority of the voters has reached in `times`.
 
     Examples
     --------
@@ -94,9 +94,7 @@ def agreed_since(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> f
 
 
 def vote_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Return where a vote among one half of a configuration stands.
-
-    Votes of others are not counted, and each voter counts once: `votes` is a map, not a tally.
+    """Return the result of a vote among one set of voters. Votes from other nodes are ignored.
 
     Examples
     --------
@@ -123,7 +121,7 @@ def vote_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) -> Vot
 def joint_committed_index(
     incoming: Collection[NodeId], outgoing: Collection[NodeId], acked: Mapping[NodeId, Index]
 ) -> Index:
-    """Return the highest index that both halves have committed.
+    """Return the highest index that a majority of both sets of voters has acknowledged.
 
     Examples
     --------
@@ -137,7 +135,7 @@ def joint_committed_index(
 def joint_vote_result(
     incoming: Collection[NodeId], outgoing: Collection[NodeId], votes: Mapping[NodeId, bool]
 ) -> VoteResult:
-    """Return where a vote among both halves stands: won if both won it, lost if either lost it.
+    """Return the result of a joint vote: won if both sets of voters accept, lost if either rejects.
 
     Examples
     --------

@@ -1,11 +1,11 @@
-"""Reads that wait for proof that this leader still leads.
+"""The queue of reads that wait for confirmation that this node is still leader.
 
-Law: a read is answered with an index that was committed when it was asked, and only after a quorum has
-acknowledged a heartbeat sent after it was asked (thesis 6.4), or while a lease holds (6.4.1).
+A read gets the commit index at the time of its request. It is released only after a quorum has
+acknowledged a heartbeat sent after the request (thesis 6.4), or while the leader holds a lease (6.4.1).
 
-A lease is counted from when the heartbeats that a quorum acknowledged were *sent*: a member that
-acknowledged one took no other leader for a time-out after receiving it, and that was later. Heartbeats carry the
-number of their round, so that an answer says which sending it answers.
+A lease starts when the heartbeats that a quorum acknowledged were *sent*: each of those members votes for
+no other node for an election timeout after it received the heartbeat, which was later. Heartbeats carry a
+round number, so that the leader knows which one a response belongs to.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ROUND_BYTES = 8
 
 
 class PendingRead(msgspec.Struct, frozen=True):
-    """A read that waits for a quorum: who asked, with which context, and the index it will be given."""
+    """A read that waits for a quorum: its requester, its context and the index it will get."""
 
     source: NodeId
     context: bytes
@@ -29,7 +29,7 @@ class PendingRead(msgspec.Struct, frozen=True):
 
 
 class ReadQueue:
-    """One leadership's reads, or the reads a follower has passed on.
+    """The pending reads of a leader in one term, or the reads that a follower has forwarded.
 
     Parameters
     ----------
@@ -44,22 +44,22 @@ class ReadQueue:
         self._pending: dict[bytes, PendingRead] = {}
         self._acks: dict[bytes, dict[NodeId, bool]] = {}
         self.early: list[tuple[NodeId, bytes]] = []
-        """Reads asked before the leader has committed an entry of its own term."""
+        """Reads requested before the leader has committed an entry of its own term."""
         self.forwarded: dict[bytes, None] = {}
-        """Contexts a follower has passed to its leader."""
+        """The contexts of the reads that a follower has forwarded."""
         self._round = 0
         self._sent: deque[tuple[int, float]] = deque()
         self._heard: dict[NodeId, float] = {}
 
-    # --- reads that ask a quorum --------------------------------------------------------------------------
+    # --- ReadIndex ----------------------------------------------------------------------------------------
 
     @staticmethod
     def key(source: NodeId, context: bytes) -> bytes:
-        """Return what tells a read from those of other members that chose the same context."""
+        """Return a key that distinguishes the reads of members that chose the same context."""
         return source.encode() + b"/" + context
 
     def add(self, source: NodeId, context: bytes, index: Index) -> bytes:
-        """Queue a read; return its key. The same read again changes nothing."""
+        """Queue a read and return its key. Adding the same read again does nothing."""
         key = self.key(source, context)
         if key not in self._pending:
             self._pending[key] = PendingRead(source, context, index)
@@ -68,18 +68,18 @@ class ReadQueue:
 
     @property
     def newest(self) -> bytes:
-        """The key of the newest read, empty if none waits."""
+        """The key of the newest pending read, or empty bytes."""
         return next(reversed(self._pending)) if self._pending else b""
 
     def ack(self, node: NodeId, key: bytes) -> dict[NodeId, bool] | None:
-        """Note that `node` acknowledged the heartbeat sent for `key`; return who has so far."""
+        """Record that `node` acknowledged the heartbeat for `key`, and return all acknowledgements so far."""
         acks = self._acks.get(key)
         if acks is not None:
             acks[node] = True
         return acks
 
     def release(self, key: bytes) -> list[PendingRead]:
-        """Return the read and all that were asked before it: what proves one proves those."""
+        """Remove and return a read and all earlier ones, which the same quorum confirms."""
         released = []
         for older in list(self._pending):
             released.append(self._pending.pop(older))
@@ -89,14 +89,14 @@ class ReadQueue:
         return released
 
     def lost(self, me: NodeId) -> list[bytes]:
-        """Return the contexts of this node's own reads that will not be answered any more."""
+        """Return the contexts of this node's own pending reads, which are lost if the queue is dropped."""
         own = [read.context for read in self._pending.values() if read.source == me]
         return own + [context for source, context in self.early if source == me] + list(self.forwarded)
 
     # --- the lease ----------------------------------------------------------------------------------------
 
     def begin_round(self, now: float, horizon: float) -> None:
-        """Note that heartbeats leave now; rounds sent before `horizon` prove nothing any more."""
+        """Start a round of heartbeats, and forget the rounds sent before `horizon`."""
         self._round += 1
         self._sent.append((self._round, now))
         while self._sent[0][1] < horizon:
@@ -107,7 +107,7 @@ class ReadQueue:
         return self._round.to_bytes(ROUND_BYTES, "big") + key if self.uses_lease else key
 
     def unstamp(self, node: NodeId, context: bytes) -> bytes:
-        """Return the key that an acknowledgement echoes, and note which round it answers."""
+        """Return the key in a heartbeat response, and record the round that it acknowledges."""
         if not self.uses_lease:
             return context
         answered = int.from_bytes(context[:ROUND_BYTES], "big")
@@ -119,20 +119,20 @@ class ReadQueue:
 
     @property
     def heard(self) -> dict[NodeId, float]:
-        """When the newest heartbeat that each member acknowledged was sent."""
+        """For each member, when the newest heartbeat that it acknowledged was sent."""
         return self._heard
 
-    # --- the whole ----------------------------------------------------------------------------------------
+    # --- copying ------------------------------------------------------------------------------------------
 
     def copy(self) -> ReadQueue:
-        """Return an equal queue of its own."""
-        twin = ReadQueue(self.uses_lease)
-        twin._pending = self._pending.copy()
-        twin._acks = {key: acks.copy() for key, acks in self._acks.items()}
-        twin.early, twin.forwarded = self.early.copy(), self.forwarded.copy()
-        twin._round, twin._sent, twin._heard = self._round, self._sent.copy(), self._heard.copy()
-        return twin
+        """Return an independent copy."""
+        clone = ReadQueue(self.uses_lease)
+        clone._pending = self._pending.copy()
+        clone._acks = {key: acks.copy() for key, acks in self._acks.items()}
+        clone.early, clone.forwarded = self.early.copy(), self.forwarded.copy()
+        clone._round, clone._sent, clone._heard = self._round, self._sent.copy(), self._heard.copy()
+        return clone
 
     def state(self) -> tuple[Any, ...]:
-        """Return everything that makes two queues equal."""
+        """Return the fields that determine equality."""
         return tuple(getattr(self, name) for name in ReadQueue.__slots__)

@@ -1,7 +1,7 @@
-"""Heartbeats, and the linearizable reads they prove.
+"""Heartbeats, and the linearizable reads that they confirm; see `readqueue` for the rule.
 
-Law: see `readqueue`. Before its own no-op is committed a new leader does not know which entries are, so
-reads wait for that (thesis 6.4).
+A new leader does not know the commit index until its own no-op entry is committed, so reads wait for that
+(thesis 6.4).
 """
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ from agentflow.core.raft.inputs import Read
 from agentflow.core.raft.messages import Entry, Message, RaftMessageType
 from agentflow.core.raft.quorum import WON
 from agentflow.core.raft.readqueue import ReadQueue
-from agentflow.core.raft.ready import ReadState
-from agentflow.core.raft.state import RaftState
+from agentflow.core.raft.state import RaftState, ReadState
 from agentflow.errors import NotLeader
 from agentflow.ids import Index, NodeId
 
@@ -21,9 +20,9 @@ READ_INDEX, READ_INDEX_RESP = RaftMessageType.READ_INDEX, RaftMessageType.READ_I
 
 
 def broadcast_heartbeat(raft: RaftState, key: bytes | None = None) -> None:
-    """Tell every member that this leader lives, and how far it is committed *there*.
+    """Send a heartbeat to every other member.
 
-    The commit index is cut at what the member is known to hold: beyond that its log may be another's.
+    The commit index in it is capped at the member's match index, because its log may differ beyond that.
     """
     reads = raft.reads
     if key is None:
@@ -40,8 +39,8 @@ def broadcast_heartbeat(raft: RaftState, key: bytes | None = None) -> None:
         progress.sent_commit = known
 
 
-def ask(raft: RaftState, event: Read) -> None:
-    """Serve this node's own read, or pass it to the leader."""
+def request_read(raft: RaftState, event: Read) -> None:
+    """Serve a read from the caller, or forward it to the leader."""
     context = event.context
     if raft.is_leader:
         serve(raft, raft.id, context)
@@ -52,15 +51,15 @@ def ask(raft: RaftState, event: Read) -> None:
     raft.post(Message(READ_INDEX, raft.leader, raft.id, entries=(Entry(0, 0, context),)))
 
 
-def take_request(raft: RaftState, message: Message) -> None:
-    """Answer the reads that a follower passed on."""
+def handle_read_index(raft: RaftState, message: Message) -> None:
+    """Serve the reads that a follower forwarded."""
     for entry in message.entries:
         serve(raft, message.source, entry.data)
 
 
 def serve(raft: RaftState, source: NodeId, context: bytes) -> None:
-    """Answer a read as the leader, now or when it is proved that this still is one."""
-    if not has_committed_own(raft):
+    """Answer a read as the leader, immediately or once its leadership is confirmed."""
+    if not has_committed_in_term(raft):
         raft.reads.early.append((source, context))
     elif raft.tracker.is_singleton:
         answer(raft, source, context, raft.log.commit)
@@ -69,7 +68,7 @@ def serve(raft: RaftState, source: NodeId, context: bytes) -> None:
 
 
 def start(raft: RaftState, source: NodeId, context: bytes) -> None:
-    """Answer under the lease if it holds, else ask a quorum."""
+    """Answer a read under the lease if there is one; otherwise send heartbeats to confirm leadership."""
     if has_lease(raft):
         answer(raft, source, context, raft.log.commit)
         return
@@ -78,17 +77,17 @@ def start(raft: RaftState, source: NodeId, context: bytes) -> None:
     broadcast_heartbeat(raft, key)
 
 
-def start_early(raft: RaftState) -> None:
-    """Take up the reads that waited for the first commit of this term."""
+def serve_early(raft: RaftState) -> None:
+    """Serve the reads that waited for the first commit of this term."""
     early = raft.reads.early
-    if early and has_committed_own(raft):
+    if early and has_committed_in_term(raft):
         raft.reads.early = []
         for source, context in early:
             serve(raft, source, context)
 
 
 def acknowledge(raft: RaftState, source: NodeId, context: bytes) -> None:
-    """Count a follower's answer to a heartbeat; answer the reads that it proves."""
+    """Count a heartbeat response, and answer the reads that it confirms."""
     if not context:
         return
     reads = raft.reads
@@ -103,7 +102,7 @@ def acknowledge(raft: RaftState, source: NodeId, context: bytes) -> None:
 
 
 def answer(raft: RaftState, source: NodeId, context: bytes, index: Index) -> None:
-    """Give a read its index, here or at the follower that asked."""
+    """Deliver a read's index to the caller, or to the follower that forwarded the read."""
     if source == raft.id:
         raft.read_states.append(ReadState(context, index))
     else:
@@ -111,24 +110,24 @@ def answer(raft: RaftState, source: NodeId, context: bytes, index: Index) -> Non
         raft.post(Message(READ_INDEX_RESP, source, raft.id, raft.term, index=index, entries=entries))
 
 
-def take_answer(raft: RaftState, message: Message) -> None:
-    """Take the leader's answer to a read that was passed on; a second copy means nothing."""
+def handle_read_index_response(raft: RaftState, message: Message) -> None:
+    """Handle the leader's response to a forwarded read. Duplicates are ignored."""
     for entry in message.entries:
         if entry.data in raft.reads.forwarded:
             del raft.reads.forwarded[entry.data]
             raft.read_states.append(ReadState(entry.data, message.index))
 
 
-def has_committed_own(raft: RaftState) -> bool:
-    """Whether the leader has committed an entry of its own term."""
+def has_committed_in_term(raft: RaftState) -> bool:
+    """Return whether the leader has committed an entry of its own term."""
     return raft.log.term(raft.log.commit) == raft.term
 
 
 def has_lease(raft: RaftState) -> bool:
-    """Whether no other leader can have been elected yet (thesis 6.4.1).
+    """Return whether no other leader can have been elected yet (thesis 6.4.1).
 
-    Given up for the rest of the term once a transferee was told to campaign: its request for votes is heeded by
-    all, lease or not, and may come late.
+    After MsgTimeoutNow there is no lease for the rest of the term: voters grant the transferee's request
+    despite the lease, and that request may arrive late.
     """
     if not raft.config.lease_reads or raft.lease_forfeited:
         return False
@@ -137,7 +136,7 @@ def has_lease(raft: RaftState) -> bool:
 
 
 def forget(raft: RaftState) -> None:
-    """Drop all reads: leadership, or the leader they were passed to, is gone."""
+    """Drop all pending reads, because the leader has changed."""
     lost = raft.reads.lost(raft.id)
     if lost:
         raft.events.append(ReadsDropped(raft.term, tuple(lost), "deposed"))

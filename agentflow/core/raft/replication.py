@@ -1,8 +1,8 @@
-"""How a leader appends, sends, and learns what is committed.
+"""How a leader appends entries, replicates them and advances the commit index.
 
-Law: a leader never changes or removes entries of its own log; it counts an index as committed only if the
-entry there is of its own term and a quorum has it on disk (Raft paper, 5.4.2). Its own disk counts like any
-other: it acknowledges to itself when its write is durable, and no sooner.
+Invariant: a leader never overwrites or deletes entries of its own log. It commits an index only if the
+entry there is from its own term and a quorum has it on disk (Raft paper, 5.4.2). Like a follower, the
+leader counts towards that quorum only once its own write is durable.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def append(raft: RaftState, data: Iterable[bytes], kind: EntryKind = NORMAL) -> 
 
 
 def append_entries(raft: RaftState, entries: tuple[Entry, ...]) -> bool:
-    """Append entries to the leader's own log; False if the uncommitted tail would grow too long."""
+    """Append entries to the leader's log. Return False if that would exceed `max_uncommitted_bytes`."""
     limit = raft.config.max_uncommitted_bytes
     if limit is not None and not _reserve(raft, payload_size(entries), limit):
         return False
@@ -45,9 +45,9 @@ def append_entries(raft: RaftState, entries: tuple[Entry, ...]) -> bool:
 
 
 def _reserve(raft: RaftState, size: int, limit: int) -> bool:
-    """Count `size` bytes as uncommitted, unless that would pass the limit.
+    """Count `size` bytes as uncommitted, unless that would exceed the limit.
 
-    An empty tail takes a proposal of any size, or it could never be appended; and no-ops weigh nothing.
+    The first uncommitted proposal may have any size, or it could never be appended. No-ops are always accepted.
     """
     pending = raft.uncommitted_bytes
     if pending > 0 and size > 0 and pending + size > limit:
@@ -60,7 +60,7 @@ def _reserve(raft: RaftState, size: int, limit: int) -> bool:
 
 
 def broadcast(raft: RaftState) -> None:
-    """Send every member what it lacks, or at least the commit index."""
+    """Send every member its missing entries, or at least the commit index."""
     me = raft.id
     raft.notice_due = math.inf
     found: dict[Index, tuple[Entry, ...]] = {}
@@ -70,21 +70,21 @@ def broadcast(raft: RaftState) -> None:
 
 
 def send_entries(raft: RaftState) -> None:
-    """Send new entries to every member; a thrifty leader sends them to the quickest, and to the others with its notice."""
+    """Send new entries to all members. A thrifty leader sends them to the fastest quorum first."""
     tracker = raft.tracker
     progress, first = tracker.progress, tracker.quickest
     if not first or any(progress[each].state is not REPLICATE for each in first):
-        broadcast(raft)  # also where nobody is thrifty: then it is not noted who was quick
+        broadcast(raft)  # `quickest` is always empty without `thrifty`
         return
     found: dict[Index, tuple[Entry, ...]] = {}
     for node in first:
         if node != raft.id:
             send_append(raft, node, progress[node], found=found)
-    _let_wait(raft)
+    _schedule_notice(raft)
 
 
-def _let_wait(raft: RaftState) -> None:
-    """See to it that every member hears before long what it lacks."""
+def _schedule_notice(raft: RaftState) -> None:
+    """Make sure that `send_notice` runs within `commit_notice`."""
     if raft.notice_due == math.inf:
         raft.notice_due = raft.now + raft.config.commit_notice
 
@@ -97,14 +97,14 @@ def send_append(
     if_empty: bool = True,
     found: dict[Index, tuple[Entry, ...]] | None = None,
 ) -> bool:
-    """Send one append to a member unless it is paused; True if something was sent.
+    """Send one append to a member unless it is paused. Return whether a message was sent.
 
     Parameters
     ----------
     if_empty : bool
-        Whether a message without entries, which only carries the commit index, is worth sending.
+        Whether to send a message without entries, which only carries the commit index.
     found : dict, optional
-        What a message takes from an index on: most members lack the same, and to weigh many entries takes long.
+        A cache of batches by their first index. Most members need the same batch, and sizing one is slow.
     """
     if progress.is_paused_flow or progress.state is SNAPSHOT:
         return False
@@ -114,7 +114,7 @@ def send_append(
     if prev_term is None:
         return send_snapshot(raft, to, progress)
     entries: tuple[Entry, ...] = ()
-    # Into a full window goes an empty append: if all that filled it was lost, its refusal says so.
+    # With a full window, send an empty append: if all those in flight were lost, its rejection shows that.
     if start <= log.last and (progress.state is not REPLICATE or not progress.inflights.is_full):
         if found is None:
             found = {}
@@ -125,17 +125,17 @@ def send_append(
         return False
     commit = log.commit
     raft.outbox.append(Message(APP, to, raft.id, raft.term, prev_term, start - 1, entries, commit))
-    is_weighed = entries and raft.config.max_inflight_bytes is not None
-    progress.sent_entries(len(entries), payload_size(entries) if is_weighed else 0)
+    counts_bytes = entries and raft.config.max_inflight_bytes is not None
+    progress.sent_entries(len(entries), payload_size(entries) if counts_bytes else 0)
     progress.sent_commit = commit
     return True
 
 
 def send_snapshot(raft: RaftState, to: NodeId, progress: Progress) -> bool:
-    """Send the newest snapshot, for the log no longer holds what the member needs."""
+    """Send the newest snapshot to a member whose next entry has been compacted."""
     snapshot = raft.log.incoming or raft.log.snapshot
     if not progress.is_active or snapshot.index == 0:
-        # Said once: a member that is down for long is passed over at every append.
+        # Emitted only once, because a member that is down gets here at every append.
         if not progress.is_withheld:
             progress.is_withheld = True
             reason = "unavailable" if progress.is_active else "inactive"
@@ -148,21 +148,21 @@ def send_snapshot(raft: RaftState, to: NodeId, progress: Progress) -> bool:
     return True
 
 
-# --- learning what arrived --------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------------------
 
 
-def take_append_response(raft: RaftState, message: Message) -> None:
-    """Learn from a member, or from this node's own disk, how far its log agrees."""
+def handle_append_response(raft: RaftState, message: Message) -> None:
+    """Update the progress of a member, or of the leader itself, and advance the commit index."""
     progress = raft.tracker.progress.get(message.source)
     if progress is None:
         trace.message_ignored(raft, message, "no-progress")
         return
     progress.is_active = True
     if message.reject:
-        _take_rejection(raft, message, progress)
+        _handle_rejection(raft, message, progress)
         return
     source, index = message.source, message.index
-    # A probed member may answer with what was known: it is reachable, and its log ends there.
+    # A response to a probe may repeat `match`; it still shows where the logs match.
     if not (progress.acked(index) or (progress.match == index and progress.state is PROBE)):
         return
     if progress.state is REPLICATE:
@@ -170,23 +170,23 @@ def take_append_response(raft: RaftState, message: Message) -> None:
     elif progress.state is PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first:
-        # Whichever snapshot brought it here, the log reaches it now.
+        # The member can continue from the log, whichever snapshot it installed.
         raft.events.append(SnapshotSettled(source, "acked", peer_status(progress)))
         progress.become_probe()
         progress.become_replicate()
     is_other = source != raft.id
     # Only an acknowledgement beyond the commit index can move it.
     if progress.match > raft.log.commit and advance_commit(raft):
-        reads.start_early(raft)
-        _spread_commit(raft)
+        reads.serve_early(raft)
+        _announce_commit(raft)
     elif is_other and raft.notice_due == math.inf and progress.can_bump_commit(raft.log.commit):
         send_append(raft, source, progress)
     first = raft.tracker.quickest
     if is_other and first and source not in first and source != raft.transferee:
         if progress.next <= raft.log.last:
-            _let_wait(raft)
+            _schedule_notice(raft)
     elif is_other:
-        # The window moved, so that more than one message may fit.
+        # The window has advanced, so several messages may fit.
         while send_append(raft, source, progress, if_empty=False):
             pass
     if source == raft.transferee and progress.match == raft.log.last:
@@ -194,11 +194,11 @@ def take_append_response(raft: RaftState, message: Message) -> None:
         send_timeout_now(raft, source)
 
 
-def _take_rejection(raft: RaftState, message: Message, progress: Progress) -> None:
-    """Go back to where the logs may agree, skipping what terms rule out (paper, end of 5.3).
+def _handle_rejection(raft: RaftState, message: Message, progress: Progress) -> None:
+    """Move `next` back to where the logs may match, skipping whole terms (Raft paper, end of 5.3).
 
-    The follower named the last place whose term is not above the leader's; the leader skips, on its side,
-    everything of a higher term than the follower has there. Each probe so disposes of a whole term.
+    The follower's hint is its last entry whose term is not above the leader's. The leader then skips its
+    own entries with a higher term than the hint's, so each probe rules out at least one term.
     """
     hint = message.reject_hint
     if message.log_term > 0:
@@ -212,10 +212,10 @@ def _take_rejection(raft: RaftState, message: Message, progress: Progress) -> No
 
 
 def advance_commit(raft: RaftState) -> bool:
-    """Commit what a quorum has stored, if it is of this term; True if the commit index moved."""
+    """Commit the highest entry of this term that a quorum has stored. Return whether the index changed."""
     log = raft.log
     index = raft.tracker.committed()
-    # Counting copies of an earlier term's entry proves nothing: it may still be replaced (paper, figure 8).
+    # An entry of an earlier term may still be replaced even if a majority has it (Raft paper, figure 8).
     if index > log.commit and log.term(index) == raft.term:
         raft.commit_to(index)
         if raft.config.thrifty:
@@ -224,20 +224,20 @@ def advance_commit(raft: RaftState) -> bool:
     return False
 
 
-def _spread_commit(raft: RaftState) -> None:
-    """Tell of a commit index that moved: now, or with an append if one leaves soon enough.
+def _announce_commit(raft: RaftState) -> None:
+    """Send a new commit index now, or let the next append carry it.
 
-    A member that is about to be removed hears of it while it still is one.
+    During a membership change it is sent now, so that a removed member receives it while it is still a member.
     """
     notice = raft.config.commit_notice
     if not notice or raft.pending_config_index > raft.log.applied:
         broadcast(raft)
     else:
-        _let_wait(raft)
+        _schedule_notice(raft)
 
 
 def send_notice(raft: RaftState) -> None:
-    """Tell the commit index to the members that no append has told meanwhile, and send what a thrifty leader kept back."""
+    """Send the delayed commit index, and the entries that a thrifty leader held back."""
     raft.notice_due = math.inf
     log, is_thrifty = raft.log, bool(raft.tracker.quickest)
     for node, progress in raft.tracker.progress.items():
@@ -247,22 +247,22 @@ def send_notice(raft: RaftState) -> None:
             send_append(raft, node, progress)
 
 
-def take_heartbeat_response(raft: RaftState, message: Message) -> None:
-    """Note that a follower lives; send what it still lacks, and answer the reads that this proves."""
+def handle_heartbeat_response(raft: RaftState, message: Message) -> None:
+    """Mark a follower as active, send its missing entries, and answer the reads that this confirms."""
     source = message.source
     progress = raft.tracker.progress[source]
     progress.is_active = True
     if progress.state is SNAPSHOT and raft.now >= progress.waiting_since + raft.config.snapshot_timeout:
-        # It lives, so the snapshot got lost unnoticed.
-        take_snapshot_report(raft, SnapshotReported(source, ok=False))
+        # The follower is up but has not acknowledged the snapshot, so assume that it was lost.
+        handle_snapshot_report(raft, SnapshotReported(source, ok=False))
     progress.is_paused_flow = False
     if progress.match < raft.log.last or progress.state is PROBE:
         send_append(raft, source, progress)
     reads.acknowledge(raft, source, message.context)
 
 
-def take_snapshot_report(raft: RaftState, event: SnapshotReported) -> None:
-    """Go on probing a member whose snapshot arrived, or was lost; it must answer first."""
+def handle_snapshot_report(raft: RaftState, event: SnapshotReported) -> None:
+    """Return a member to probing after its snapshot arrived or was lost, paused until it responds."""
     progress = raft.tracker.progress.get(event.peer)
     if not raft.is_leader or progress is None or progress.state is not SNAPSHOT:
         return
@@ -274,8 +274,8 @@ def take_snapshot_report(raft: RaftState, event: SnapshotReported) -> None:
     progress.is_paused_flow = True
 
 
-def take_unreachable(raft: RaftState, event: UnreachableReported) -> None:
-    """Stop sending ahead to a member that the transport cannot reach."""
+def handle_unreachable(raft: RaftState, event: UnreachableReported) -> None:
+    """Stop pipelining appends to a member that the transport cannot reach."""
     progress = raft.tracker.progress.get(event.peer)
     if not raft.is_leader or progress is None:
         return
@@ -285,6 +285,6 @@ def take_unreachable(raft: RaftState, event: UnreachableReported) -> None:
 
 
 def send_timeout_now(raft: RaftState, to: NodeId) -> None:
-    """Tell the transferee to campaign at once; from here on no lease protects reads in this term."""
+    """Send MsgTimeoutNow to the transferee. This ends lease reads for the rest of the term."""
     raft.lease_forfeited = True
     raft.post(Message(RaftMessageType.TIMEOUT_NOW, to, raft.id, raft.term))

@@ -1,7 +1,7 @@
-"""What a node tells others of its own state, and the copy that is made of it elsewhere.
+"""Serializes a node's Raft state, so that another process can build a read-only copy of it.
 
-Law: the copy is for reading. It says of itself what the node would have said: role, term, log, membership, and a
-leader's knowledge of the others. It takes no part in anything.
+The copy has the node's role, term, log, configuration and follower progress. It does not take part in the
+protocol.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["PeerReport", "RaftReport", "copy_of", "report_of"]
 
 
 class PeerReport(msgspec.Struct, frozen=True, array_like=True):
-    """What a leader knows of one member."""
+    """The leader's progress record for one member."""
 
     match: Index
     next: Index
@@ -32,7 +32,7 @@ class PeerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RaftReport(msgspec.Struct, frozen=True, array_like=True):
-    """A node's state but for its log's entries, of which only the place is told: they come after `base`."""
+    """A node's state without its log entries, which start after `base` and are sent separately."""
 
     id: NodeId
     term: Term
@@ -56,7 +56,7 @@ class RaftReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 def report_of(raft: RaftMachine) -> RaftReport:
-    """Describe a node."""
+    """Return the report of a node."""
     log, tracker = raft.log, raft.tracker
     peers = {
         node: PeerReport(
@@ -94,7 +94,7 @@ def report_of(raft: RaftMachine) -> RaftReport:
 
 
 def copy_of(report: RaftReport, entries: tuple[Entry, ...], config: RaftConfig) -> RaftMachine:
-    """Make the copy of a node, from what it told and the entries after `report.base`.
+    """Build a read-only copy of a node from its report and the entries after `report.base`.
 
     Examples
     --------

@@ -1,10 +1,11 @@
-"""The state of one Raft node, and the two outboxes.
+"""The state of one Raft node, including its two outgoing message queues.
 
-Law: what promises something to others leaves only after the promise is on disk (thesis 3.8). Which
-messages promise is decided here, by their type, and nowhere else: votes and acknowledgements of entries
-wait for the disk, also those that the node addresses to itself; everything else may leave at once.
+Votes and acknowledgements of entries are sent only after the state that they depend on is on disk (thesis
+3.8). That includes those which a node addresses to itself. All other messages may be sent immediately.
+`RaftState.post` chooses the queue by the message's type.
 
-The rules that move this state are functions in the modules beside; `machine` is the door to them.
+The protocol is implemented as functions of this state in the neighbouring modules; `machine` is their
+entry point.
 """
 
 from __future__ import annotations
@@ -21,33 +22,48 @@ from agentflow.core.raft.log import RaftLog
 from agentflow.core.raft.messages import ConfState, Message, RaftMessageType, Snapshot
 from agentflow.core.raft.progress import Progress
 from agentflow.core.raft.readqueue import ReadQueue
-from agentflow.core.raft.ready import ReadState, SoftState
 from agentflow.core.raft.tracker import Tracker
 from agentflow.ids import Index, NodeId, Term
 
-PROMISES = frozenset({RaftMessageType.APP_RESP, RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP})
-"""Messages that others will rely on after a crash of this node."""
+AFTER_PERSIST = frozenset(
+    {RaftMessageType.APP_RESP, RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP}
+)
+"""The message types whose receiver relies on the sender's state surviving a crash."""
+
+
+class ReadState(msgspec.Struct, frozen=True, gc=False):
+    """The read with this `context` may be served once the entry at `index` is applied."""
+
+    context: bytes
+    index: Index
+
+
+class SoftState(msgspec.Struct, frozen=True, gc=False):
+    """The role and the leader: volatile state that is not written to disk."""
+
+    leader: NodeId | None
+    role: Role
 
 
 class PendingWrite(msgspec.Struct, frozen=True, gc=False):
-    """A write under way, and what its completion sets in motion inside the node.
+    """A write in progress, and what the node must do when it completes.
 
     Parameters
     ----------
     id : int
-        The write's id.
-    promises : tuple of Message
-        What the node promised itself: its own vote, its own acknowledgement.
+        The id of the write.
+    responses : tuple of Message
+        The node's messages to itself: its own vote or its own acknowledgement.
     term : int
-        The node's term when the write was handed out.
+        The node's term when the write began.
     last_index, last_term : int
-        The end of the log then; 0 if all of it was on disk already.
+        The last entry at that time, or 0 if the whole log was already on disk.
     snapshot : int
-        Index of the leader's snapshot in the write, or 0.
+        The index of the leader's snapshot in the write, or 0.
     """
 
     id: int
-    promises: tuple[Message, ...]
+    responses: tuple[Message, ...]
     term: Term
     last_index: Index
     last_term: Term
@@ -55,7 +71,7 @@ class PendingWrite(msgspec.Struct, frozen=True, gc=False):
 
 
 class RaftState:
-    """Everything one node knows. Plain data: it can be copied, compared and stored."""
+    """All state of one node. It is plain data that can be copied, compared and stored."""
 
     __slots__ = (
         "after",
@@ -108,76 +124,76 @@ class RaftState:
     role: Role
     leader: NodeId | None
     transferee: NodeId | None
-    """The member that a leader is handing leadership to."""
+    """The target of the leadership transfer in progress."""
 
     election_base: float
-    """When the election clock was last set back; for a leader, when it last looked at its quorum."""
+    """When the election timer was last reset; on a leader, when it last checked its quorum."""
     election_timeout: float
-    """The draw in force."""
+    """The current randomized election timeout."""
     heartbeat_due: float
     notice_due: float
-    """When a leader sends what may wait: a commit index that no append has carried, and a thrifty leader's entries."""
+    """When a leader must send a delayed commit index, and the entries that a thrifty leader held back."""
     heard_at: float
-    """When a leader was last heard; -inf if never in this life."""
+    """When the node last heard from a leader; -inf if it has not since it started."""
 
     pending_config_index: Index
-    """At least the index of the newest membership change that may not be applied yet."""
+    """An upper bound on the index of the newest membership change that may be unapplied."""
     seal: Index
-    """The entry whose commit settles the membership, see `membership.seal_if_due`; 0 if it is not appended yet."""
+    """The index of the entry that completes a membership change (`membership.seal_if_due`), or 0 if it is due."""
     uncommitted_bytes: int
-    """Counted where they are limited."""
+    """Counted only if `max_uncommitted_bytes` is set."""
     conf_history: list[tuple[Index, ConfState]]
-    """Configurations by the index they took force at, from the newest snapshot on."""
+    """Each configuration since the newest snapshot, with the index at which it took effect."""
     reads: ReadQueue
     lease_forfeited: bool
-    """Whether the transferee was told to campaign in this term; nothing protects reads any more."""
+    """Whether MsgTimeoutNow was sent in this term, which rules out lease reads."""
 
     outbox: list[Message]
-    """What may leave at once."""
+    """Messages that may be sent immediately."""
     after: list[Message]
-    """What waits for the disk, to others and to the node itself."""
+    """Messages that wait for the next write, including those to the node itself."""
     read_states: list[ReadState]
     lost_reads: list[bytes]
     writes: deque[PendingWrite]
-    """Writes under way, oldest first."""
+    """The writes in progress, oldest first."""
     next_write: int
     handed_hard: tuple[Term, NodeId | None, Index]
-    """Term, vote and commit index as last handed out to be stored."""
+    """The term, vote and commit index in the last write."""
     handed_soft: SoftState
     touched: bool
-    """Whether an event came since work was last handed out; if not, there is no new work."""
+    """Whether an event has arrived since the last call of `ready`; if not, there is no new work."""
     failure: str | None
-    """Why the disk failed, if it did: from then on the node is silent."""
+    """The reason why the disk failed, if it did. The node then stops responding."""
     pending_snapshot: Snapshot | None
-    """A snapshot of the node's own state that is to be stored."""
+    """A snapshot of the node's own state that the next write must include."""
 
     def post(self, message: Message) -> None:
-        """Put a message into the outbox it belongs to."""
-        if message.type in PROMISES:
+        """Queue a message for sending, after the next write if its type requires that."""
+        if message.type in AFTER_PERSIST:
             self.after.append(message)
         else:
-            assert message.to != self.id, f"{message.type} to oneself"
+            assert message.to != self.id, f"{message.type} is addressed to its sender"
             self.outbox.append(message)
 
     def commit_to(self, index: Index) -> None:
-        """Move the commit index forward to `index`, unless it is there already."""
+        """Advance the commit index to `index`, unless it is already there."""
         if self.log.commit_to(index):
             self.events.append(CommitAdvanced(index, self.term))
 
     @property
     def is_leader(self) -> bool:
-        """Whether the node leads, as far as it knows."""
+        """Whether the node believes that it is leader."""
         return self.role is LEADER
 
     @property
     def is_promotable(self) -> bool:
-        """Whether the node may campaign: a voter that is not busy installing a snapshot."""
+        """Whether the node may campaign: it is a voter and is not installing a snapshot."""
         progress = self.tracker.progress.get(self.id)
         return progress is not None and not progress.is_learner and self.log.incoming is None
 
 
 def peer_status(progress: Progress) -> PeerStatus:
-    """Return what is known of a member, as a value."""
+    """Return an immutable snapshot of a member's progress."""
     return PeerStatus(
         match=progress.match,
         next=progress.next,
@@ -191,22 +207,22 @@ def peer_status(progress: Progress) -> PeerStatus:
     )
 
 
-def copy_state(source: RaftState, twin: RaftState) -> None:
-    """Make `twin` equal to `source` and independent of it; frozen values are shared."""
+def copy_state(source: RaftState, clone: RaftState) -> None:
+    """Make `clone` an independent copy of `source`. Immutable values are shared."""
     for name in RaftState.__slots__:
-        setattr(twin, name, getattr(source, name))
-    twin.events = source.events.copy()
-    twin.log = source.log.copy(twin.events)
-    twin.tracker = source.tracker.copy()
-    twin.reads = source.reads.copy()
-    twin.random = random.Random()
-    twin.random.setstate(source.random.getstate())
+        setattr(clone, name, getattr(source, name))
+    clone.events = source.events.copy()
+    clone.log = source.log.copy(clone.events)
+    clone.tracker = source.tracker.copy()
+    clone.reads = source.reads.copy()
+    clone.random = random.Random()
+    clone.random.setstate(source.random.getstate())
     for name in ("outbox", "after", "read_states", "lost_reads", "writes", "conf_history"):
-        setattr(twin, name, getattr(source, name).copy())
+        setattr(clone, name, getattr(source, name).copy())
 
 
 def comparable(state: RaftState) -> dict[str, Any]:
-    """Return everything that makes two nodes equal."""
+    """Return the fields that determine whether two nodes are equal."""
     plain = {name: getattr(state, name) for name in RaftState.__slots__}
     plain["random"] = state.random.getstate()
     plain["log"] = state.log.state()

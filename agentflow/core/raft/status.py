@@ -1,4 +1,4 @@
-"""The status of a node."""
+"""`RaftStatus`: an immutable snapshot of a node's state."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from agentflow.ids import Index, NodeId, Term
 
 @dataclass(frozen=True)
 class RaftStatus:
-    """The status of one node at one instant.
+    """The status of one node at one moment.
 
     Parameters
     ----------
     id : str
-        Its name.
+        The name of the node.
     role : Role
-        Follower, (pre-)candidate or leader.
+        Follower, pre-candidate, candidate or leader.
     term : int
-        Its current term.
+        The current term.
     leader : str or None
-        The leader it follows; itself if it leads.
+        The leader, which may be this node, or None if it is unknown.
     voted_for : str or None
-        The candidate it voted for in this term.
+        The candidate that the node voted for in this term.
     commit_index, applied_index, last_index : int
-        How far it knows the log to be committed, has applied it, and holds it.
+        The highest index that it knows to be committed, that it has applied, and that its log contains.
     peers : dict
-        A leader's knowledge of every member, itself included; empty at others.
+        On a leader, the progress of every member, including itself. Empty on other nodes.
     conf : ConfState
-        The membership in force at the node.
+        The configuration in effect on this node.
     is_settled : bool
-        For a leader: whether no membership change is under way, and any majority of the members can go on without
-        those that left. Only then may these be stopped.
+        On a leader, whether no membership change is in progress and any majority of the members can work
+        without the removed ones. Only then is it safe to stop those.
     """
 
     id: NodeId

@@ -1,9 +1,9 @@
-"""What a node does with a message from another member, or from itself.
+"""Dispatches a message to its handler, by term, role and type (etcd's `Step`).
 
-Law: no message changes anything before its term was compared with the node's own. A higher term makes
-the node a follower in it, with two exceptions: a candidate that is ignored because a leader was heard
-lately, and pre-votes, which speak of a term that nobody has entered yet. A lower term is answered only
-where silence could leave its sender stuck.
+The terms are compared before anything else. A higher term makes the node a follower in that term, with
+two exceptions: vote requests that are ignored because the node has recently heard from a leader, and
+pre-votes, whose term has not begun yet. A message with a lower term gets a response only if its sender
+could otherwise be stuck.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from agentflow.core.raft import elections, following, proposals, reads, replication, trace
+from agentflow.core.raft import elections, follower, proposals, reads, replication, trace
 from agentflow.core.raft.events import Role
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.core.raft.state import RaftState
@@ -22,15 +22,15 @@ VOTE, PRE_VOTE, PRE_VOTE_RESP = _T.VOTE, _T.PRE_VOTE, _T.PRE_VOTE_RESP
 FROM_LEADER = frozenset({APP, HEARTBEAT, SNAP})
 RESPONSES = frozenset({APP_RESP, _T.VOTE_RESP, _T.HEARTBEAT_RESP, _T.READ_INDEX_RESP, PRE_VOTE_RESP})
 TERMLESS = frozenset({_T.PROP, _T.READ_INDEX})
-"""Requests to the leader, whatever its term."""
-SPOKEN = RESPONSES | FROM_LEADER | {VOTE, PRE_VOTE, _T.TIMEOUT_NOW, _T.TRANSFER_LEADER}
-"""Messages that carry a term; any other message that has one is ignored."""
+"""Requests to the leader that are valid in any term."""
+WITH_TERM = RESPONSES | FROM_LEADER | {VOTE, PRE_VOTE, _T.TIMEOUT_NOW, _T.TRANSFER_LEADER}
+"""The types that carry a term. A message of another type with a higher term is ignored."""
 
 Step: TypeAlias = Callable[[RaftState, Message], None]
 
 
 def receive(raft: RaftState, message: Message, now: float) -> None:
-    """Take a message that came over the network; with a failed disk, in silence."""
+    """Handle a message from the network. After a disk failure it is ignored."""
     raft.now = now
     raft.touched = True
     if raft.failure is not None:
@@ -39,30 +39,30 @@ def receive(raft: RaftState, message: Message, now: float) -> None:
     if message.type in RESPONSES and message.source not in raft.tracker.progress:
         trace.message_ignored(raft, message, "stranger")
     elif message.term == raft.term:
-        # What `step` does, without the call: nearly all messages are of the node's own term.
-        act = STEPS[raft.role].get(message.type)
-        if act is not None:
-            act(raft, message)
+        # `step`, inlined for the common case of a message from the current term.
+        handler = STEPS[raft.role].get(message.type)
+        if handler is not None:
+            handler(raft, message)
     else:
         step(raft, message)
 
 
 def step(raft: RaftState, message: Message) -> None:
-    """Bring the term up to date, then do what a node of this role does with such a message."""
+    """Update the term, then call the handler for this role and message type."""
     kind, term = message.type, message.term
     if term != raft.term and (term or kind not in TERMLESS):
         if term < raft.term:
-            _take_lower(raft, message)
+            _handle_lower_term(raft, message)
             return
-        if not _take_higher(raft, message):
+        if not _handle_higher_term(raft, message):
             return
-    act = STEPS[raft.role].get(kind)
-    if act is not None:
-        act(raft, message)
+    handler = STEPS[raft.role].get(kind)
+    if handler is not None:
+        handler(raft, message)
 
 
-def _take_higher(raft: RaftState, message: Message) -> bool:
-    """Move to a higher term; False if the message must not be heeded."""
+def _handle_higher_term(raft: RaftState, message: Message) -> bool:
+    """Handle a higher term. Return False if the message must be ignored."""
     kind = message.type
     if kind is VOTE or kind is PRE_VOTE:
         if elections.ignores_candidate(raft, message):
@@ -70,9 +70,9 @@ def _take_higher(raft: RaftState, message: Message) -> bool:
         if kind is PRE_VOTE:
             return True
     elif kind is PRE_VOTE_RESP and not message.reject:
-        # Granted for the term to come; the node's own term follows when a quorum has granted it.
+        # The pre-vote was granted for a future term, which begins only when a quorum has granted it.
         return True
-    elif kind not in SPOKEN:
+    elif kind not in WITH_TERM:
         return False
     trace.higher_term_seen(raft, message)
     leader = message.source if kind in FROM_LEADER else None
@@ -80,53 +80,53 @@ def _take_higher(raft: RaftState, message: Message) -> bool:
     return True
 
 
-def _take_lower(raft: RaftState, message: Message) -> None:
+def _handle_lower_term(raft: RaftState, message: Message) -> None:
     kind = message.type
     if (kind is HEARTBEAT or kind is APP) and (raft.config.check_quorum or raft.config.pre_vote):
-        # A leader of a lower term does not learn of ours from votes that are not asked for, or are
-        # ignored; without this answer the node could neither follow it nor replace it.
+        # With pre-vote or check-quorum, the old leader never learns of our term from a vote request. Without
+        # this response the node could neither follow that leader nor replace it.
         raft.post(Message(APP_RESP, message.source, raft.id, raft.term))
     elif kind is PRE_VOTE:
-        elections.refuse_late_pre_vote(raft, message)
+        elections.reject_stale_pre_vote(raft, message)
     else:
         trace.message_ignored(raft, message, "lower-term")
 
 
 def ignore(raft: RaftState, message: Message) -> None:
-    """Drop a message that a node of this role has no use for."""
+    """Drop a message that does not apply to the node's role, and record that in the trace."""
     trace.message_ignored(raft, message, raft.role.value)
 
 
 _ANY_ROLE: dict[RaftMessageType, Step] = {
-    VOTE: elections.answer_candidate,
-    PRE_VOTE: elections.answer_candidate,
-    _T.PROP: proposals.take_proposal,
+    VOTE: elections.handle_vote_request,
+    PRE_VOTE: elections.handle_vote_request,
+    _T.PROP: proposals.handle_proposal,
 }
 _NOT_LEADING: dict[RaftMessageType, Step] = {
     **_ANY_ROLE,
-    APP: following.take_append,
-    HEARTBEAT: following.take_heartbeat,
-    SNAP: following.take_snapshot,
+    APP: follower.handle_append,
+    HEARTBEAT: follower.handle_heartbeat,
+    SNAP: follower.handle_snapshot,
 }
 _CAMPAIGNING: dict[RaftMessageType, Step] = {**_NOT_LEADING, _T.TIMEOUT_NOW: ignore}
 
 STEPS: dict[Role, dict[RaftMessageType, Step]] = {
     Role.FOLLOWER: {
         **_NOT_LEADING,
-        _T.TIMEOUT_NOW: elections.take_timeout_now,
-        _T.READ_INDEX_RESP: reads.take_answer,
+        _T.TIMEOUT_NOW: elections.handle_timeout_now,
+        _T.READ_INDEX_RESP: reads.handle_read_index_response,
         _T.READ_INDEX: ignore,
         _T.TRANSFER_LEADER: ignore,
     },
-    # A candidate counts only answers to what it asks now; others are left over from its pre-vote.
-    Role.PRE_CANDIDATE: {**_CAMPAIGNING, PRE_VOTE_RESP: elections.take_vote_response},
-    Role.CANDIDATE: {**_CAMPAIGNING, _T.VOTE_RESP: elections.take_vote_response},
+    # Each role counts only its own type of response; a candidate may still receive late pre-votes.
+    Role.PRE_CANDIDATE: {**_CAMPAIGNING, PRE_VOTE_RESP: elections.handle_vote_response},
+    Role.CANDIDATE: {**_CAMPAIGNING, _T.VOTE_RESP: elections.handle_vote_response},
     Role.LEADER: {
         **_ANY_ROLE,
-        APP_RESP: replication.take_append_response,
-        _T.HEARTBEAT_RESP: replication.take_heartbeat_response,
-        _T.READ_INDEX: reads.take_request,
-        _T.TRANSFER_LEADER: elections.take_transfer,
+        APP_RESP: replication.handle_append_response,
+        _T.HEARTBEAT_RESP: replication.handle_heartbeat_response,
+        _T.READ_INDEX: reads.handle_read_index,
+        _T.TRANSFER_LEADER: elections.handle_transfer,
     },
 }
-"""What a node of each role does with each kind of message; anything else it ignores in silence."""
+"""The handler for each role and message type. Other messages are dropped without a trace event."""

@@ -268,5 +268,5 @@ def test_status_shows_a_leaders_view_of_everyone(net):
 
 def test_what_was_not_handed_out_is_not_applied(solo, make_log):
     node = solo(log=make_log(1, 1), commit=0)
-    with pytest.raises(AssertionError, match="handed out"):
+    with pytest.raises(AssertionError, match="only entries returned by ready"):
         node.machine.handle(Applied(1), 0.0)

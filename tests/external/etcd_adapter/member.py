@@ -27,12 +27,12 @@ from msgspec.structs import replace
 
 from agentflow.core.machine import Persisted
 from agentflow.core.raft import RaftMachine, elections
-from agentflow.core.raft.durability import settle
+from agentflow.core.raft.durability import mark_stable
 from agentflow.core.raft.events import ProposalDropped
 from agentflow.core.raft.inputs import Applied, ApplyConfig, Receive
 from agentflow.core.raft.messages import Entry, EntryKind, HardState, Message, RaftMessageType, Snapshot
-from agentflow.core.raft.ready import Ready, SoftState
-from agentflow.core.raft.state import PROMISES, PendingWrite
+from agentflow.core.raft.ready import Ready
+from agentflow.core.raft.state import AFTER_PERSIST, PendingWrite, SoftState
 from agentflow.errors import Refused
 
 if TYPE_CHECKING:
@@ -182,7 +182,7 @@ class Node:
         ready = machine.ready() or Ready()
         write = ready.persist.write if ready.persist else None
         entries = write.entries if write else ()
-        messages = [message for message in ready.messages if message.type not in PROMISES]
+        messages = [message for message in ready.messages if message.type not in AFTER_PERSIST]
         synced = (hard.term, hard.vote) != (self.prev_hard.term, self.prev_hard.vote) or bool(entries)
         shown_soft = soft if soft != self.prev_soft else None
         shown_hard = hard if hard != self.prev_hard else None
@@ -337,7 +337,7 @@ class Node:
         if message.source == APPEND_THREAD:
             index = message.snapshot.index if message.snapshot else 0
             done = PendingWrite(0, (), message.term, message.index, message.log_term, index)
-            settle(self.machine, done)
+            mark_stable(self.machine, done)
             self.note()
             if index:
                 self.keep_newest_snapshot()

@@ -1,8 +1,8 @@
-"""What a follower does with its leader's messages.
+"""How a follower handles appends, heartbeats and snapshots from the leader.
 
-Law: an append is acknowledged only if the entry before it agrees, and then entries are cut off only where
-the leader's contradict them (Raft paper, 5.3); a heartbeat moves the commit index only as far as the
-leader knows this log to agree.
+An append is accepted only if the preceding entry matches, and the log is truncated only where it
+conflicts with the leader's entries (Raft paper, 5.3). A heartbeat advances the commit index only as far
+as the leader knows this log to match its own.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ APP_RESP, HEARTBEAT_RESP = RaftMessageType.APP_RESP, RaftMessageType.HEARTBEAT_R
 
 
 def _follow(raft: RaftState, message: Message) -> None:
-    """Take the sender for the leader of this term; a candidate gives way to it."""
+    """Accept the sender as the leader of this term, and reset the election timer."""
     if raft.role is not FOLLOWER:
         elections.become_follower(raft, message.term, message.source, cause="append")
     raft.election_base = raft.heard_at = raft.now
     raft.leader = message.source
 
 
-def take_append(raft: RaftState, message: Message) -> None:
-    """Take a leader's entries, or say where the logs might agree."""
+def handle_append(raft: RaftState, message: Message) -> None:
+    """Append the leader's entries, or reject them with a hint of where the logs may match."""
     _follow(raft, message)
     log, leader, prev = raft.log, message.source, message.index
     committed = log.commit
@@ -38,24 +38,24 @@ def take_append(raft: RaftState, message: Message) -> None:
             raft.events.append(CommitAdvanced(log.commit, raft.term))
         return
     raft.events.append(AppendRejected(leader, prev, message.log_term, log.term(prev) or 0))
-    # Everything the leader has up to here is of its term there or below, so look for that on our side.
+    # The leader's entries up to `prev` have at most this term, so our entries with a higher one cannot match.
     hint, hint_term = log.conflict_by_term(min(prev, log.last), message.log_term)
     refusal = Message(APP_RESP, leader, raft.id, raft.term, hint_term, prev, reject=True, reject_hint=hint)
     raft.post(refusal)
 
 
-def take_heartbeat(raft: RaftState, message: Message) -> None:
-    """Learn the commit index, and say that this node lives."""
+def handle_heartbeat(raft: RaftState, message: Message) -> None:
+    """Advance the commit index and respond to the heartbeat."""
     _follow(raft, message)
     raft.commit_to(message.commit)
     raft.outbox.append(Message(HEARTBEAT_RESP, message.source, raft.id, raft.term, context=message.context))
 
 
-def take_snapshot(raft: RaftState, message: Message) -> None:
-    """Install a leader's snapshot unless it brings nothing new; say how far the log reaches now.
+def handle_snapshot(raft: RaftState, message: Message) -> None:
+    """Install the leader's snapshot unless the log already covers it, and acknowledge it.
 
-    Its configuration need not name this node: a member that was added since learns of that from the
-    entries that follow.
+    The snapshot's configuration need not include this node: a member that was added later learns of that
+    from the entries that follow.
     """
     _follow(raft, message)
     snapshot = message.snapshot or Snapshot()
@@ -70,7 +70,7 @@ def _restore(raft: RaftState, snapshot: Snapshot) -> bool:
         trace.snapshot_ignored(raft, snapshot, "old", committed)
         return False
     if log.matches(snapshot.index, snapshot.term):
-        # The log has it all: the snapshot proves that it is committed, and no more is needed.
+        # The log already has these entries; the snapshot only proves that they are committed.
         raft.commit_to(snapshot.index)
         trace.snapshot_ignored(raft, snapshot, "known", committed)
         return False
