@@ -21,7 +21,7 @@ from agentflow._util.user_code import is_user_source
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.code_reading import reading_of
-from agentflow.executors.own_modules import fact_of
+from agentflow.executors.own_modules import module_attribute
 
 __all__ = ["Work", "default_name", "is_same_work", "plain_name", "work_digest"]
 
@@ -68,8 +68,12 @@ def work_digest(work: Work) -> str:
     sources = set()
     for each in used:
         module = sys.modules.get(each.__module__) if isinstance(each, FunctionType | type) else each
-        file = fact_of(module, "__file__") if isinstance(module, ModuleType) else None
-        if isinstance(file, str) and is_user_source(file) and fact_of(module, "__name__") != "__main__":
+        file = module_attribute(module, "__file__") if isinstance(module, ModuleType) else None
+        if (
+            isinstance(file, str)
+            and is_user_source(file)
+            and module_attribute(module, "__name__") != "__main__"
+        ):
             with contextlib.suppress(OSError):  # it was deleted, or lies in an archive
                 sources.add(Path(file).read_text(encoding="latin-1"))
     return hashlib.sha256(ascii([digest_of(work), *sorted(sources)]).encode()).hexdigest()[:8]

@@ -20,20 +20,27 @@ from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
-from agentflow.objects.copying import IMMUTABLE, Copying, Notes, copy_by, hand_on, read_once
-from agentflow.objects.lending import ValueKeeper
+from agentflow.objects.copying import (
+    IMMUTABLE,
+    CopyContext,
+    CopyHints,
+    one_shot_error,
+    register_copier,
+    register_shared,
+)
+from agentflow.objects.lending import ValueGroup
 
-hand_on(TaskHandle, MapHandle, Workflow)
+register_shared(TaskHandle, MapHandle, Workflow)
 
-_HANDED_ON: Final = IMMUTABLE | {TaskHandle, MapHandle}
+_SHARED_TYPES: Final = IMMUTABLE | {TaskHandle, MapHandle}
 
 
-def keep_calls(
+def snapshot_calls(
     calls: Sequence[Call | None],
     tasks: Sequence[TaskId],
     again: Collection[int] = (),
     late: Collection[TaskId] = (),
-) -> tuple[list[Call | None], dict[int, Notes]]:
+) -> tuple[list[Call | None], dict[int, CopyHints]]:
     """Take a snapshot of a workflow's calls.
 
     Parameters
@@ -58,17 +65,17 @@ def keep_calls(
     InvalidConfig
         If an argument is a one-shot iterator, such as a generator, and might be needed more than once.
     """
-    keeper, kept = ValueKeeper(), list(calls)
-    lent: dict[int, Notes] = {}
-    takers: dict[int, str] = {}
+    group, kept = ValueGroup(), list(calls)
+    lent: dict[int, CopyHints] = {}
+    readers: dict[int, str] = {}
     for at, call in enumerate(calls):
-        if call is None or _is_still(call):
+        if call is None or _is_immutable(call):
             continue
-        made = kept[at] = _keep(keeper, call)
-        once = keeper.take_once()
-        for value in once:
+        made = kept[at] = _keep(group, call)
+        one_shots = group.pop_one_shots()
+        for value in one_shots:
             task = tasks[at]
-            other = takers.setdefault(id(value), task)
+            other = readers.setdefault(id(value), task)
             if other != task or at in again or task in late:
                 why = f"{other!r} takes it too" if other != task else "it may be called more than once"
                 raise InvalidConfig(
@@ -76,44 +83,44 @@ def keep_calls(
                     field="args",
                     task=task,
                 )
-            keeper.notes[id(value)] = (value, _Once())
-        if made is not call or once:
-            lent[at] = keeper.notes
-    keeper.done((call.args, call.kwargs) for call in map(kept.__getitem__, lent) if call is not None)
+            group.hints[id(value)] = (value, _OneShotCopier())
+        if made is not call or one_shots:
+            lent[at] = group.hints
+    group.done((call.args, call.kwargs) for call in map(kept.__getitem__, lent) if call is not None)
     return kept, lent
 
 
-def keep_again(
+def store_unpickled_calls(
     calls: list[Call | None], changeable: Collection[int], *, is_writable: bool = False
-) -> dict[int, Notes]:
+) -> dict[int, CopyHints]:
     """Replace unpickled calls by stored copies, in place. Return the hints for copying those at `changeable`.
 
     Large arrays with many readers are lent read-only, unless `is_writable` is true.
     """
-    keeper = ValueKeeper()
+    group = ValueGroup()
     for at in changeable:
         call = calls[at]
         assert call is not None, "a task without a function takes nothing"
-        calls[at] = _keep(keeper, call)
-    takers = () if is_writable else map(calls.__getitem__, changeable)
-    keeper.done((call.args, call.kwargs) for call in takers if call is not None)
-    return dict.fromkeys(changeable, keeper.notes)
+        calls[at] = _keep(group, call)
+    readers = () if is_writable else map(calls.__getitem__, changeable)
+    group.done((call.args, call.kwargs) for call in readers if call is not None)
+    return dict.fromkeys(changeable, group.hints)
 
 
-def _is_still(call: Call) -> bool:
+def _is_immutable(call: Call) -> bool:
     return (
         type(call.fn) in IMMUTABLE
-        and _HANDED_ON.issuperset(map(type, call.args))
-        and (not call.kwargs or _HANDED_ON.issuperset(map(type, call.kwargs.values())))
+        and _SHARED_TYPES.issuperset(map(type, call.args))
+        and (not call.kwargs or _SHARED_TYPES.issuperset(map(type, call.kwargs.values())))
     )
 
 
-def _keep(keeper: ValueKeeper, call: Call) -> Call:
+def _keep(group: ValueGroup, call: Call) -> Call:
     """Store the parts of a call. Return the call itself if it is immutable."""
     if (callee := shared_part(call.fn)) is not None:
-        keeper.share(callee)
+        group.share(callee)
     old = [call.fn, *call.args, *call.kwargs.values()]
-    new = [each if type(each) in _HANDED_ON else keeper.keep(each) for each in old]
+    new = [each if type(each) in _SHARED_TYPES else group.keep(each) for each in old]
     if all(one is other for one, other in zip(old, new, strict=True)):
         return call
     args = tuple(new[1 : 1 + len(call.args)])
@@ -121,7 +128,7 @@ def _keep(keeper: ValueKeeper, call: Call) -> Call:
     return msgspec.structs.replace(call, fn=new[0], args=args, kwargs=kwargs)
 
 
-class _Once:
+class _OneShotCopier:
     """A copier that passes a one-shot iterator to its first reader, and raises an explanation for any other."""
 
     __slots__ = ("is_taken",)
@@ -129,9 +136,9 @@ class _Once:
     def __init__(self) -> None:
         self.is_taken = False
 
-    def __call__(self, copying: Copying, value: Any) -> Any:
+    def __call__(self, context: CopyContext, value: Any) -> Any:
         if self.is_taken:
-            raise read_once(value)
+            raise one_shot_error(value)
         self.is_taken = True
         return value
 
@@ -152,15 +159,15 @@ class Wrapper:
             self.__signature__ = signature_of(fn)  # so that its parameters are not taken for options
 
     def __init_subclass__(cls) -> None:
-        copy_by(_copy_wrapper, cls)
+        register_copier(_copy_wrapper, cls)
 
 
-def _copy_wrapper(copying: Copying, wrapper: Wrapper) -> Wrapper:
-    made, fn = wrapper, copying.copy(wrapper.fn)
+def _copy_wrapper(context: CopyContext, wrapper: Wrapper) -> Wrapper:
+    made, fn = wrapper, context.copy(wrapper.fn)
     if fn is not wrapper.fn:
         made = copy.copy(wrapper)
         made.fn = fn
-    copying.memo[id(wrapper)] = made
+    context.memo[id(wrapper)] = made
     return made
 
 

@@ -23,14 +23,14 @@ from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import Unpicklable
-from agentflow.execution.call_runner import Given, GivenBack, Unstored
+from agentflow.execution.call_runner import HeldInputs, OrderReturned, Unstored
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.threads import end_child
 from agentflow.ids import AttemptId
-from agentflow.objects.lending import Kept, Result, take
+from agentflow.objects.lending import Result, StoredValue, take
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["BatchRun", "patience_secs"]
+__all__ = ["BatchRun", "time_limit_secs"]
 
 GRACE_SECS: Final = 0.1
 """A batch is cut short when it has run for this long plus twice its expected duration."""
@@ -45,7 +45,7 @@ Each error counts as this many characters.
 _End = TypeVar("_End")
 
 
-def patience_secs(orders: Sequence[Order]) -> float:
+def time_limit_secs(orders: Sequence[Order]) -> float:
     """Return the time after which a batch is cut short."""
     return GRACE_SECS + 2 * orders[0].expected_secs
 
@@ -53,7 +53,7 @@ def patience_secs(orders: Sequence[Order]) -> float:
 class _Held(NamedTuple):
     order: Order
     outcome: CallOutcome
-    kept: Kept
+    kept: StoredValue
     size: int
 
 
@@ -78,7 +78,7 @@ class BatchRun(Generic[_End]):
     def __init__(
         self,
         orders: Sequence[Order],
-        perform: Callable[[Order, Given | None], CallOutcome],
+        perform: Callable[[Order, HeldInputs | None], CallOutcome],
         finish: Callable[[Order, CallOutcome], tuple[_End, bool]],
         report: Callable[[list[_End]], None],
         max_bytes: int | None = None,
@@ -106,7 +106,7 @@ class BatchRun(Generic[_End]):
         """
         timer = None
         if timed and len(self._orders) > 1:
-            timer = threading.Timer(patience_secs(self._orders), self.cut)
+            timer = threading.Timer(time_limit_secs(self._orders), self.cut)
             timer.name, timer.daemon = "agentflow-batch-timer", True
             timer.start()
         try:
@@ -121,7 +121,7 @@ class BatchRun(Generic[_End]):
         """Return the unstarted orders to the leader, and report the finished ones. It is thread-safe."""
         with self._lock:
             while self._waiting:
-                self._give_back(self._waiting.popleft())
+                self._return_order(self._waiting.popleft())
             if ends := self._take_ends():
                 self._report(ends)
 
@@ -151,7 +151,7 @@ class BatchRun(Generic[_End]):
                     return
                 order = waiting.popleft()
                 if self._without_value and any(each in self._without_value for _, each in order.inputs):
-                    self._give_back(order)
+                    self._return_order(order)
                     continue
                 self._running, given = order, None
                 if self._held or order.last:
@@ -172,14 +172,14 @@ class BatchRun(Generic[_End]):
             if self._report_chars > REPORT_CHARS:
                 self.cut()
 
-    def _prepare(self, order: Order) -> tuple[Order, Given]:
+    def _prepare(self, order: Order) -> tuple[Order, HeldInputs]:
         """Return the order and the held results that it reads.
 
         After `_store_held`, the order may consume no input.
         """
         if not self._consumed_later:
             return msgspec.structs.replace(order, last=()), {}
-        given: Given = {}
+        given: HeldInputs = {}
         for _, attempt in order.inputs:
             if attempt not in self._held:
                 continue
@@ -212,8 +212,8 @@ class BatchRun(Generic[_End]):
             self._ends[order.attempt] = self._running = None
         return True
 
-    def _give_back(self, order: Order) -> None:
-        self._ends[order.attempt] = self._finish(order, CallOutcome(None, GivenBack(), 0.0, 0.0))[0]
+    def _return_order(self, order: Order) -> None:
+        self._ends[order.attempt] = self._finish(order, CallOutcome(None, OrderReturned(), 0.0, 0.0))[0]
         self._without_value.add(order.attempt)
 
     def _store_held(self) -> None:

@@ -22,7 +22,7 @@ from agentflow.core.value_copies import is_constant
 from agentflow.errors import InvalidConfig
 from agentflow.execution.arguments import Wrapper, shared_part
 from agentflow.execution.code_reading import read_only_parameters
-from agentflow.objects.copying import IMMUTABLE, Copying, is_flat
+from agentflow.objects.copying import IMMUTABLE, CopyContext, has_immutable_items
 from agentflow.objects.lending import RepeatedLoan
 
 __all__ = ["InBatches", "as_yielded", "joined", "lookup_tables", "map_in_batches"]
@@ -66,7 +66,7 @@ def _copy_result(result: Any) -> Any:
             "chunk; its tasks were not run. Map without chunksize=",
             field="chunksize",
         )
-    return Copying().copy_all(result)
+    return CopyContext().copy_all(result)
 
 
 def _separate(
@@ -123,7 +123,7 @@ def lookup_tables(fn: Any, kwargs: Mapping[str, Any]) -> list[Any]:
     named = [*zip(code.co_varnames, args, strict=False), *kwargs.items()]
     mutable = [(name, value) for name, value in named if type(value) not in IMMUTABLE]
     # Another argument could hold the same container, and the function could change it there.
-    if not all(is_flat(value) for _, value in mutable):
+    if not all(has_immutable_items(value) for _, value in mutable):
         return []
     read = read_only_parameters(code)
     by_keyword = code.co_varnames[code.co_posonlyargcount :]
@@ -143,9 +143,9 @@ def as_yielded(items: Iterator[Any], *, is_lazy: bool) -> Iterator[Any]:
 
 
 def _copy(item: Any) -> Any:
-    copying = Copying()
-    copying.once = []
-    return copying.copy_all(with_group_read(item))
+    context = CopyContext()
+    context.one_shots = []
+    return context.copy_all(with_group_read(item))
 
 
 def joined(batches: Iterable[Iterable[Any]]) -> list[Any]:

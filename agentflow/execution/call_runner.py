@@ -37,17 +37,17 @@ from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
-from agentflow.objects.copying import IMMUTABLE, Copying
-from agentflow.objects.lending import MANY_TAKERS, MUCH, Kept, Loan, Result, together
+from agentflow.objects.copying import IMMUTABLE, CopyContext
+from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES, Loan, Result, StoredValue, combine
 from agentflow.objects.temporary_values import TemporaryValue
 
 CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
-_STORED_AS_IT_IS: Final = IMMUTABLE | {Kept, TemporaryValue}
+_STORED_AS_IT_IS: Final = IMMUTABLE | {StoredValue, TemporaryValue}
 
 READ_ONLY = (
-    f"Arrays of {MUCH >> 20} MiB or more are read-only if more than {MANY_TAKERS} tasks receive them; to modify "
+    f"Arrays of {READ_ONLY_BYTES >> 20} MiB or more are read-only if more than {MANY_READERS} tasks receive them; to modify "
     "one, take a copy first: x = x.copy()"
 )
 """The hint that is appended to the error of a task that writes to a read-only array."""
@@ -55,7 +55,7 @@ READ_ONLY = (
 Refer: TypeAlias = Callable[[Key], Any]
 """Returns a reference by which another process can read a value, or None."""
 
-Given: TypeAlias = dict[AttemptId, Kept]
+HeldInputs: TypeAlias = dict[AttemptId, StoredValue]
 """Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
 
 
@@ -91,14 +91,14 @@ class InputsLost(Exception):
         self.tasks = tasks
 
 
-BELIEVED_SECS: Final = 0.01
+TABLE_CACHE_SECS: Final = 0.01
 """How long a run's calls are used from the cache without checking the store. Many tasks start within this time."""
 
 OUTAGE_PAUSE_SECS: Final = 2.0
 """How long a task waits before its next attempt if the store was unavailable."""
 
 
-class GivenBack(Exception):
+class OrderReturned(Exception):
     """The worker is returning an order of a batch to the leader without having started it."""
 
 
@@ -156,11 +156,11 @@ class CallRunner:
         self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
         """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
 
-    def perform(self, order: Order, given: Given | None = None) -> Any:
+    def perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         """Execute an order on the calling thread, and return its result. `given` is cleared.
 
-        A result that is assembled from other results is returned as a `Kept`; `here` returns a private copy
-        instead.
+        A result that is assembled from other results is returned as a `StoredValue`; `here` returns a private
+        copy instead.
         """
         kind, table = order.kind, self.table(order)
         if kind is not CALL and kind not in CALLS:
@@ -199,7 +199,7 @@ class CallRunner:
 
         def perform() -> Any:
             made = self.perform(order)
-            return made.lend() if type(made) is Kept else made
+            return made.lend() if type(made) is StoredValue else made
 
         return perform
 
@@ -242,7 +242,7 @@ class CallRunner:
                 self._prepare()
             with reading_calls():
                 table = self.objects.get(("payload", order.payload))
-            self._latest = (order.payload, order.run, table, time.monotonic() + BELIEVED_SECS)
+            self._latest = (order.payload, order.run, table, time.monotonic() + TABLE_CACHE_SECS)
         return table
 
     def forget(self, payload: str) -> None:
@@ -257,7 +257,7 @@ class CallRunner:
         refer: Refer | None = None,
         *,
         lends: bool = True,
-        given: Given | None = None,
+        given: HeldInputs | None = None,
     ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
         """Return an order's function and arguments, with handles replaced by results.
 
@@ -266,13 +266,13 @@ class CallRunner:
         call = table.calls[order.call]
         if call is None:
             return None, (), {}
-        notes = table.lent.get(order.call)
+        hints = table.lent.get(order.call)
         if not call.has_handles:
-            if notes is None or not lends:
+            if hints is None or not lends:
                 return call.fn, call.args, call.kwargs
-            lent: tuple[Any, Any, Any] = Copying((notes,)).copy_all((call.fn, call.args, call.kwargs))
+            lent: tuple[Any, Any, Any] = CopyContext((hints,)).copy_all((call.fn, call.args, call.kwargs))
             return lent
-        loan = Loan((notes,))
+        loan = Loan((hints,))
         inputs = _Inputs(self.objects, order, table, loan, given, refer, consumes=lends)
         args = call.args
         if order.kind is CALL:
@@ -284,9 +284,9 @@ class CallRunner:
             first = inputs.borrow(*order.inputs[0], is_shared=False)
             args = (first[order.item] if order.kind is ITEM else first, *substitute(args[1:], inputs.lookup))
         parts = (call.fn, args, substitute(call.kwargs, inputs.lookup) if call.kwargs else {})
-        if not lends or (notes is None and not loan.known):  # no part is both stored and mutable
+        if not lends or (hints is None and not loan.known):  # no part is both stored and mutable
             return parts
-        if notes is None:
+        if hints is None:
             loan.own(call.fn)
         lent = loan.copy_all(parts)
         return lent
@@ -308,40 +308,42 @@ class CallRunner:
         assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
         return None
 
-    def _expand(self, order: Order) -> Kept:
+    def _expand(self, order: Order) -> StoredValue:
         table = self.table(order)
         call = table.calls[order.call]
         assert call is not None, "an expander has the call of its map"
         at, name = table.position[call.args[0].id], call.args[0].id
         attempt = dict(order.inputs).get(at)
-        source = Kept(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
+        source = (
+            StoredValue(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
+        )
         # Iterating uses up an iterator and may change another object, and other tasks may take the value too.
         is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
-        items = together([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
+        items = combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
         items.is_large = False  # each item has one reader
         return items
 
-    def _gather(self, order: Order) -> Kept:
+    def _gather(self, order: Order) -> StoredValue:
         found = dict(order.inputs[1:])
-        return together([self._value(order, task, found[task]) for task in sorted(found)], list)
+        return combine([self._value(order, task, found[task]) for task in sorted(found)], list)
 
-    def _join(self, order: Order) -> Kept:
+    def _join(self, order: Order) -> StoredValue:
         """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
         made_by, table = dict(order.inputs), self.table(order)
 
-        def value_of(name: TaskId) -> Kept:
+        def value_of(name: TaskId) -> StoredValue:
             at = table.position[name]
             return self._value(order, at, made_by[at])
 
         ends = [
-            together(map(value_of, end), list) if isinstance(end, list) else value_of(end)
+            combine(map(value_of, end), list) if isinstance(end, list) else value_of(end)
             for end in table.ends.values()
         ]
         if len(ends) == 1:
             return ends[0]
-        return together(ends, lambda values: dict(zip(table.ends, values, strict=True)) or None)
+        return combine(ends, lambda values: dict(zip(table.ends, values, strict=True)) or None)
 
-    def _value(self, order: Order, task: int, attempt: AttemptId) -> Kept:
+    def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:
         try:
             return self.objects.kept(("value", attempt))
         except ObjectLost:
@@ -362,7 +364,7 @@ class CallRunner:
             stdout = sendable(stdout)
         if error is None:
             return self._store(order, outcome, stdout, keep)
-        if isinstance(error, GivenBack):
+        if isinstance(error, OrderReturned):
             return Completion(order.attempt, Settlement.RETURNED, outcome.started, outcome.finished)
         if isinstance(error, BatchLost):
             report = ErrorReport("BatchLost", sendable(shorten(str(error), 500)))
@@ -380,12 +382,12 @@ class CallRunner:
                 order.attempt, Settlement.POSTPONED, *times, error=report, pause=OUTAGE_PAUSE_SECS
             )
         if isinstance(error, NotYet) or (isinstance(error, TaskSkipped) and error.task is None):
-            return _told_by_task(order, outcome, error, stdout)
+            return _postponed_or_skipped(order, outcome, error, stdout)
         report = report_of(error, retry=self._worth_retrying(order, error))
         if keep and not isinstance(error, StoreUnavailable):
             with contextlib.suppress(StorageFailed):  # the report has its type, text and traceback
                 # Stored without a copy, since readers only raise it.
-                self.objects.put(("error", order.attempt), Kept(without_frames(error)))
+                self.objects.put(("error", order.attempt), StoredValue(without_frames(error)))
         return Completion(
             order.attempt,
             Settlement.FAILED,
@@ -461,7 +463,7 @@ class CallRunner:
 
         For an item of a map this is unknown, and 0.
         """
-        return self.table(order).takers_of(order.call) if order.kind is CALL else 0
+        return self.table(order).count_readers(order.call) if order.kind is CALL else 0
 
     def _lost_elsewhere(self, order: Order, error: ObjectLost) -> Exception:
         """Convert the error to `InputsLost` if another process failed to read an input, so that it is recomputed."""
@@ -508,7 +510,7 @@ class _Inputs:
         order: Order,
         table: CallTable,
         loan: Loan,
-        given: Given | None,
+        given: HeldInputs | None,
         refer: Refer | None,
         *,
         consumes: bool,
@@ -546,11 +548,11 @@ class _Inputs:
                 kept = self._read(self._objects.take if attempt in self._last else self._objects.kept, key)
             except ObjectLost:
                 raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
-        is_for_many = is_shared and kept.is_large and self._table.takers_of(task) > MANY_TAKERS
-        value = self._found[attempt] = self._loan.borrow(kept, is_for_many=is_for_many)
+        is_read_only = is_shared and kept.is_large and self._table.count_readers(task) > MANY_READERS
+        value = self._found[attempt] = self._loan.borrow(kept, is_read_only=is_read_only)
         return value
 
-    def _read(self, read: Callable[[Key], Kept], key: Key) -> Kept:
+    def _read(self, read: Callable[[Key], StoredValue], key: Key) -> StoredValue:
         if not self._table.classes:
             return read(key)
         with reading_inputs(self._table.classes):
@@ -569,7 +571,9 @@ def _inputs_lost(
     return InputsLost(tuple(each + order.base for each in lost or [task]))
 
 
-def _told_by_task(order: Order, outcome: CallOutcome, error: NotYet | TaskSkipped, stdout: str) -> Completion:
+def _postponed_or_skipped(
+    order: Order, outcome: CallOutcome, error: NotYet | TaskSkipped, stdout: str
+) -> Completion:
     """Return the completion for a task that raised `NotYet` or `TaskSkipped`."""
     return Completion(
         order.attempt,

@@ -24,8 +24,8 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.forks import free_in_children
-from agentflow.executors.log_records import here
-from agentflow.executors.pickling import can_travel
+from agentflow.executors.log_records import process_id
+from agentflow.executors.pickling import is_picklable
 
 Values = dict[str, Any]
 
@@ -57,7 +57,7 @@ class CallerSettings(NamedTuple):
         """Capture the current thread's settings."""
         found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
         changed = {name: values for name, values in found.items() if values}
-        return cls(changed, here()) if changed else cls()
+        return cls(changed, process_id()) if changed else cls()
 
     def call(self, fn: Callable[[], Any]) -> Any:
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
@@ -80,7 +80,7 @@ class CallerSettings(NamedTuple):
                 if apply and (module in sys.modules or importlib.util.find_spec(module)):
                     stack.enter_context(apply(values))
             options = self.values.get(_PANDAS, {})
-            if self.process == here():
+            if self.process == process_id():
                 _check_pandas(options)
             elif options or has_pandas_overrides():
                 stack.enter_context(pandas_overrides(options))
@@ -93,7 +93,7 @@ class CallerSettings(NamedTuple):
 
 def _picklable(kind: str, values: Values) -> Values:
     """Drop handlers and formatters that cannot be pickled, with a warning. Most tasks never use them."""
-    kept = {key: value for key, value in values.items() if not callable(value) or can_travel(value)}
+    kept = {key: value for key, value in values.items() if not callable(value) or is_picklable(value)}
     for key in values.keys() - kept.keys():
         warnings.warn(
             f"{key!r} of your {kind} cannot be pickled, so tasks in other processes use its default; set it in the task",

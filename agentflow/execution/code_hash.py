@@ -24,7 +24,7 @@ from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
 from agentflow.execution.code_origin import (
     installed_name,
-    is_installed_unseen,
+    is_installed_package,
     is_local,
     unloaded_edit,
     version_of,
@@ -144,42 +144,44 @@ class CodeHash(ValueHash):
                     raise
         return digest
 
-    def _write_plain(self, value: Any) -> None:
+    def write_plain(self, value: Any) -> None:
+        """Write plain data, and keep it so that its strings can be searched for the names of variables."""
         self._plain.append(value)
-        super()._write_plain(value)
+        super().write_plain(value)
 
-    def _add_other(self, value: Any) -> None:
+    def add_other(self, value: Any) -> None:
+        """Add a module, function, class or other object, following the code in it."""
         kind = type(value)
         if issubclass(kind, types.ModuleType):
             self._add_module(value)
         elif callable(value) and self._add_library_function(value):
             return
         elif kind is types.FunctionType or issubclass(kind, type):
-            if self._is_new(value):
+            if self.is_new(value):
                 self._add_function(value) if kind is types.FunctionType else self._add_class(value)
         elif kind is types.CodeType:
-            self._write(b"code", reading_of(value).digest)
+            self.write(b"code", reading_of(value).digest)
         elif kind is TaskHandle:
             # `@flow.task` binds the function's name to a handle, which can be called.
             self.add(("handle", value.id, getattr(value.flow.calls.get(value.id), "fn", None)))
         elif issubclass(kind, enum.Enum):
-            if self._is_new(value):
+            if self.is_new(value):
                 own = {name: each for name, each in vars(value).items() if name != "_inverted_"}
                 self.add(("member", kind, own))
         else:
             if kind is types.MethodType and getattr(value, "__name__", "") == "rvs":
                 self._add_scipy_draw()
-            self._add_object(value)
+            self.add_object(value)
 
     def _add_library_function(self, value: Any) -> bool:
         """Hash an installed function or class by its name. Return False if the value is not one."""
         if self._add_generator(value):
-            self._write(b"random", value.__name__.encode())
+            self.write(b"random", value.__name__.encode())
             return True
         name = installed_name(value)
         if name:
             _refuse_lookup(value.__module__, value.__qualname__)
-            self._write(b"installed", name.encode())
+            self.write(b"installed", name.encode())
             if value is os.getenv:
                 self.add(os.environ)
         return bool(name)
@@ -204,28 +206,28 @@ class CodeHash(ValueHash):
     # --- functions ----------------------------------------------------------------------------------------------
 
     def _add_function(self, fn: types.FunctionType) -> None:
-        code, home = fn.__code__, fn.__globals__.get("__name__")
+        code, module_name = fn.__code__, fn.__globals__.get("__name__")
         if code is _DISPATCHER:
             self.add(("singledispatch", fn.registry))  # type: ignore[attr-defined]
             return
-        reading = reading_of(code)
+        analysis = reading_of(code)
         attributes = {name: each for name, each in vars(fn).items() if name not in _WRAPPER_BOOKKEEPING}
-        self._write(b"function", reading.digest)
+        self.write(b"function", analysis.digest)
         self.add((fn.__name__, fn.__doc__, _annotations(fn)))
         if fn.__defaults__ or fn.__kwdefaults__ or attributes:
             self.add((fn.__defaults__, fn.__kwdefaults__, attributes))
         cells = dict(zip(code.co_freevars, map(_content, fn.__closure__ or ()), strict=True))
-        if home is not None and not is_local(home):
-            self.add((version_of(home), tuple(cells.values())))
+        if module_name is not None and not is_local(module_name):
+            self.add((version_of(module_name), tuple(cells.values())))
             return
-        if lookups := reading.names & _LOOKUP_NAMES:
+        if lookups := analysis.names & _LOOKUP_NAMES:
             raise _may_read_anything(min(lookups))
-        self._plain.append(reading.strings)
+        self._plain.append(analysis.strings)
         self.add(unloaded_edit(fn.__globals__))
-        if any(name in reading.names or name in reading.strings for name in ("query", "eval")):
+        if any(name in analysis.names or name in analysis.strings for name in ("query", "eval")):
             self.scopes.append(Scope(fn.__globals__, _QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
-        for use in reading.uses:
+        for use in analysis.uses:
             self._is_unconditional = was_unconditional and use.is_unconditional
             value = None
             try:
@@ -235,7 +237,7 @@ class CodeHash(ValueHash):
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
                 raise
         self._is_unconditional = was_unconditional
-        if "rvs" in reading.names and "random_state" not in reading.strings:
+        if "rvs" in analysis.names and "random_state" not in analysis.strings:
             self._add_scipy_draw()
 
     def _add_scipy_draw(self) -> None:
@@ -260,17 +262,17 @@ class CodeHash(ValueHash):
         if _evaluates_words(value, path or ()):
             self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
         if path != () and _is_library(value):
-            self._write(b"installed", version_of(value.__name__).encode())
+            self.write(b"installed", version_of(value.__name__).encode())
             self._add_library_state(value, path or (), is_imported=use.scope == "import")
         elif type(value) is _NotImported:
-            self._write(b"installed", version_of(value.name).encode())
+            self.write(b"installed", version_of(value.name).encode())
         elif path is None:
             self.add(unloaded_edit(vars(value)))
         elif value is _ABSENT:
-            self._write(b"absent")
+            self.write(b"absent")
         elif type(value) in _RECORDS and (use.is_store or (path and len(path) == 1 and path[0] in _WRITERS)):
             # A log or a counter: its content does not reach the result through this use.
-            self._write(b"written", type(value).__name__.encode())
+            self.write(b"written", type(value).__name__.encode())
         elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
             done.add(variable)
             self.add(value)
@@ -282,7 +284,7 @@ class CodeHash(ValueHash):
         # A dataclass without a docstring gets its signature as one, with the addresses of its defaults.
         doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__
         was_unconditional, self._is_unconditional = self._is_unconditional, False
-        self._write(b"class")
+        self.write(b"class")
         self.add((cls.__qualname__, doc, _annotations(cls), cls.__bases__, type(cls), inside))
         self._is_unconditional = was_unconditional
 
@@ -292,12 +294,12 @@ class CodeHash(ValueHash):
         if not is_local(name):
             if name in _LOOKUPS:
                 raise _may_read_anything(name)
-            self._write(b"installed", version_of(name).encode())
+            self.write(b"installed", version_of(name).encode())
             if name in _GENERATORS:
                 self._add_generator(module.random)
             elif module is os:
                 self.add(os.environ)
-        elif self._is_new(module):
+        elif self.is_new(module):
             inside = {
                 key: version_of(each.__name__) if _is_library(each) else each
                 for key, each in space.items()
@@ -350,7 +352,7 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     name = importlib.util.resolve_name(use.name, fn.__globals__.get("__package__"))
     module = sys.modules.get(name)
     if module is None:
-        if not is_installed_unseen(name):
+        if not is_installed_package(name):
             raise _not_imported(name)
         _refuse_lookup(name, use.path[0] if use.path else "")
         return _NotImported(name)

@@ -16,7 +16,7 @@ from typing import Any, Final
 from agentflow._util.user_code import is_library
 from agentflow.execution.files import Stamp, stamp_of
 
-__all__ = ["installed_name", "is_installed_unseen", "is_local", "unloaded_edit", "version_of"]
+__all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit", "version_of"]
 
 _HEAP_TYPE: Final = 1 << 9
 _IMMUTABLE_TYPE: Final = 1 << 8
@@ -56,12 +56,12 @@ def installed_name(thing: Any) -> str:
     return f"{version_of(module)}:{name}" if found is thing else ""
 
 
-def is_installed_unseen(module: str) -> bool:
+def is_installed_package(module: str) -> bool:
     """Return whether a module belongs to an installed package, without importing it.
 
     Examples
     --------
-    >>> is_installed_unseen("json.tool"), is_installed_unseen("no_such_package")
+    >>> is_installed_package("json.tool"), is_installed_package("no_such_package")
     (True, False)
     """
     top = module.partition(".")[0]

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from agentflow._util.global_names import GLOBAL_LOADS, nested_code, string_literals
 
-__all__ = ["Reading", "Use", "read_only_parameters", "reading_of"]
+__all__ = ["CodeAnalysis", "Use", "read_only_parameters", "reading_of"]
 
 _VARIABLE_OPCODES: Final = frozenset({*dis.haslocal, *dis.hasfree})
 _JUMPS: Final = frozenset({*dis.hasjrel, *dis.hasjabs})
@@ -28,7 +28,7 @@ _SIMPLE_LOADS: Final = frozenset(
 _ITEM_INCREMENT: Final = ("COPY", "COPY", "BINARY", "SIMPLE", "BINARY", "SWAP", "SWAP", "STORE_SUBSCR")
 """The instructions after the key in `counts[key] += 1`."""
 
-_CACHED_AT_MOST: Final = 4096
+_MAX_CACHED: Final = 4096
 
 
 class Use(NamedTuple):
@@ -45,7 +45,7 @@ class Use(NamedTuple):
     """Whether it comes before the first branch or loop."""
 
 
-class Reading(NamedTuple):
+class CodeAnalysis(NamedTuple):
     """The analysis of a code object, including its inner functions."""
 
     digest: bytes
@@ -58,27 +58,27 @@ class Reading(NamedTuple):
 
 
 # Keyed by identity: equal code objects can differ, and hashing one is slow. The entry keeps the code alive.
-_readings: dict[int, tuple[types.CodeType, Reading]] = {}
+_analyses: dict[int, tuple[types.CodeType, CodeAnalysis]] = {}
 
 
-def reading_of(code: types.CodeType) -> Reading:
+def reading_of(code: types.CodeType) -> CodeAnalysis:
     """Analyze a code object. The result is cached.
 
     Examples
     --------
-    >>> reading = reading_of((lambda x: np.linalg.norm(x) * RATE).__code__)
-    >>> [(use.name, use.path) for use in reading.uses]
+    >>> analysis = reading_of((lambda x: np.linalg.norm(x) * RATE).__code__)
+    >>> [(use.name, use.path) for use in analysis.uses]
     [('np', ('linalg', 'norm')), ('RATE', ())]
     """
-    known = _readings.get(id(code))
+    known = _analyses.get(id(code))
     if known is None:
-        if len(_readings) >= _CACHED_AT_MOST:
-            _readings.clear()
-        known = _readings[id(code)] = code, _read(code)
+        if len(_analyses) >= _MAX_CACHED:
+            _analyses.clear()
+        known = _analyses[id(code)] = code, _read(code)
     return known[1]
 
 
-def _read(code: types.CodeType) -> Reading:
+def _read(code: types.CodeType) -> CodeAnalysis:
     parts = list(nested_code(code))
     names = frozenset(name for part in parts for name in part.co_names)
     steps = list(map(_instructions, parts))
@@ -95,7 +95,7 @@ def _read(code: types.CodeType) -> Reading:
         uses += [Use("closure", name, ()) for name in code.co_freevars]
         uses += itertools.chain.from_iterable(imported.values())
     digest = hashlib.sha256(ascii(_plain(code)).encode()).digest()
-    return Reading(digest, tuple(dict.fromkeys(uses)), names, tuple(string_literals(code)))
+    return CodeAnalysis(digest, tuple(dict.fromkeys(uses)), names, tuple(string_literals(code)))
 
 
 def _instructions(code: types.CodeType) -> list[dis.Instruction]:
@@ -172,8 +172,8 @@ def _uses(
             is_store = _is_store(name, after)
             yield Use("global" if is_global else "closure", name, path, is_store, is_unconditional)
         # Any other load of a cell passes it to an inner function, whose uses are found separately.
-        is_handed_on = name in cells and step.opname not in _CELL_LOADS
-        for use in () if is_handed_on else imported.get(name, ()):
+        is_passed_on = name in cells and step.opname not in _CELL_LOADS
+        for use in () if is_passed_on else imported.get(name, ()):
             yield use._replace(path=(*(use.path or ()), *path), is_unconditional=is_unconditional)
         if others and step.opname.startswith("LOAD"):
             yield from imported.get(others[0], ())

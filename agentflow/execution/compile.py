@@ -26,14 +26,14 @@ from agentflow.core.scheduling.task_options import ids_of, name_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
-from agentflow.execution.arguments import keep_again, keep_calls
+from agentflow.execution.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.locks import checked_locks
 from agentflow.execution.stored_flow import Columns, SentHandles, pack_flow
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, TaskId
-from agentflow.objects.copying import Notes
-from agentflow.objects.lending import MANY_TAKERS
+from agentflow.objects.copying import CopyHints
+from agentflow.objects.lending import MANY_READERS
 
 ITEMS_SUFFIX = "/items"
 
@@ -83,7 +83,7 @@ class CallTable:
     """
 
     __slots__ = (
-        "_takers",
+        "_reader_counts",
         "about",
         "calls",
         "classes",
@@ -103,7 +103,7 @@ class CallTable:
         position: Mapping[TaskId, int],
         retry_on: dict[int, Any],
         ends: dict[TaskId, TaskId | list[TaskId]],
-        lent: Mapping[int, Notes],
+        lent: Mapping[int, CopyHints],
     ) -> None:
         self.calls = calls
         self.position = position
@@ -116,18 +116,18 @@ class CallTable:
         self.classes: Classes = {}
         self.code = b""
         self.shipped: Any = None
-        self._takers: Counter[int] | None = None
+        self._reader_counts: Counter[int] | None = None
 
-    def takers_of(self, at: int) -> int:
+    def count_readers(self, at: int) -> int:
         """Return the number of tasks that receive a task's result as an argument. A dynamic map counts as many."""
-        if self._takers is None:
+        if self._reader_counts is None:
             late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
-            takers: Counter[int] = Counter()
+            readers: Counter[int] = Counter()
             for each in range(len(self.calls)):
-                count = MANY_TAKERS + 1 if each in late else 1
-                takers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
-            self._takers = takers
-        return self._takers[at]
+                count = MANY_READERS + 1 if each in late else 1
+                readers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
+            self._reader_counts = readers
+        return self._reader_counts[at]
 
     def taken_by(self, at: int, *, is_item: bool = False) -> dict[TaskId, int]:
         """Return the positions of the tasks whose results a call receives, by id.
@@ -181,7 +181,7 @@ def _read_table(
     traceparent: str = "",
     settings: CallerSettings | None = None,
 ) -> CallTable:
-    table = CallTable(calls, position, retry_on, ends, keep_again(calls, changeable))
+    table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable))
     table.about, table.traceparent = about, traceparent
     table.settings, table.classes = settings or table.settings, classes_in_use()
     return table
@@ -261,7 +261,7 @@ def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
         return False
 
 
-def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
+def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
     """Split a workflow into its graph and its table of calls."""
     flow.validate()
     names, waits, others = flow.parts()
@@ -310,7 +310,7 @@ def take_apart(flow: Workflow) -> tuple[Parts, CallTable]:
     )
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     again = {i for i, node in nodes.items() if node.retries}
-    kept, lent = keep_calls(calls, ids, again, flow.expansions)
+    kept, lent = snapshot_calls(calls, ids, again, flow.expansions)
     return parts, CallTable(kept, position, retry_on, ends, lent)
 
 
@@ -366,7 +366,7 @@ def compile_flow(
     settings : CallerSettings, optional
         The library settings for the tasks. By default, those of the current thread.
     """
-    parts, table = take_apart(flow)
+    parts, table = split_workflow(flow)
     table.settings = CallerSettings.capture() if settings is None else settings
     kept, budget = _kept(table.position, parts, keep)
     passes_values = any(parts.dependencies) and any(
@@ -399,7 +399,7 @@ def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
         raise InvalidConfig(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
-    parts, table = take_apart(flow)
+    parts, table = split_workflow(flow)
     grown = Grown(
         parts.ids,
         parts.dependencies,

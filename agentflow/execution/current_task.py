@@ -88,6 +88,7 @@ class CurrentTask:
 def _elsewhere(
     run: RunId, task: TaskId, attempt: AttemptId, number: int, worker: NodeId, tokens: dict[str, int]
 ) -> CurrentTask:
+    """Rebuild a `CurrentTask` in another process. Stored results may refer to this function by name."""
     stamp_records()
     order = Order(attempt, run, 0, task, number, "")
     current = CurrentTask(order, worker, {})

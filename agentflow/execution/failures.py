@@ -17,7 +17,7 @@ from agentflow.executors.exceptions import message_of, pack_exception, unpack_ex
 
 __all__ = ["Raised", "own_error", "report_of", "shorten", "without_frames"]
 
-CHARACTERS_AT_MOST: Final = 20_000
+MAX_ERROR_CHARS: Final = 20_000
 """The number of characters that are kept of an exception's message and of its traceback."""
 
 
@@ -42,7 +42,7 @@ def own_error(report: ErrorReport) -> AgentflowError | None:
     return kind(report.message)
 
 
-def shorten(text: str, limit: int = CHARACTERS_AT_MOST) -> str:
+def shorten(text: str, limit: int = MAX_ERROR_CHARS) -> str:
     r"""Remove the middle of a long text and say how much was removed. A traceback is most informative at its ends.
 
     Examples

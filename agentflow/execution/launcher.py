@@ -26,7 +26,7 @@ from agentflow.runtime.ports import ReportEnds
 
 _log = logging.getLogger("agentflow")
 
-_NO_LIFE: tuple[int, WorkerRunner | None] = (0, None)
+_NO_WORKER: tuple[int, WorkerRunner | None] = (0, None)
 
 __all__ = ["Activity", "Guests", "RunnerLauncher"]
 
@@ -73,7 +73,7 @@ class RunnerLauncher:
 
     Parameters
     ----------
-    bench : CallRunner
+    calls : CallRunner
         Turns orders into calls.
     make : callable
         `make(worker_id)` returns a runner, and whether to close it when the incarnation ends.
@@ -88,18 +88,18 @@ class RunnerLauncher:
 
     def __init__(
         self,
-        bench: CallRunner,
+        calls: CallRunner,
         make: Callable[[NodeId], tuple[Runner, bool]],
         locks: ClusterLocks | None = None,
         tell: Callable[[NodeId, Wait], None] | None = None,
         guests: Guests | None = None,
     ) -> None:
-        self._tell = tell
+        self._notify = tell
         self._guests = guests
-        self._bench = bench
+        self._calls = calls
         self._make = make
         self.locks = locks
-        self._lives: dict[NodeId, tuple[int, WorkerRunner]] = {}
+        self._workers: dict[NodeId, tuple[int, WorkerRunner]] = {}
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
         self._overdue: dict[AttemptId, tuple[NodeId, str]] = {}
         self.is_closing = False
@@ -108,41 +108,53 @@ class RunnerLauncher:
     @property
     def overdue(self) -> dict[AttemptId, str]:
         """Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed."""
-        return {attempt: said for attempt, (_, said) in list(self._overdue.items())}
+        return {attempt: text for attempt, (_, text) in list(self._overdue.items())}
 
     def overdue_of(self, run: RunId) -> list[str]:
         """Return descriptions of one run's attempts that were abandoned but are still running."""
-        return [said for _, said in list(self._overdue.values()) if f" of {run} (" in said]
+        return [text for _, text in list(self._overdue.values()) if f" of {run} (" in text]
 
     @property
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
-        runners = {node: life.runner for node, (_, life) in list(self._lives.items())}
-        return {node: said for node, runner in runners.items() if (said := getattr(runner, "trouble", ""))}
+        runners = {node: worker_runner.runner for node, (_, worker_runner) in list(self._workers.items())}
+        return {node: text for node, runner in runners.items() if (text := getattr(runner, "trouble", ""))}
 
     @property
     def asking(self) -> dict[AttemptId, tuple[str, ...]]:
         """The attempts that are waiting for locks, with the keys of those locks."""
-        lives = [life for _, life in list(self._lives.values())]
-        works = [each for life in lives for each in list(life.locked.values()) if not each.has_begun]
+        workers = [worker_runner for _, worker_runner in list(self._workers.values())]
+        works = [
+            each
+            for worker_runner in workers
+            for each in list(worker_runner.locked.values())
+            if not each.has_begun
+        ]
         return {each.order.attempt: each.order.locks for each in works}
 
     @property
     def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
         """The attempts that are waiting for a run, each with that run and whether its slot is lent meanwhile."""
-        lives = [life for _, life in list(self._lives.values())]
+        workers = [worker_runner for _, worker_runner in list(self._workers.values())]
         return {
-            attempt: (runs[0], life.lends)
-            for life in lives
-            for attempt, runs in list(life.waits.items())
+            attempt: (runs[0], worker_runner.lends)
+            for worker_runner in workers
+            for attempt, runs in list(worker_runner.waits.items())
             if runs
         }
 
     @property
     def queued(self) -> set[AttemptId]:
         """The attempts that are queued in a user's thread pool but have not started."""
-        lives = [life for _, life in list(self._lives.values()) if life.in_threads]
-        return {attempt for life in lives for attempt in list(life.orders) if attempt not in life.begun}
+        workers = [
+            worker_runner for _, worker_runner in list(self._workers.values()) if worker_runner.in_threads
+        ]
+        return {
+            attempt
+            for worker_runner in workers
+            for attempt in list(worker_runner.orders)
+            if attempt not in worker_runner.begun
+        }
 
     def activity(self) -> Activity:
         """Return what the attempts are waiting for, including those in helper processes."""
@@ -154,7 +166,7 @@ class RunnerLauncher:
         return found
 
     def _is_idle(self) -> bool:
-        return all(life.is_idle for _, life in self._lives.values())
+        return all(worker_runner.is_idle for _, worker_runner in self._workers.values())
 
     def launch(
         self,
@@ -169,10 +181,10 @@ class RunnerLauncher:
             node_id, incarnation, attempt, work, done, is_idle=self._is_idle
         ):
             return
-        born, life = self._lives.get(node_id, _NO_LIFE)
-        if life is None or born != incarnation:
-            life = self._begin(node_id, incarnation, done)
-        life.start(work)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        if worker_runner is None or current != incarnation:
+            worker_runner = self._begin(node_id, incarnation, done)
+        worker_runner.start(work)
 
     def _ended(self, done: ReportEnds, ends: Sequence[tuple[AttemptId, Completion | LockHeld]]) -> None:
         if self._overdue:
@@ -184,15 +196,15 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        born, life = self._lives.get(node_id, (0, None))
-        if self.is_closing or life is None or born != incarnation:
+        current, worker_runner = self._workers.get(node_id, (0, None))
+        if self.is_closing or worker_runner is None or current != incarnation:
             return
-        order = life.orders.get(attempt)
+        order = worker_runner.orders.get(attempt)
         if order is None:
             return
         # Record it first: the attempt may finish, and remove the entry, while it is being abandoned.
         self._overdue[attempt] = (node_id, f"{order.id!r} of {order.run} (try {order.number} on {node_id})")
-        left = life.abandon(attempt)
+        left = worker_runner.abandon(attempt)
         if left is None:
             self._overdue.pop(attempt, None)
         else:
@@ -204,27 +216,27 @@ class RunnerLauncher:
     def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
         ended = functools.partial(self._ended, done)
-        tell = None if self._tell is None else functools.partial(self._tell, node_id)
-        life = WorkerRunner(
-            *self._make(node_id), self._bench, worker=node_id, done=ended, locks=self.locks, tell=tell
+        tell = None if self._notify is None else functools.partial(self._notify, node_id)
+        worker_runner = WorkerRunner(
+            *self._make(node_id), self._calls, worker=node_id, done=ended, locks=self.locks, notify=tell
         )
-        self._lives[node_id] = (incarnation, life)
-        return life
+        self._workers[node_id] = (incarnation, worker_runner)
+        return worker_runner
 
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
-        _, life = self._lives.pop(node_id, (0, None))
-        if life is None:
+        _, worker_runner = self._workers.pop(node_id, (0, None))
+        if worker_runner is None:
             return
         for attempt in [each for each, (node, _) in list(self._overdue.items()) if node == node_id]:
             self._overdue.pop(attempt, None)
-        life.forsake()
+        worker_runner.forsake()
         # Stopping processes takes time, and the caller may be the event loop.
         thread = threading.Thread(
-            target=life.end, args=(0.0,), name=f"agentflow-retire-{node_id}", daemon=True
+            target=worker_runner.end, args=(0.0,), name=f"agentflow-retire-{node_id}", daemon=True
         )
         thread.start()
-        self._retired.append((thread, life))
+        self._retired.append((thread, worker_runner))
 
     def close(self, timeout_secs: float) -> list[str]:
         """Close all runners, and return the names of the tasks that are still running."""
@@ -232,22 +244,27 @@ class RunnerLauncher:
             self._guests.close(timeout_secs)
         for thread, _ in self._retired:
             thread.join(timeout_secs + 5.0)
-        lives = [*(life for _, life in self._retired), *(life for _, life in self._lives.values())]
-        self._lives, self._retired = {}, []
+        workers = [
+            *(worker_runner for _, worker_runner in self._retired),
+            *(worker_runner for _, worker_runner in self._workers.values()),
+        ]
+        self._workers, self._retired = {}, []
         left: list[str] = []
 
-        def end(life: WorkerRunner) -> None:
-            left.extend(life.end(timeout_secs))
+        def end(worker_runner: WorkerRunner) -> None:
+            left.extend(worker_runner.end(timeout_secs))
 
         # Close them concurrently, so that the timeout applies to all of them together.
-        threads = [threading.Thread(target=end, args=(life,), daemon=True) for life in lives[1:]]
-        for thread, life in zip(threads, lives[1:], strict=True):
+        threads = [
+            threading.Thread(target=end, args=(worker_runner,), daemon=True) for worker_runner in workers[1:]
+        ]
+        for thread, worker_runner in zip(threads, workers[1:], strict=True):
             try:
                 thread.start()
             except RuntimeError:  # the interpreter is exiting and starts no new threads
-                left += life.end(0.1)
-        for life in lives[:1]:
-            end(life)
+                left += worker_runner.end(0.1)
+        for worker_runner in workers[:1]:
+            end(worker_runner)
         for thread in threads:
             if thread.ident is not None:
                 thread.join()

@@ -12,22 +12,31 @@ from agentflow.execution.slot_lending import lending
 from agentflow.locks import BlockingLock
 
 if TYPE_CHECKING:
-    from agentflow.locks import AutoRenewLock
+    from agentflow.locks import AutoRenewLock, DistributedLock
 
-__all__ = ["PatientLock"]
+__all__ = ["LendingLock"]
 
 
-class PatientLock(BlockingLock):
+class LendingLock(BlockingLock):
     """A cluster's lock for `with` and `async with`. A task that waits for it lends its slot to other tasks.
 
     Otherwise the cluster could deadlock: the lock's holder may itself be waiting for a run that needs the
     slot.
     """
 
-    def __init__(self, *args: Any, home: object, max_duration: Any = 0.0, **settings: Any) -> None:
-        super().__init__(*args, max_duration=max_duration, **settings)
+    def __init__(
+        self,
+        lock: DistributedLock,
+        key: str,
+        *args: Any,
+        home: object,
+        max_duration: Any = 0.0,
+        **settings: Any,
+    ) -> None:
+        super().__init__(lock, key, *args, max_duration=max_duration, **settings)
         self._home = home
-        self._is_patient = max_duration != 0.0
+        self._description = f"the lock {key!r}"
+        self._waits = max_duration != 0.0
 
     def __enter__(self) -> Self:
         with self._slot_lent():
@@ -38,4 +47,4 @@ class PatientLock(BlockingLock):
             return await super().__aenter__()
 
     def _slot_lent(self) -> AbstractContextManager[None]:
-        return lending(self._home, f"the lock {self._wanted!r}") if self._is_patient else nullcontext()
+        return lending(self._home, self._description) if self._waits else nullcontext()

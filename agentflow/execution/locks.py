@@ -74,10 +74,10 @@ class ClusterLocks:
 
     def hold(self, owner: str, key: str, metadata: Any = None, **settings: Any) -> BlockingLock:
         """Return a lock to use in a `with` statement. `settings` are passed to `BlockingLock`."""
-        from agentflow.execution.lending_lock import PatientLock
+        from agentflow.execution.lending_lock import LendingLock
 
         checked_key(key)
-        return PatientLock(self._opened(), key, metadata, owner=owner, **settings)
+        return LendingLock(self._opened(), key, metadata, owner=owner, **settings)
 
     def hold_all(
         self, worker: NodeId, order: Order, **settings: Any
@@ -177,13 +177,13 @@ class LockedWork:
     ) -> None:
         self.has_begun = False
         self.order = order
-        self._has_told = False
+        self._has_notified = False
         self._locks = locks
         self._worker = worker
         self._begin, self._stop, self._done = begin, stop, done
         self._gone, self._clock = gone, clock
         self._give_up = threading.Event()
-        self._news: SimpleQueue[CallOutcome | str] = SimpleQueue()
+        self._events: SimpleQueue[CallOutcome | str] = SimpleQueue()
         self._guard = threading.Lock()
         self._thread = threading.Thread(
             target=self._run, name=f"agentflow-locks-{worker}-{order.attempt}", daemon=True
@@ -201,13 +201,13 @@ class LockedWork:
 
     def withdraw(self) -> None:
         """Release the locks without reporting an outcome, after the work was withdrawn from the runner's queue."""
-        self._news.put("withdrawn")
+        self._events.put("withdrawn")
 
     def forsake(self) -> None:
         """Stop renewing the locks without releasing them, as if the worker had died."""
         with self._guard:
             self._give_up.set()
-        self._news.put("forsaken")
+        self._events.put("forsaken")
 
     def join(self, limit_s: float) -> None:
         """Wait for the thread to exit."""
@@ -223,17 +223,17 @@ class LockedWork:
             if not self._give_up.is_set():
                 token = getattr(held, "token", None)
                 number = "" if token is None else f" (token {token})"
-                said = f"lock held by {held.owner or 'another owner'}{number}"
-                self._tell(LockHeld(said, key=held.key, owner=held.owner))
+                text = f"lock held by {held.owner or 'another owner'}{number}"
+                self._notify(LockHeld(text, key=held.key, owner=held.owner))
         except Exception as error:
             if isinstance(error, InvalidConfig) or not isinstance(error, Refused | Unknown):
-                self._tell(CallOutcome(None, error, self._began, self._clock()))
+                self._notify(CallOutcome(None, error, self._began, self._clock()))
                 return
             # Nothing ran, so it is safe to try again later. A database that is restarting or full must not
             # fail the task.
             doubt = LockHeld(f"unknown whether it is free: {error}")
             doubt.__cause__ = error
-            self._tell(doubt)
+            self._notify(doubt)
         finally:
             self._gone()
 
@@ -241,14 +241,14 @@ class LockedWork:
         outcome: CallOutcome | None = None
         try:
             with self._locks.hold_all(
-                self._worker, self.order, on_lost=lambda _: self._news.put("lost"), give_up=self._give_up
+                self._worker, self.order, on_lost=lambda _: self._events.put("lost"), give_up=self._give_up
             ) as held:
                 with self._guard:
                     if self._give_up.is_set():
                         return
                     self.has_begun = True
                 self._began = self._clock()
-                self._begin(held, self._news.put)
+                self._begin(held, self._events.put)
                 outcome = self._wait(held)
         except LockLost as lost:
             # A result computed without the lock is discarded. The task's own error, if any, is more
@@ -259,7 +259,7 @@ class LockedWork:
             else:
                 outcome.error.add_note(str(lost))
         if outcome is not None:
-            self._tell(outcome)
+            self._notify(outcome)
 
     def _wait(self, held: Mapping[str, BlockingLock]) -> CallOutcome | None:
         """Wait until the work finishes.
@@ -267,25 +267,25 @@ class LockedWork:
         A thread that keeps running after losing one lock retains the task's other locks.
         """
         while True:
-            news = self._news.get()
-            if isinstance(news, CallOutcome):
-                return news
-            if news == "forsaken":
+            event = self._events.get()
+            if isinstance(event, CallOutcome):
+                return event
+            if event == "forsaken":
                 for each in held.values():
                     each.forsake()
                 return None
-            if news == "withdrawn":
+            if event == "withdrawn":
                 return None
             self._stop()
             try:
                 for each in held.values():
                     each.ensure_held()
             except LockLost as lost:
-                self._tell(CallOutcome(None, lost, self._began, self._clock()))
+                self._notify(CallOutcome(None, lost, self._began, self._clock()))
 
-    def _tell(self, outcome: CallOutcome | LockHeld) -> None:
-        if not self._has_told:
-            self._has_told = True
+    def _notify(self, outcome: CallOutcome | LockHeld) -> None:
+        if not self._has_notified:
+            self._has_notified = True
             self._done(outcome)
 
 

@@ -25,7 +25,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.fingerprint import mark_of
 from agentflow.executors.pickling import is_found_by_name
-from agentflow.objects.copying import hand_on
+from agentflow.objects.copying import register_shared
 
 __all__ = ["OncePerProcess", "once_per_process"]
 
@@ -46,7 +46,7 @@ class _Value:
         self.value: Any = None
 
 
-class _Edition:
+class _Version:
     """One version of a function, with its cached results by arguments."""
 
     __slots__ = ("mark", "values")
@@ -56,7 +56,7 @@ class _Edition:
         self.values: dict[Hashable, _Value] = {}
 
 
-_editions: Final[dict[Name, _Edition]] = {}
+_versions: Final[dict[Name, _Version]] = {}
 _lock: Final = free_in_children(threading.Lock())
 
 
@@ -73,7 +73,7 @@ class OncePerProcess(Generic[P, T]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the cached result, calling the function first if this process has none."""
-        values = self._edition().values
+        values = self._version().values
         try:
             key = (args, frozenset(kwargs.items())) if kwargs else args
             kept = values.get(key) or values.setdefault(key, _Value())
@@ -108,17 +108,17 @@ class OncePerProcess(Generic[P, T]):
         """
         self._identify()
         with _lock:
-            _editions.pop(self._name, None)
+            _versions.pop(self._name, None)
 
-    def _edition(self) -> _Edition:
+    def _version(self) -> _Version:
         if not self._mark:
             self._identify()
-        found = _editions.get(self._name)
+        found = _versions.get(self._name)
         if found is None or found.mark != self._mark:
             with _lock:
-                found = _editions.get(self._name)
+                found = _versions.get(self._name)
                 if found is None or found.mark != self._mark:
-                    found = _editions[self._name] = _Edition(self._mark)
+                    found = _versions[self._name] = _Version(self._mark)
         return found
 
     def _identify(self) -> None:
@@ -131,11 +131,11 @@ class OncePerProcess(Generic[P, T]):
                 # An incomparable function counts as a new version each time it is defined.
                 known = mark_of(self.__wrapped__)
                 mark = known or uuid4().bytes
-                self._name = _place_of(self.__wrapped__, mark)
+                self._name = _cache_key(self.__wrapped__, mark)
                 if not known and mark.hex() in self._name:
                     # No other function can find these values, so free them with this one. The finalizer must
                     # not take `_lock`, which its thread may already hold.
-                    weakref.finalize(self, _editions.pop, self._name, None).atexit = False
+                    weakref.finalize(self, _versions.pop, self._name, None).atexit = False
                 self._mark = mark
 
     def __reduce__(self) -> str | tuple[Any, ...]:
@@ -149,7 +149,7 @@ class OncePerProcess(Generic[P, T]):
         return f"<once_per_process {self.__wrapped__!r}>"
 
 
-hand_on(OncePerProcess)
+register_shared(OncePerProcess)
 
 
 def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
@@ -202,7 +202,7 @@ def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
     return OncePerProcess(fn)
 
 
-def _place_of(fn: Callable[..., Any], mark: bytes) -> Name:
+def _cache_key(fn: Callable[..., Any], mark: bytes) -> Name:
     """Return the cache key that all versions of a function share.
 
     Lambdas and inner functions get a key per version.

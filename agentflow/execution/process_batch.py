@@ -26,9 +26,9 @@ from agentflow.core.control.commands import Completion, Settlement
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.errors import AgentflowError, Unpicklable
-from agentflow.execution.arguments import keep_again
+from agentflow.execution.arguments import store_unpickled_calls
 from agentflow.execution.batch_run import BatchRun
-from agentflow.execution.call_runner import BatchLost, CallRunner, Given, GivenBack, Unstored
+from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, OrderReturned, Unstored
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.current_task import enter, stamp_records
@@ -36,7 +36,7 @@ from agentflow.execution.shipping import InFile, Pickled, Shipped, Shipper, ship
 from agentflow.executors import captured_output
 from agentflow.executors.base import CallOutcome, perform
 from agentflow.executors.exceptions import pack_exception
-from agentflow.executors.nested_processes import main_of
+from agentflow.executors.nested_processes import globals_in_main
 from agentflow.executors.packing import pack
 from agentflow.executors.pickling import unpack
 from agentflow.executors.remote import unpack_outcome
@@ -44,9 +44,9 @@ from agentflow.executors.worker_process import on_idle, send_to_program
 from agentflow.ids import AttemptId, NodeId
 from agentflow.objects import Key, ObjectStore
 from agentflow.objects.base import lost
-from agentflow.objects.copying import Notes
-from agentflow.objects.lending import Kept, keep
-from agentflow.objects.read_cache import Remembered
+from agentflow.objects.copying import CopyHints
+from agentflow.objects.lending import StoredValue, keep
+from agentflow.objects.read_cache import ReadCache
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.objects.value_files import Damaged, read_value
 
@@ -169,7 +169,7 @@ class ProcessBatch:
         elif kind == UNSTORED:
             outcome = CallOutcome(Unstored(payload), None, *rest)
         elif kind == RETURNED:
-            outcome = CallOutcome(None, GivenBack(), *rest)
+            outcome = CallOutcome(None, OrderReturned(), *rest)
         else:
             outcome = unpack_outcome(b"", payload, rest)
         if self._refused and kind != RETURNED and any(each in self._refused for _, each in order.inputs):
@@ -207,7 +207,7 @@ class _Part(NamedTuple):
     """A subset of a run's calls, by position."""
 
     calls: dict[int, Call | None]
-    lent: dict[int, Notes]
+    lent: dict[int, CopyHints]
     position: dict[str, int]
     classes: Classes
 
@@ -271,16 +271,16 @@ class _Tasks:
         now, monotonic, speed = batch.clock
         self._clock = lambda: now + (time.monotonic() - monotonic) * speed
 
-    def perform(self, order: Order, given: Given | None) -> CallOutcome:
+    def perform(self, order: Order, given: HeldInputs | None) -> CallOutcome:
         call = self._table.calls[order.call]
         if call is not None and call.fn is not self._function:
             self._function = call.fn
             self._in_main.close()
-            self._in_main.enter_context(main_of(call.fn))
+            self._in_main.enter_context(globals_in_main(call.fn))
         task = functools.partial(self._call, order, given)
         return perform(task, self._clock, self._capture, "", time.process_time)
 
-    def _call(self, order: Order, given: Given | None) -> Any:
+    def _call(self, order: Order, given: HeldInputs | None) -> Any:
         enter(order, self._batch.worker)
         return self._runner.perform(order, given)
 
@@ -294,13 +294,15 @@ class _Tasks:
                 elif isinstance(value, Workflow):  # the worker must unpickle it to add its tasks to the run
                     kind, payload = VALUE, Pickled(pack(value, "the result"))
                 else:
-                    value = value.value if type(value) is Kept else value
+                    value = value.value if type(value) is StoredValue else value
                     kind, payload = VALUE, ship(value, "the result", functools.partial(self._path, order))
                     self._batch.values[order.attempt], has_value = payload, True
-            except AgentflowError as unfit:
-                error = unfit
+            except AgentflowError as unpicklable:
+                error = unpicklable
         if error is not None:
-            kind, payload = (RETURNED, None) if type(error) is GivenBack else (RAISED, pack_exception(error))
+            kind, payload = (
+                (RETURNED, None) if type(error) is OrderReturned else (RAISED, pack_exception(error))
+            )
         end = order.attempt, kind, payload, outcome.started, outcome.finished, outcome.cpu_s, outcome.stdout
         return end, has_value
 
@@ -324,21 +326,21 @@ class _ShippedValues:
         assert key[0] == "payload", "values are read by `kept` and `take`"
         return self._table
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         return self._read(key, may_cache=True)
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         return self._read(key, may_cache=False)
 
-    def _read(self, key: Key, *, may_cache: bool) -> Kept:
+    def _read(self, key: Key, *, may_cache: bool) -> StoredValue:
         if key[1] not in self._values:
             raise lost(key)
         shipped = self._values[key[1]]
         if not isinstance(shipped, InFile):
-            return Kept(unpack(shipped.data) if isinstance(shipped, Pickled) else shipped)
+            return StoredValue(unpack(shipped.data) if isinstance(shipped, Pickled) else shipped)
         cache = _cache()
         known = cache.get(shipped.path)
-        if type(known) is Kept:
+        if type(known) is StoredValue:
             return known
         try:
             value, _, pages = read_value(shipped.path, checked=False)
@@ -349,7 +351,7 @@ class _ShippedValues:
         if known is None or not may_cache:
             if may_cache:
                 cache.add(shipped.path, _SEEN, _SEEN_BYTES)
-            return Kept(value)
+            return StoredValue(value)
         kept = keep(value, shipped.size)
         del pages  # kept alive until here, so that `keep` can reuse the mapped arrays
         kept.is_large = False  # a private map costs little, so every reader may write
@@ -363,9 +365,9 @@ _SEEN_BYTES: Final = CACHED_BYTES // 256
 
 
 @functools.cache
-def _cache() -> Remembered[str, object]:
+def _cache() -> ReadCache[str, object]:
     """Return this process's cache of calls and values, by the paths of their files."""
-    cache: Remembered[str, object] = Remembered(CACHED_BYTES)
+    cache: ReadCache[str, object] = ReadCache(CACHED_BYTES)
     on_idle(lambda: cache.forget_where(lambda path, size: True))
     return cache
 
@@ -387,7 +389,7 @@ def read_part(shipped: Shipped) -> _Part:
     with reading_calls() as classes:
         columns, _, pages = read_value(shipped.path, checked=False)
     part = _part(*columns, classes=classes)
-    del pages  # kept alive until here, so that `keep_again` can reuse the mapped arrays
+    del pages  # kept alive until here, so that `store_unpickled_calls` can reuse the mapped arrays
     _cache().add(shipped.path, part, shipped.size)
     return part
 
@@ -397,10 +399,10 @@ def _part(
 ) -> _Part:
     """Rebuild calls from their rows."""
     calls = [None if row is None else Call(*row) for row in rows]
-    lent = keep_again(calls, changeable, is_writable=True)
+    lent = store_unpickled_calls(calls, changeable, is_writable=True)
     return _Part(
         dict(zip(positions, calls, strict=True)),
-        {positions[at]: notes for at, notes in lent.items()},
+        {positions[at]: hints for at, hints in lent.items()},
         names,
         classes,
     )

@@ -20,7 +20,7 @@ import msgspec
 
 from agentflow._util.user_code import is_installed
 from agentflow._util.versions import python_here
-from agentflow.executors.own_modules import OwnModules, fact_of
+from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.objects.value_files import seek_pickle
 
 __all__ = ["CodeRecorder", "RunCode", "Source", "code_in", "unpack_code"]
@@ -75,8 +75,8 @@ class CodeRecorder:
             files = []
             for name, file in self._own.files().items():
                 with contextlib.suppress(OSError):  # it was deleted, or is inside an archive
-                    if fact_of(module := sys.modules.get(name), "__name__") == name:  # not an alias
-                        status = os.stat(file := fact_of(module, "__file__") or file)
+                    if module_attribute(module := sys.modules.get(name), "__name__") == name:  # not an alias
+                        status = os.stat(file := module_attribute(module, "__file__") or file)
                         files.append((status.st_mtime_ns, status.st_ctime_ns, status.st_size, name, file))
             folder = ""
             with contextlib.suppress(OSError):  # it was deleted

@@ -12,14 +12,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
-from agentflow.executors.packing import MAKE_IT, pack
-from agentflow.executors.pickling import BufferCallback, can_travel, with_class_versions
+from agentflow.executors.packing import CREATE_IN_TASK, pack
+from agentflow.executors.pickling import BufferCallback, is_picklable, with_class_versions
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 
 __all__ = ["remote_values", "shared_values"]
 
-_ADVICE: Final = f"{MAKE_IT}, or use a Cluster without home=, whose tasks run in your own process"
+_ADVICE: Final = f"{CREATE_IN_TASK}, or use a Cluster without home=, whose tasks run in your own process"
 
 
 def shared_values(
@@ -53,7 +53,7 @@ def _check_tasks(table: CallTable) -> None:
         task, call, wanted = name.removesuffix(ITEMS_SUFFIX), table.calls[at], table.retry_on.get(at)
         if call is not None:
             alone = CallTable([call], {task: 0}, {}, {}, {})
-            if not can_travel(alone):
+            if not is_picklable(alone):
                 pack(functools.partial(call.fn, *call.args, **call.kwargs), f"task {task!r}", advice=_ADVICE)
         if wanted is not None:
             pack(wanted, f"retry_on= of task {task!r}", advice=_ADVICE)

@@ -17,7 +17,7 @@ from agentflow.execution.current_task import current_task
 
 __all__ = ["shell"]
 
-LINES_TOLD: Final = 5
+QUOTED_LINES: Final = 5
 """The number of final output lines that are quoted in the error."""
 
 
@@ -79,9 +79,9 @@ def shell(
         print(done.stdout, end="")
     print(done.stderr, end="", file=sys.stderr)
     if done.returncode:
-        said = (done.stderr.strip() or done.stdout.strip()).splitlines()[-LINES_TOLD:]
+        tail = (done.stderr.strip() or done.stdout.strip()).splitlines()[-QUOTED_LINES:]
         how = f"with status {done.returncode}" if done.returncode > 0 else f"by signal {-done.returncode}"
-        why = ": " + "\n".join(said) if said else " and wrote nothing"
+        why = ": " + "\n".join(tail) if tail else " and wrote nothing"
         raise CommandFailed(
             f"{line!r} ended {how}{why}", command=line, status=done.returncode, output=done.stdout
         )

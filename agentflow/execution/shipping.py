@@ -20,7 +20,7 @@ from agentflow.execution.stored_flow import SentHandles
 from agentflow.executors.packing import pack
 from agentflow.ids import AttemptId
 from agentflow.objects import MemoryStore, ObjectStore
-from agentflow.objects.lending import SMALL_PART
+from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.scratch import Scratch
 from agentflow.objects.temporary_values import TemporaryValue, plain_value, write_value
 from agentflow.objects.value_files import pickle_value
@@ -52,11 +52,11 @@ Shipped: TypeAlias = Pickled | InFile | bool | int | float | str | None
 def ship(value: Any, subject: str, new_path: Callable[[], str]) -> Shipped:
     """Serialize a value for another process, or raise `Unpicklable` naming `subject` and the part that fails."""
     kind = type(value)
-    if kind in _NUMBERS or (kind is str and len(value) < SMALL_PART):
+    if kind in _NUMBERS or (kind is str and len(value) < LARGE_BUFFER_BYTES):
         plain: Shipped = value
         return plain
     pickled, buffers = _pickle(value, subject)
-    if not buffers and len(pickled) < SMALL_PART:
+    if not buffers and len(pickled) < LARGE_BUFFER_BYTES:
         return Pickled(pickled)
     try:
         path = new_path()
@@ -199,7 +199,7 @@ class Shipper:
         stored = objects.stored(key)
         if isinstance(stored, TemporaryValue) and stored.pinned is None:
             return stored
-        if objects.size(key) >= SMALL_PART:
+        if objects.size(key) >= LARGE_BUFFER_BYTES:
             return objects.derived(key, lambda value: self._own(value, "an input"))
         return self._own(plain_value(stored), "an input")
 

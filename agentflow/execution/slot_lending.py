@@ -27,7 +27,7 @@ __all__ = [
     "lending",
     "level_here",
     "order_here",
-    "take_place",
+    "set_slot",
 ]
 
 LEND_AFTER_SECS = 0.002
@@ -53,20 +53,20 @@ class Lender(Protocol):
         ...
 
 
-Place: TypeAlias = tuple[Lender, Order]
+Slot: TypeAlias = tuple[Lender, Order]
 
-_MARK = "_agentflow_place"
+_MARK = "_agentflow_slot"
 
-_place: ContextVar[Place | None] = ContextVar("agentflow_place", default=None)
+_slot: ContextVar[Slot | None] = ContextVar("agentflow_slot", default=None)
 
 
-def _here() -> Place | None:
+def _here() -> Slot | None:
     """Return the slot of the current task, or of the task that started this thread."""
-    place = _place.get()
-    if place is None and (mark := getattr(threading.current_thread(), _MARK, None)) is not None:
+    slot = _slot.get()
+    if slot is None and (mark := getattr(threading.current_thread(), _MARK, None)) is not None:
         lender, order = mark[0](), mark[1]
         return None if lender is None else (lender, order)
-    return place
+    return slot
 
 
 def follow_threads() -> None:
@@ -80,19 +80,19 @@ def follow_threads() -> None:
 
     @functools.wraps(start)
     def marked_start(self: threading.Thread) -> None:
-        place = _here()
-        if place is not None:
+        slot = _here()
+        if slot is not None:
             # A weak reference, because a pool's thread may outlive the cluster.
-            setattr(self, _MARK, (weakref.ref(place[0]), place[1]))
+            setattr(self, _MARK, (weakref.ref(slot[0]), slot[1]))
         start(self)
 
     setattr(marked_start, _MARK, True)
     threading.Thread.start = marked_start  # type: ignore[method-assign]
 
 
-def take_place(lender: Lender, order: Order) -> None:
+def set_slot(lender: Lender, order: Order) -> None:
     """Record the current task's slot in its context."""
-    _place.set((lender, order))
+    _slot.set((lender, order))
 
 
 def is_in_task() -> bool:
@@ -102,24 +102,24 @@ def is_in_task() -> bool:
 
 def order_here(home: object) -> Order | None:
     """Return the current task's order if the task belongs to this cluster, otherwise None."""
-    place = _here()
-    return None if place is None or not place[0].is_of(home) else place[1]
+    slot = _here()
+    return None if slot is None or not slot[0].is_of(home) else slot[1]
 
 
 def level_here() -> int:
     """Return the nesting level for a run that is submitted from here: 0 outside tasks."""
-    place = _here()
-    return 0 if place is None else place[1].level + 1
+    slot = _here()
+    return 0 if slot is None else slot[1].level + 1
 
 
 @contextmanager
 def lending(home: object, run: RunId) -> Iterator[None]:
     """Lend the current task's slot for the duration of a block that waits for `run`. Outside a task, do nothing."""
-    place = _here()
-    if place is None:
+    slot = _here()
+    if slot is None:
         yield
         return
-    lender, order = place
+    lender, order = slot
     lender.lend(order.attempt, run if lender.is_of(home) else f"{run} of another cluster")
     try:
         yield

@@ -96,7 +96,7 @@ class _Rows:
         return map, self._parts
 
 
-_ELSEWHERE: Final = Workflow("calls of a run")
+_NO_WORKFLOW: Final = Workflow("calls of a run")
 """The empty workflow that unpickled handles belong to."""
 
 
@@ -144,5 +144,5 @@ def _handle(
     task: TaskId, items: tuple[TaskId, ...] | None, source: TaskHandle | MapHandle | None
 ) -> TaskHandle | MapHandle:
     if items is None:
-        return TaskHandle(_ELSEWHERE, task)
-    return MapHandle(_ELSEWHERE, task, [TaskHandle(_ELSEWHERE, each) for each in items], source)
+        return TaskHandle(_NO_WORKFLOW, task)
+    return MapHandle(_NO_WORKFLOW, task, [TaskHandle(_NO_WORKFLOW, each) for each in items], source)

@@ -34,7 +34,7 @@ from agentflow.execution.value_parts import (
     library_of,
     parts_of,
 )
-from agentflow.objects.copying import Copying
+from agentflow.objects.copying import CopyContext
 
 __all__ = ["ArgumentHash", "Budget", "ValueHash", "is_code"]
 
@@ -67,7 +67,7 @@ class Budget:
 
 
 class ValueHash:
-    """Hashes data. A subclass implements `_add_other` to define how code and other objects are hashed.
+    """Hashes data. A subclass implements `add_other` to define how code and other objects are hashed.
 
     Attributes
     ----------
@@ -105,34 +105,34 @@ class ValueHash:
         kind = type(value)
         if kind in _SCALARS:
             self._budget.require(len(value) if kind in _TEXTS else 0)
-            self._write_plain(value)
+            self.write_plain(value)
             return
         self._budget.left -= _OBJECT_BYTES
         if kind in _CONTAINERS:
             self._budget.require(len(value) * _ITEM_BYTES)
-            if kind in (tuple, frozenset) or self._is_new(value):
+            if kind in (tuple, frozenset) or self.is_new(value):
                 self._add_container(value)
         elif kind is ArrayData:
             self._add_array(value.array)
         else:
-            self._add_other(value)
+            self.add_other(value)
 
-    def _add_other(self, value: Any) -> None:
+    def add_other(self, value: Any) -> None:
         """Add a value that is not a scalar, a built-in container or an array."""
         raise NotImplementedError
 
-    def _write(self, tag: bytes, data: Any = b"") -> None:
+    def write(self, tag: bytes, data: Any = b"") -> None:
         """Write tagged bytes to the hash, and charge them to the budget."""
         self._budget.require(len(data))
         self._budget.left -= len(data)
         self._hash.update(b"%b %d " % (tag, len(data)))
         self._hash.update(data)
 
-    def _write_plain(self, value: Any) -> None:
+    def write_plain(self, value: Any) -> None:
         """Write a scalar, or a built-in container of scalars or of flat rows."""
-        self._write(b"plain", marshal.dumps(value, _MARSHAL_VERSION))
+        self.write(b"plain", marshal.dumps(value, _MARSHAL_VERSION))
 
-    def _is_new(self, value: Any) -> bool:
+    def is_new(self, value: Any) -> bool:
         """Number a mutable object and return True on its first visit.
 
         On later visits, write its number and return False.
@@ -141,18 +141,18 @@ class ValueHash:
         if known is None:
             self.seen[id(value)] = len(self.seen), value
         else:
-            self._write(b"again", b"%d" % known[0])
+            self.write(b"again", b"%d" % known[0])
         return known is None
 
     def _add_container(self, value: Any) -> None:
         kind = type(value)
         items = [*value, *value.values()] if kind is dict else value
-        self._write(kind.__name__.encode(), b"%d" % len(value))
+        self.write(kind.__name__.encode(), b"%d" % len(value))
         if kind in (set, frozenset):
             is_flat = self._are_scalars(items)
             items = sorted(items, key=_scalar_order if is_flat else self._trial_digest)
         if self._are_scalars(items) or self._take_rows(items):
-            self._write_plain(items)
+            self.write_plain(items)
         else:
             for item in items:
                 self.add(item)
@@ -196,7 +196,7 @@ class ValueHash:
         # The order in memory shows in `ravel("K")` and in the rounding of sums.
         axes = sorted(range(array.ndim), key=lambda at: (array.shape[at] > 1) * -abs(array.strides[at]))
         dtype = array.dtype
-        self._write(b"array")
+        self.write(b"array")
         is_simple = dtype.kind in "biufcmMSUO" and dtype.fields is None and not dtype.metadata
         self.add((dtype.str if is_simple else dtype, array.shape, tuple(axes)))
         elements = array.transpose(axes).ravel()
@@ -205,13 +205,13 @@ class ValueHash:
         elif dtype.hasobject:
             self.add(tuple(elements.tolist()))
         elif elements.nbytes:
-            self._write(b"elements", elements.view("u1").data)
+            self.write(b"elements", elements.view("u1").data)
 
-    def _add_object(self, value: Any) -> None:
+    def add_object(self, value: Any) -> None:
         """Add an object as its class and its parts; see `parts_of`."""
-        if not has_identity(value) or self._is_new(value):
+        if not has_identity(value) or self.is_new(value):
             self._budget.require(least_bytes(value))
-            self._write(b"object")
+            self.write(b"object")
             if library_of(type(value)) != "pytz":  # it makes a class for each zone, which the parts name
                 self.add(type(value))
             self.add(parts_of(value))
@@ -254,8 +254,8 @@ class ArgumentHash(ValueHash):
 
     def check_private(self) -> None:
         """Raise `Incomparable` unless the value is a private copy that cannot have changed since submission."""
-        copying = Copying()
-        copying.once = []
+        context = CopyContext()
+        context.one_shots = []
         for each in self._objects:
             # A library's `__deepcopy__` is trusted. The user's own may share anything.
             copier = next((base for base in type(each).__mro__ if "__deepcopy__" in vars(base)), None)
@@ -263,30 +263,31 @@ class ArgumentHash(ValueHash):
             probe = (
                 each.array[None][:0] if is_array else each
             )  # an empty view shows whether it is file-backed
-            if is_local(copier.__module__) if copier else copying.copy_all(probe) is probe:
+            if is_local(copier.__module__) if copier else context.copy_all(probe) is probe:
                 kind = "an array in a file" if is_array else a_kind(each)
                 raise Incomparable(
                     f"{kind} is shared with the task, and was not hashed when the earlier run was submitted",
                     "reuse this run next time",
                 )
 
-    def _add_other(self, value: Any) -> None:
+    def add_other(self, value: Any) -> None:
+        """Add a handle or an object. Code is only numbered and collected in `code`."""
         if isinstance(value, TaskHandle | MapHandle):
-            self._write(b"result of", ascii((type(value).__name__, value.id)).encode())
+            self.write(b"result of", ascii((type(value).__name__, value.id)).encode())
         elif callable(value) and (name := installed_name(value)):
-            self._write(b"installed", name.encode())
+            self.write(b"installed", name.encode())
         elif is_code(value):
             number, _ = self.code.setdefault(id(value), (len(self.code), value))
-            self._write(b"code", ascii((number, _name_of(value))).encode())
+            self.write(b"code", ascii((number, _name_of(value))).encode())
         elif type(value) is object:
             raise Incomparable("a bare object() has nothing but its identity", "use None or an enum member")
         elif isinstance(value, enum.Enum):  # its attributes are hashed with its class
-            self._write(b"member")
+            self.write(b"member")
             self.add((type(value), value._name_, value._value_))
         else:
             if id(value) not in self.seen and has_identity(value):
                 self._objects.append(value)
-            self._add_object(value)
+            self.add_object(value)
 
     def _add_array(self, array: Any) -> None:
         self._objects.append(ArrayData(array))

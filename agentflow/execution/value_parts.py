@@ -70,16 +70,16 @@ class Incomparable(Exception):
 
     def __init__(self, cause: str, advice: str = _ADVICE) -> None:
         super().__init__(cause, advice)
-        self._place = ""
+        self._location = ""
 
     def locate(self, variable: str, kind: str, function: str) -> None:
         """Record the variable through which the object was reached. The innermost variable is kept."""
-        self._place = self._place or f"{variable!r} ({kind}), which {function}() reads,"
+        self._location = self._location or f"{variable!r} ({kind}), which {function}() reads,"
 
     def reason(self, subject: str) -> str:
         """Return the explanation for the user. It names `subject` if no variable was recorded."""
         cause, advice = self.args
-        return f"{self._place or subject} cannot be compared with what it was: {cause}; {advice}"
+        return f"{self._location or subject} cannot be compared with what it was: {cause}; {advice}"
 
 
 class TooLarge(Incomparable):

@@ -17,12 +17,12 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.execution.batch_run import BatchRun
-from agentflow.execution.call_runner import BatchLost, CallRunner, Given, GivenBack, InputsLost
+from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, InputsLost, OrderReturned
 from agentflow.execution.current_task import CurrentTask, InTask, enter
 from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.process_batch import ProcessBatch
 from agentflow.execution.shipping import Shipper
-from agentflow.execution.slot_lending import follow_threads, take_place
+from agentflow.execution.slot_lending import follow_threads, set_slot
 from agentflow.execution.tracing import InContext, spans_here
 from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunner, captured_output
 from agentflow.executors.base import Call, CallOutcome, perform
@@ -46,7 +46,7 @@ class WorkerRunner:
         Runs the tasks' functions.
     owned : bool
         Whether `end` closes the runner. A runner that the user created is left open.
-    bench : CallRunner
+    calls : CallRunner
         Turns orders into calls.
     worker : str
         The worker's id.
@@ -54,7 +54,7 @@ class WorkerRunner:
         Receives attempts, each with its completion or a `LockHeld`. It may be called from any thread.
     locks : ClusterLocks, optional
         Provides the locks that tasks declare.
-    tell : callable, optional
+    notify : callable, optional
         Notifies the worker when an attempt starts or stops waiting for a run. It may be called from any
         thread.
 
@@ -74,12 +74,12 @@ class WorkerRunner:
         self,
         runner: Runner,
         owned: bool,
-        bench: CallRunner,
+        calls: CallRunner,
         *,
         worker: NodeId,
         done: Callable[[Sequence[tuple[AttemptId, Completion | LockHeld]]], None],
         locks: ClusterLocks | None,
-        tell: Callable[[Wait], None] | None = None,
+        notify: Callable[[Wait], None] | None = None,
     ) -> None:
         self.runner = runner
         self._done = done
@@ -88,27 +88,27 @@ class WorkerRunner:
         self.locked: dict[AttemptId, LockedWork] = {}
         self._worker = worker
         self._locks = locks
-        self._unwanted: set[AttemptId] = set()
+        self._abandoned: set[AttemptId] = set()
         self._storing: set[AttemptId] = set()
         self._last: dict[int, Order] = {}
-        self._bench = bench
+        self._calls = calls
         # A runner that may send calls to another process gets them with all arguments resolved. Internal
         # orders, which only combine stored values, then run on a local helper thread.
         self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
         self.waits: dict[AttemptId, list[RunId]] = {}
         self._waits_lock = threading.Lock()
-        self._tell = tell
+        self._notify = notify
         self.in_threads = getattr(runner, "in_threads", False)
         self.begun: set[AttemptId] = set()
         follow_threads()
-        self.lends = isinstance(runner, ThreadRunner) and tell is not None
+        self.lends = isinstance(runner, ThreadRunner) and notify is not None
         self._spans: dict[AttemptId, Any] = {}
         """The spans of the attempts that were sent to an executor."""
         self._helper: Runner | None = None
         self._batches: dict[AttemptId, BatchRun[Completion] | ProcessBatch] = {}
         """The batches in agentflow's own threads and processes, keyed by their first attempts."""
-        self._throttle = bench.objects.throttle if isinstance(bench.objects, MemoryStore) else Throttle()
-        self._shipper = Shipper(bench.objects) if isinstance(runner, ProcessRunner) else None
+        self._throttle = calls.objects.throttle if isinstance(calls.objects, MemoryStore) else Throttle()
+        self._shipper = Shipper(calls.objects) if isinstance(runner, ProcessRunner) else None
 
     @property
     def is_idle(self) -> bool:
@@ -137,14 +137,14 @@ class WorkerRunner:
 
     def _start_here(self, orders: Sequence[Order]) -> None:
         """Run orders in one of agentflow's own threads."""
-        key, bench = orders[0].attempt, self._bench
+        key, calls = orders[0].attempt, self._calls
 
-        def perform_one(order: Order, given: Given | None) -> CallOutcome:
+        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
             call = functools.partial(self._perform, order, given)
-            return perform(call, bench.clock, captured_output.current())
+            return perform(call, calls.clock, captured_output.current())
 
         def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
-            completion = bench.complete(order, outcome, keep=key not in self._unwanted)
+            completion = calls.complete(order, outcome, keep=key not in self._abandoned)
             return completion, completion.has_value
 
         def ended(key: int, outcome: CallOutcome) -> None:
@@ -155,7 +155,7 @@ class WorkerRunner:
                 self._fail(orders, outcome.error)
 
         batch = self._batches[key] = BatchRun(
-            orders, perform_one, finish, self._report, bench.max_result_bytes
+            orders, perform_one, finish, self._report, calls.max_result_bytes
         )
 
         def run() -> list[Completion]:
@@ -173,14 +173,14 @@ class WorkerRunner:
         A traced attempt cannot, since its span is created here.
         """
         first = orders[0]
-        return (len(orders) > 1 or self._bench.is_users(first)) and not self._bench.traceparent(first)
+        return (len(orders) > 1 or self._calls.is_users(first)) and not self._calls.traceparent(first)
 
     def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
         assert isinstance(self.runner, ProcessRunner), "only a ProcessRunner has a shipper"
         key = orders[0].attempt
         whole_call = functools.partial(self._call_of, held={})
         batch = self._batches[key] = ProcessBatch(
-            orders, self._bench, shipper, worker=self._worker, whole_call=whole_call, report=self._report
+            orders, self._calls, shipper, worker=self._worker, whole_call=whole_call, report=self._report
         )
 
         def ended(key: int, outcome: CallOutcome) -> None:
@@ -191,10 +191,10 @@ class WorkerRunner:
 
     def _start_alone(self, order: Order, rest: Sequence[Order]) -> None:
         """Pass one order's complete call to the runner, and return the rest of its batch to the leader."""
-        now = self._bench.clock()
+        now = self._calls.clock()
         if rest:
             self._report(
-                [self._bench.complete(each, CallOutcome(None, GivenBack(), now, now)) for each in rest]
+                [self._calls.complete(each, CallOutcome(None, OrderReturned(), now, now)) for each in rest]
             )
         try:
             self._runner_of(order).start(order.attempt, self._call_of(order, {}), self._finish)
@@ -210,26 +210,26 @@ class WorkerRunner:
 
     def _fail(self, orders: Sequence[Order], error: BaseException) -> None:
         """Complete a batch's unfinished orders with an error that did not come from their functions."""
-        now = self._bench.clock()
+        now = self._calls.clock()
         if len(orders) > 1:
             error = BatchLost.of(orders, repr(error))
         left = [each for each in orders if each.attempt in self.orders]
-        self._report([self._bench.complete(each, CallOutcome(None, error, now, now)) for each in left])
+        self._report([self._calls.complete(each, CallOutcome(None, error, now, now)) for each in left])
 
     def _forget(self, key: AttemptId) -> None:
         self._batches.pop(key, None)
-        self._unwanted.discard(key)
+        self._abandoned.discard(key)
 
     def _call_of(self, order: Order, held: Mapping[str, BlockingLock]) -> Call:
-        if self._is_here or not self._bench.is_users(order):
+        if self._is_here or not self._calls.is_users(order):
             call: Call = functools.partial(self._perform, order)
             return InTask(CurrentTask(order, self._worker, held), call) if held else call
-        call = self._bench.call_of(order, pickled=getattr(self.runner, "pickles", False))
-        if traceparent := self._bench.traceparent(order):
+        call = self._calls.call_of(order, pickled=getattr(self.runner, "pickles", False))
+        if traceparent := self._calls.traceparent(order):
             call = self._traced(order, call, traceparent)
         if self.in_threads:
-            call = functools.partial(self._perform_there, order, call)
-        return InTask(CurrentTask(order, self._worker, held), call, self._bench.table(order).settings)
+            call = functools.partial(self._perform_in_pool, order, call)
+        return InTask(CurrentTask(order, self._worker, held), call, self._calls.table(order).settings)
 
     def _traced(self, order: Order, call: Call, traceparent: str) -> Call:
         """Start the attempt's span here, and make it the parent of the spans that the call starts."""
@@ -245,32 +245,32 @@ class WorkerRunner:
         if key in self._spans:
             spans_here().end(self._spans.pop(key), outcome.error)
         keep = True
-        if self._unwanted and key in self._unwanted:
+        if self._abandoned and key in self._abandoned:
             keep = False
-            self._unwanted.discard(key)
+            self._abandoned.discard(key)
         if self.in_threads:
             self.begun.discard(key)
         self._storing.add(key)
         try:
             # The order is gone if it was withdrawn while its lock thread was about to report it.
             order = self.orders.pop(key, None)
-            completion = None if order is None else self._bench.complete(order, outcome, keep=keep)
+            completion = None if order is None else self._calls.complete(order, outcome, keep=keep)
         finally:
             self._storing.discard(key)
         if completion is not None:
             self._done([(key, completion)])
 
-    def _perform(self, order: Order, given: Given | None = None) -> Any:
+    def _perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         self._last[threading.get_ident()] = order
-        take_place(self, order)
+        set_slot(self, order)
         if not order.locks:
             enter(order, self._worker)
-        return self._bench.perform(order, given)
+        return self._calls.perform(order, given)
 
-    def _perform_there(self, order: Order, call: Call) -> Any:
+    def _perform_in_pool(self, order: Order, call: Call) -> Any:
         """Run a call on a thread of the user's pool, after recording its slot in the context."""
         self.begun.add(order.attempt)
-        take_place(self, order)
+        set_slot(self, order)
         return call()
 
     # --- waiting for runs ---------------------------------------------------------------------------------
@@ -282,17 +282,17 @@ class WorkerRunner:
             waits.append(run)
             is_first = len(waits) == 1
         if is_first and self.lends and (order := self.orders.get(attempt)) is not None:
-            assert self._tell is not None, "implied by self.lends"
+            assert self._notify is not None, "implied by self.lends"
             batch = self._batches.get(order.batch)
             if isinstance(batch, BatchRun):
                 batch.cut()  # the awaited run may depend on later tasks of this batch
             self._throttle.leave(order.batch or attempt)
             self.runner.replace(order.batch or attempt)
-            self._tell(Wait(attempt, run))
+            self._notify(Wait(attempt, run))
 
     def is_of(self, home: object) -> bool:
         """Return whether this worker belongs to a given cluster."""
-        return getattr(home, "_bench", None) is self._bench
+        return getattr(home, "_bench", None) is self._calls
 
     def take_back(self, attempt: AttemptId) -> None:
         """Resume an attempt. It runs alongside any task that has taken its slot in the meantime."""
@@ -303,8 +303,8 @@ class WorkerRunner:
                 return
             del self.waits[attempt]
         if self.lends and attempt in self.orders:
-            assert self._tell is not None, "implied by self.lends"
-            self._tell(Wait(attempt))
+            assert self._notify is not None, "implied by self.lends"
+            self._notify(Wait(attempt))
 
     # --- locks --------------------------------------------------------------------------------------------
 
@@ -326,7 +326,7 @@ class WorkerRunner:
                     fact, order.id, order.run, left, extra={"node": self._worker, "attempt": attempt}
                 )
 
-        def tell(outcome: CallOutcome | LockHeld) -> None:
+        def notify(outcome: CallOutcome | LockHeld) -> None:
             if isinstance(outcome, CallOutcome):
                 self._finish(attempt, outcome)
             else:
@@ -342,9 +342,9 @@ class WorkerRunner:
             order,
             begin=begin,
             stop=stop,
-            done=tell,
+            done=notify,
             gone=gone,
-            clock=self._bench.clock,
+            clock=self._calls.clock,
         )
         self.locked[attempt] = work
         work.start()
@@ -362,11 +362,11 @@ class WorkerRunner:
         return True
 
     def _runner_of(self, order: Order) -> Runner:
-        if self._is_here or (order.batch or order.attempt) in self._batches or self._bench.is_users(order):
+        if self._is_here or (order.batch or order.attempt) in self._batches or self._calls.is_users(order):
             return self.runner
         if self._helper is None:
             name = f"{getattr(self.runner, 'name', 'runner')}/here"
-            self._helper = ThreadRunner(name, 1, clock=self._bench.clock, capture=0)
+            self._helper = ThreadRunner(name, 1, clock=self._calls.clock, capture=0)
         return self._helper
 
     def abandon(self, attempt: AttemptId) -> str | None:
@@ -383,7 +383,7 @@ class WorkerRunner:
         if batch is None and key != attempt:  # its batch was withdrawn, or has just finished
             self.orders.pop(attempt, None)
             return None
-        self._unwanted.add(key)
+        self._abandoned.add(key)
         if batch is not None and batch.cancel() != attempt:
             self.orders.pop(attempt, None)
             return None
@@ -398,7 +398,7 @@ class WorkerRunner:
     def end(self, timeout_secs: float) -> list[str]:
         """Withdraw unstarted attempts, close the runner, and return the names of the tasks still running."""
         for attempt, order in list(self.orders.items()):
-            self._unwanted.add(attempt)
+            self._abandoned.add(attempt)
             self._take_back(order)
         for batch in list(self._batches.values()):
             batch.cancel()

@@ -11,7 +11,7 @@ What happens after a worker calls `Runner.start(key, call, done)`:
 * `ThreadRunner`: a thread takes the call from the queue, `perform` runs it, and `done` receives the outcome,
   including what the task printed (`captured_output`).
 * `ProcessRunner`: `pack` pickles the call, or reports which part of it cannot be pickled. A `WorkerProcess`
-  runs it with `carry_out`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
+  runs it with `run_captured`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
 * `ExecutorRunner`: submits a `SentCall`, which returns a `SentOutcome`. `engines` lists the differences
   between the libraries.
 

@@ -19,7 +19,7 @@ import msgspec
 
 from agentflow._util.global_names import global_names
 from agentflow.errors import Closed
-from agentflow.executors.captured_output import Capture, as_shown
+from agentflow.executors.captured_output import Capture, render_carriage_returns
 
 Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]
@@ -128,17 +128,17 @@ def perform(
         error = caught
         error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
         explain_unsent_global(error)
-        if capture is not None and capture.is_away:
-            advise(error)
+        if capture is not None and capture.is_remote:
+            add_terminal_hint(error)
     cpu = cpu_clock() - cpu
-    stdout = as_shown(capture.take()) if capture is not None and capture.size else ""
+    stdout = render_carriage_returns(capture.take()) if capture is not None and capture.size else ""
     try:
         return CallOutcome(value, error, started, clock(), cpu, stdout, thread)
     finally:
         del error
 
 
-def advise(error: BaseException) -> None:
+def add_terminal_hint(error: BaseException) -> None:
     """Add a hint to the error of a task that tried to read input in a process without a terminal."""
     asked_in_vain = isinstance(error, EOFError) and "EOF when reading a line" in str(error)
     if asked_in_vain or type(error).__name__ == "BdbQuit":

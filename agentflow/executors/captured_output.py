@@ -27,13 +27,13 @@ LIMIT = 64 * 1024
 """The number of characters that are kept of one task's output."""
 
 
-_has_left_program = False
+_is_worker_process = False
 
 
-def leave_program() -> None:
+def mark_worker_process() -> None:
     """Mark this process as a worker, where the output of log handlers and debuggers is captured too."""
-    global _has_left_program
-    _has_left_program = True
+    global _is_worker_process
+    _is_worker_process = True
 
 
 class Capture:
@@ -43,9 +43,9 @@ class Capture:
     ----------
     limit : int
         The number of characters to keep.
-    is_away : bool
+    is_remote : bool
         Whether this is a worker process, where no user could see the output or use a debugger. Always true
-        after `leave_program`.
+        after `mark_worker_process`.
 
     Examples
     --------
@@ -59,11 +59,11 @@ class Capture:
     ''
     """
 
-    __slots__ = ("_head", "_room", "_tail", "_tail_size", "is_away", "limit", "size")
+    __slots__ = ("_head", "_room", "_tail", "_tail_size", "is_remote", "limit", "size")
 
-    def __init__(self, limit: int = LIMIT, *, is_away: bool = False) -> None:
+    def __init__(self, limit: int = LIMIT, *, is_remote: bool = False) -> None:
         self.limit = limit
-        self.is_away = is_away or _has_left_program
+        self.is_remote = is_remote or _is_worker_process
         self._reset()
 
     def _reset(self) -> None:
@@ -102,12 +102,12 @@ class Capture:
         return head + tail
 
 
-def as_shown(text: str) -> str:
+def render_carriage_returns(text: str) -> str:
     r"""Return text as a terminal would finally show it, after carriage returns have overwritten lines.
 
     Examples
     --------
-    >>> as_shown("10%\r 50%\r100%\ndone\r\n")
+    >>> render_carriage_returns("10%\r 50%\r100%\ndone\r\n")
     '100%\ndone\n'
     """
     if "\r" not in text:
@@ -121,8 +121,8 @@ class SharedCapture(Capture):
 
     __slots__ = ("_lock",)
 
-    def __init__(self, limit: int = LIMIT, *, is_away: bool = False) -> None:
-        super().__init__(limit, is_away=is_away)
+    def __init__(self, limit: int = LIMIT, *, is_remote: bool = False) -> None:
+        super().__init__(limit, is_remote=is_remote)
         self._lock = threading.Lock()
 
     def write(self, text: str) -> int:
@@ -136,13 +136,13 @@ class SharedCapture(Capture):
             return super().take()
 
 
-class _Here(threading.local):
+class _Captures(threading.local):
     """The current thread's capture. The class attribute holds a `SharedCapture` for threads that have none."""
 
     capture: Capture | None = None
 
 
-_here = _Here()
+_local = _Captures()
 _lock = free_in_children(threading.Lock())
 _captures = 0
 
@@ -151,7 +151,7 @@ _OURS = frozenset({"write", "writelines", "flush"})
 """The methods that a proxy implements itself. It delegates all other attributes to its stream."""
 
 
-class _StandIn:
+class _StreamProxy:
     """A proxy for a standard stream that diverts the output of captured threads.
 
     It also passes as an instance of the stream's class, as in `isinstance(sys.stdout, OutStream)`.
@@ -163,8 +163,8 @@ class _StandIn:
         object.__setattr__(self, "_stream", stream)
 
     def write(self, text: str) -> Any:
-        capture = _here.capture
-        if capture is not None and (capture.is_away or not _is_for_all()):
+        capture = _local.capture
+        if capture is not None and (capture.is_remote or not _is_for_user()):
             return capture.write(text)
         return len(text) if self._stream is None else self._stream.write(text)
 
@@ -173,13 +173,13 @@ class _StandIn:
             self.write(line)
 
     def flush(self) -> None:
-        capture = _here.capture
-        if self._stream is not None and (capture is None or (not capture.is_away and _is_for_all())):
+        capture = _local.capture
+        if self._stream is not None and (capture is None or (not capture.is_remote and _is_for_user())):
             self._stream.flush()
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
-        return _StandIn if self._stream is None else self._stream.__class__
+        return _StreamProxy if self._stream is None else self._stream.__class__
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -202,14 +202,14 @@ class _StandIn:
         return repr(self._stream)
 
 
-_SPEAKERS: Final = {"logging": False, "pdb": True, "bdb": True, "agentflow.executors.base": False}
+_WRITER_MODULES: Final = {"logging": False, "pdb": True, "bdb": True, "agentflow.executors.base": False}
 """Modules whose frames identify the writer, and whether its output must reach the user.
 
 The last one calls the task.
 """
 
 
-def _is_for_all() -> bool:
+def _is_for_user() -> bool:
     """Return whether the writer is a debugger, code that is being stepped through, or a log handler of the program."""
     tracer = getattr(sys.gettrace(), "__self__", None)
     if tracer is not None and isinstance(tracer, getattr(sys.modules.get("bdb"), "Bdb", ())):
@@ -217,10 +217,10 @@ def _is_for_all() -> bool:
     frame: FrameType | None = sys._getframe(2)
     while frame is not None:
         module = frame.f_globals.get("__name__")
-        if module in _SPEAKERS:
+        if module in _WRITER_MODULES:
             # The last-resort handler prints on the task's behalf, so its output is captured.
             is_handler = module == "logging" and frame.f_locals.get("self") is not logging.lastResort
-            return is_handler or _SPEAKERS[module]
+            return is_handler or _WRITER_MODULES[module]
         frame = frame.f_back
     return False
 
@@ -233,51 +233,51 @@ def begin(capture: Capture) -> None:
     global _captures
     with _lock:
         _captures += 1
-        _put_in()
-    _here.capture = capture
+        _install_proxies()
+    _local.capture = capture
     if isinstance(capture, SharedCapture):
-        _Here.capture = capture
+        _Captures.capture = capture
 
 
 def current() -> Capture | None:
     """Return this thread's capture, or None."""
-    return _here.capture
+    return _local.capture
 
 
 def end() -> None:
     """Stop capturing this thread."""
     global _captures
-    if isinstance(_here.capture, SharedCapture):
-        _Here.capture = None
-    _here.capture = None
+    if isinstance(_local.capture, SharedCapture):
+        _Captures.capture = None
+    _local.capture = None
     with _lock:
         _captures -= 1
         if not _captures:
-            _take_out()
+            _remove_proxies()
 
 
-def _let_speak() -> None:
+def _reset_after_fork() -> None:
     """Stop capturing in a child that a task forked, since its copy of the capture is never read."""
     global _captures
-    _here.capture = _Here.capture = None
+    _local.capture = _Captures.capture = None
     _captures = 0
-    _take_out()
+    _remove_proxies()
 
 
-in_children(_let_speak)
+in_children(_reset_after_fork)
 
 
-def _put_in() -> None:
+def _install_proxies() -> None:
     # Check `type`, because a proxy's `__class__` is that of its stream. If the user has replaced our proxy in
     # the meantime, the new stream gets a proxy too.
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
-        if type(stream) is not _StandIn:
-            setattr(sys, name, _StandIn(stream))
+        if type(stream) is not _StreamProxy:
+            setattr(sys, name, _StreamProxy(stream))
 
 
-def _take_out() -> None:
+def _remove_proxies() -> None:
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
-        if type(stream) is _StandIn:
+        if type(stream) is _StreamProxy:
             setattr(sys, name, stream._stream)

@@ -72,14 +72,14 @@ def runner_for(
     check_slots(name, slots)
     if isinstance(spec, str) and spec == "processes":
         return ProcessRunner(name, slots, clock=clock, capture=capture, processes=processes)
-    made = _made(spec, name, slots, clock, capture, owns=False)
+    made = _create(spec, name, slots, clock, capture, owns=False)
     if made is None and callable(spec) and not isinstance(spec, type):
         given = spec(name)
-        made = _made(given, name, slots, clock, capture, owns=True)
+        made = _create(given, name, slots, clock, capture, owns=True)
         if made is None:
-            raise _refusal(f"the executor that {spec!r} returned for {name}, {given!r},", spec)
+            raise _rejection(f"the executor that {spec!r} returned for {name}, {given!r},", spec)
     if made is None:
-        raise _refusal(f"executor={spec!r}", spec)
+        raise _rejection(f"executor={spec!r}", spec)
     return made
 
 
@@ -90,7 +90,7 @@ def stays_in_process(spec: Any) -> bool:
     return isinstance(spec, ThreadPoolExecutor | ThreadRunner | InlineRunner)
 
 
-def _made(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: bool) -> Runner | None:
+def _create(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: bool) -> Runner | None:
     match spec:
         case "threads":
             return ThreadRunner(name, slots, clock=clock, capture=capture)
@@ -111,7 +111,7 @@ def _made(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: bo
     return None
 
 
-def _refusal(subject: str, spec: Any) -> InvalidConfig:
+def _rejection(subject: str, spec: Any) -> InvalidConfig:
     hint = f"; did you mean {spec.__name__}()?" if isinstance(spec, type) else ""
     choices = "'threads', 'processes', a concurrent.futures.Executor, or a callable that makes one per worker"
     return InvalidConfig(f"{subject} is not known; write {choices}{hint}", field="executor")

@@ -98,20 +98,20 @@ def names_of(error: BaseException) -> set[str]:
     return {*(kind.__name__ for kind in type(error).__mro__), str(getattr(error, "ename", ""))}
 
 
-def trouble_of(executor: Executor) -> str:
+def problem_of(executor: Executor) -> str:
     """Return the reason why an engine is currently unusable, or an empty string if none is known.
 
     Examples
     --------
     >>> from concurrent.futures import ThreadPoolExecutor
-    >>> trouble_of(ThreadPoolExecutor(1))
+    >>> problem_of(ThreadPoolExecutor(1))
     ''
     """
     status = _status_of(executor)
     return "" if status == "running" else f"its Dask client is {status}: the scheduler does not answer"
 
 
-def is_over(executor: Executor) -> bool:
+def has_given_up(executor: Executor) -> bool:
     """Return whether an engine has permanently given up on reaching its scheduler."""
     return _status_of(executor) in ("closing", "closed")
 
@@ -167,7 +167,7 @@ class _RayFuture(Future[Any]):
         super().__init__()
         self._ray = ray
         self._reference = reference
-        reference.future().add_done_callback(self._take_over)
+        reference.future().add_done_callback(self._copy_result)
 
     def cancel(self) -> bool:
         is_cancelled = super().cancel()
@@ -175,7 +175,7 @@ class _RayFuture(Future[Any]):
             self._ray.cancel(self._reference, force=True)
         return is_cancelled
 
-    def _take_over(self, inner: Future[Any]) -> None:
+    def _copy_result(self, inner: Future[Any]) -> None:
         if not self.set_running_or_notify_cancel():
             return
         error = inner.exception()

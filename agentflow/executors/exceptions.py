@@ -20,9 +20,9 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.tracebacks import Place, places_of, traceback_of
 from agentflow.errors import RemoteError
-from agentflow.executors.pickling import can_travel, dumps, unpack
+from agentflow.executors.pickling import dumps, is_picklable, unpack
 
-CHAINED_AT_MOST = 50
+MAX_CHAINED = 50
 """The maximum number of chained exceptions that are sent. The earliest causes are dropped."""
 
 _ADDRESS: Final = re.compile("0x[0-9a-fA-F]+")
@@ -93,7 +93,7 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
     """Yield an exception and, recursively, its subexceptions, causes and contexts."""
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
-    while waiting and len(seen) < CHAINED_AT_MOST:
+    while waiting and len(seen) < MAX_CHAINED:
         each = waiting.pop(0)
         if each is not None and id(each) not in seen:
             seen.add(id(each))
@@ -138,9 +138,9 @@ class _Anatomy(NamedTuple):
         """Rebuild the exception; `members` are the attributes that built-in classes keep outside of `__dict__`."""
         kind = self.kind
         if self.name != kind.__qualname__ or self.text is not None:
-            said = {} if self.text is None else {"__str__": lambda _, text=self.text: text}
+            overrides = {} if self.text is None else {"__str__": lambda _, text=self.text: text}
             names = {"__module__": kind.__module__, "__qualname__": self.name}
-            kind = type(self.name.rpartition(".")[2], (kind,), {**names, **said})
+            kind = type(self.name.rpartition(".")[2], (kind,), {**names, **overrides})
         builtin = next(each for each in kind.__mro__ if each.__module__ == "builtins")
         new: Any = builtin.__new__
         if issubclass(kind, BaseExceptionGroup):
@@ -162,17 +162,17 @@ class _Anatomy(NamedTuple):
 
 def _packed(error: BaseException) -> bytes:
     """Serialize one exception without its chain. Return empty bytes if that is impossible."""
-    has_answer = _has_answer(error)
-    if not isinstance(error, BaseExceptionGroup) and not has_answer:
+    is_http_error = _buffer_http_error(error)
+    if not isinstance(error, BaseExceptionGroup) and not is_http_error:
         with suppress(Exception):
             data = dumps(error)
             if _is_same(error, unpack(data)):
                 return data
     with suppress(Exception):
-        anatomy = _dissected(error)
+        anatomy = _anatomy_of(error)
         data = dumps(anatomy)
         trial = unpack(data).make(list(_parts(error)))
-        if has_answer:
+        if is_http_error:
             trial.close()  # avoids a ResourceWarning from Python 3.14 on
         if _is_same(error, trial):
             return data
@@ -198,15 +198,15 @@ def _is_same(error: BaseException, other: BaseException) -> bool:
     )
 
 
-def _dissected(error: BaseException) -> _Anatomy:
-    kind = next(each for each in type(error).__mro__ if can_travel(each))
+def _anatomy_of(error: BaseException) -> _Anatomy:
+    kind = next(each for each in type(error).__mro__ if is_picklable(each))
     members: dict[str, Any] = {}
     if isinstance(error, BaseExceptionGroup):
         args: tuple[Any, ...] = (error.message,)
     else:
-        args = tuple(map(_or_left, error.args))
-        members = {name: _or_left(value) for name, value in _members(error)}
-    attributes = {name: _or_left(value) for name, value in error.__dict__.items()}
+        args = tuple(map(_picklable, error.args))
+        members = {name: _picklable(value) for name, value in _members(error)}
+    attributes = {name: _picklable(value) for name, value in error.__dict__.items()}
     return _Anatomy(kind, type(error).__qualname__, args, attributes, members)
 
 
@@ -225,11 +225,11 @@ def _filled_members(error: BaseException) -> set[str]:
     return {name for name, value in _members(error) if value is not None}
 
 
-def _or_left(value: Any) -> Any:
-    return value if can_travel(value) else Left(type(value).__name__)
+def _picklable(value: Any) -> Any:
+    return value if is_picklable(value) else Left(type(value).__name__)
 
 
-def _has_answer(error: BaseException) -> bool:
+def _buffer_http_error(error: BaseException) -> bool:
     """If this is urllib's `HTTPError`, buffer the response body in it, as requests does, and return True.
 
     Such an error must not go through plain pickle, which calls the constructor and then sets the attributes,

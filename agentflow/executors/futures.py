@@ -50,14 +50,14 @@ from typing import Any
 from agentflow.errors import Closed, Disconnected, PeerDown, Refused, TaskCancelled, Unpicklable
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
-from agentflow.executors.engines import engine_of, is_over, names_of, trouble_of
+from agentflow.executors.engines import engine_of, has_given_up, names_of, problem_of
 from agentflow.executors.log_records import deliver
 from agentflow.executors.remote import SentCall, SentOutcome
 from agentflow.executors.threads import check_slots
 
 log = logging.getLogger("agentflow.executors")
 
-LOST_AT_MOST = 3
+MAX_LOSSES = 3
 """The number of times that an engine may lose a call before the call fails."""
 
 
@@ -123,10 +123,10 @@ class ExecutorRunner:
         self._futures: dict[int, Future[SentOutcome] | None] = {}
         self._leaked: set[int] = set()
         self._losses: dict[int, int] = {}
-        self._refusal = ""
-        self._is_handing_on = False
+        self._rejection = ""
+        self._is_submitting = False
         self._is_closed = False
-        self._is_silent = False
+        self._drops_outcomes = False
 
     def __repr__(self) -> str:
         return (
@@ -136,7 +136,7 @@ class ExecutorRunner:
     @property
     def trouble(self) -> str:
         """The reason why the executor currently accepts no calls, or an empty string if none is known."""
-        return trouble_of(self._executor) or self._refusal
+        return problem_of(self._executor) or self._rejection
 
     def start(self, key: int, call: Call, done: Done) -> None:
         """Submit the call when a slot is free; `done` is called from the executor's thread."""
@@ -144,7 +144,7 @@ class ExecutorRunner:
             if self._is_closed:
                 raise Closed(f"{self.name} is closed")
             self._queued[key] = (call, done)
-        self._hand_on()
+        self._submit_queued()
 
     def abandon(self, key: int) -> bool:
         """Withdraw a call that has not been submitted to the executor yet."""
@@ -170,7 +170,7 @@ class ExecutorRunner:
             threading.Thread(target=future.cancel, name=f"{self.name} cancels", daemon=True).start()
         elif future is not None and self._engine.cancelled != "ignored" and future.cancel():
             return None
-        self._hand_on()
+        self._submit_queued()
         return f"{self.name}, call {key}"
 
     def close(self, timeout_secs: float = 1.0) -> list[str]:
@@ -184,26 +184,26 @@ class ExecutorRunner:
         with self._ended:
             self._ended.wait_for(lambda: not self._futures, timeout_secs)
             left = dict(self._futures)
-            self._is_silent = True
+            self._drops_outcomes = True
         _cancel(left.values())
         if self._owns:
             self._executor.shutdown(wait=not left)
         return [] if self._engine.cancelled == "killed" else [f"{self.name}, call {key}" for key in left]
 
-    def _hand_on(self) -> None:
+    def _submit_queued(self) -> None:
         """Submit queued calls while slots are free.
 
         Only one caller does this at a time, which prevents recursion: a call may finish, and trigger this
         method, while it is being submitted.
         """
         with self._lock:
-            if self._is_handing_on:
+            if self._is_submitting:
                 return
-            self._is_handing_on = True
+            self._is_submitting = True
         while True:
             with self._lock:
                 if not self._queued or len(self._futures) - len(self._leaked) >= self.slots:
-                    self._is_handing_on = False
+                    self._is_submitting = False
                     return
                 key = next(iter(self._queued))
                 call, done = self._queued.pop(key)
@@ -218,7 +218,7 @@ class ExecutorRunner:
                 continue
             with self._lock:
                 self._futures[key] = future
-            future.add_done_callback(partial(self._ended_with, key, call, done))
+            future.add_done_callback(partial(self._on_done, key, call, done))
 
     def _submit(self, sent: SentCall) -> Future[SentOutcome]:
         """Submit a call. If the executor rejects it, record the error as `trouble`, since it affects all calls."""
@@ -227,17 +227,17 @@ class ExecutorRunner:
         except Unpicklable:
             raise
         except Exception as error:
-            self._refusal = (
+            self._rejection = (
                 f"its {type(self._executor).__name__} accepts no calls ({type(error).__name__}: {error})"
             )
             raise Refused(
-                f"{self.name} cannot run this: {self._refusal}; create a new executor and pass it to "
+                f"{self.name} cannot run this: {self._rejection}; create a new executor and pass it to "
                 "cluster.add_worker(executor=...)"
             ) from error
-        self._refusal = ""
+        self._rejection = ""
         return future
 
-    def _is_lost(self, key: int, call: Call, done: Done, future: Future[SentOutcome]) -> bool:
+    def _requeue_if_lost(self, key: int, call: Call, done: Done, future: Future[SentOutcome]) -> bool:
         """If the engine lost a call with its scheduler, queue the call again and return True."""
         if not (self._engine.forgets and future.cancelled()):
             return False
@@ -245,16 +245,16 @@ class ExecutorRunner:
             if key in self._leaked or self._is_closed:
                 return False  # it was cancelled here
             losses = self._losses[key] = self._losses.get(key, 0) + 1
-            if losses >= LOST_AT_MOST or is_over(self._executor):
+            if losses >= MAX_LOSSES or has_given_up(self._executor):
                 return False
             del self._futures[key]
             self._queued[key] = (call, done)
         log.warning("%s lost call %s with its scheduler, and submits it again", self.name, key)
         return True
 
-    def _ended_with(self, key: int, call: Call, done: Done, future: Future[SentOutcome]) -> None:
-        if self._is_lost(key, call, done, future):
-            self._hand_on()
+    def _on_done(self, key: int, call: Call, done: Done, future: Future[SentOutcome]) -> None:
+        if self._requeue_if_lost(key, call, done, future):
+            self._submit_queued()
             return
         try:
             if self._losses.get(key) and future.cancelled():
@@ -267,13 +267,13 @@ class ExecutorRunner:
         except BaseException as error:
             outcome = self._failed(error)
         self._finish(key, done, outcome)
-        self._hand_on()
+        self._submit_queued()
 
     def _failed(self, error: BaseException) -> CallOutcome:
         """Return the outcome of a call that produced no `SentOutcome`, translating the engine's error to ours."""
-        unfit = next((each for each in _chain(error) if isinstance(each, Unpicklable)), None)
-        if unfit is not None:
-            error = unfit
+        unpicklable = next((each for each in _chain(error) if isinstance(each, Unpicklable)), None)
+        if unpicklable is not None:
+            error = unpicklable
         elif names_of(error) & self._engine.cancellations:
             error = TaskCancelled(f"{self.name} cancelled the call")
         elif isinstance(error, BrokenExecutor) or names_of(error) & self._engine.deaths:
@@ -284,7 +284,7 @@ class ExecutorRunner:
 
     def _finish(self, key: int, done: Done, outcome: CallOutcome) -> None:
         try:
-            if not self._is_silent:
+            if not self._drops_outcomes:
                 done(key, outcome)
         except BaseException:
             log.exception("%s could not report the outcome of %s", self.name, key)

@@ -20,23 +20,23 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.forks import in_children
 from agentflow.executors.exceptions import pack_exception, unpack_exception
-from agentflow.executors.pickling import can_travel, dumps
+from agentflow.executors.pickling import dumps, is_picklable
 
 _log = logging.getLogger("agentflow.executors")
 
-KEPT_AT_MOST: Final = 10_000
+MAX_RECORDS: Final = 10_000
 """The maximum number of records that are forwarded for one task. The number of dropped records is logged."""
 
 Sent: TypeAlias = tuple[str, dict[str, Any]]
 """A log record or warning in transit: the logger's name and the record's fields."""
 
-_HOME: Final = os.urandom(8)
+_PROCESS_TOKEN: Final = os.urandom(8)
 """A random id for this process. The pid distinguishes it from its forks."""
 
 
-def here() -> tuple[int, bytes]:
+def process_id() -> tuple[int, bytes]:
     """Return an id for this process that is unique across machines."""
-    return os.getpid(), _HOME
+    return os.getpid(), _PROCESS_TOKEN
 
 
 class Settings(NamedTuple):
@@ -44,7 +44,7 @@ class Settings(NamedTuple):
 
     Attributes
     ----------
-    home : tuple
+    process : tuple
         The id of the program's process.
     levels : dict
         The level and `propagate` flag of each logger, by name; "" is the root.
@@ -63,7 +63,7 @@ class Settings(NamedTuple):
         Whether the program also writes such records to its log.
     """
 
-    home: tuple[int, bytes]
+    process: tuple[int, bytes]
     levels: dict[str, tuple[int, bool]]
     disabled: int
     handlers: dict[str, tuple[Any, ...]]
@@ -77,7 +77,7 @@ def settings() -> Settings:
     """Return this process's current configuration of logging and warnings."""
     loggers = [logging.root, *[each for each in _loggers() if isinstance(each, logging.Logger)]]
     return Settings(
-        here(),
+        process_id(),
         {_name(each): (each.level, each.propagate) for each in loggers if each.level or not each.propagate},
         logging.root.manager.disable,
         {_name(each): tuple(map(_kind, each.handlers)) for each in loggers if each.handlers},
@@ -166,7 +166,7 @@ class Relay:
 
     def take(self, record: logging.LogRecord) -> None:
         """Collect a record."""
-        if len(self._sent) < KEPT_AT_MOST:
+        if len(self._sent) < MAX_RECORDS:
             self._put((record.name, _fields(record)))
         else:
             self._left_out += 1
@@ -204,7 +204,7 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
     error = record.exc_info[1] if record.exc_info else None
     fields["exc_info"] = None if error is None else pack_exception(error)
     for name in record.__dict__.keys() - _PLAIN:
-        if not can_travel(fields[name]):
+        if not is_picklable(fields[name]):
             fields[name] = repr(fields[name])
     return fields
 
@@ -216,30 +216,30 @@ _PLAIN: Final = frozenset(logging.makeLogRecord({}).__dict__)
 class _Relays(threading.local):
     """The relay of each thread, and the one for all threads."""
 
-    mine: Relay | None = None
-    everybodys: Relay | None = None
+    local: Relay | None = None
+    shared: Relay | None = None
 
     @property
     def relay(self) -> Relay | None:
-        return self.mine or _Relays.everybodys
+        return self.local or _Relays.shared
 
     def set(self, relay: Relay | None, everywhere: bool) -> None:
         if everywhere:
-            _Relays.everybodys = relay
+            _Relays.shared = relay
         else:
-            self.mine = relay
+            self.local = relay
 
 
 _relays = _Relays()
 
 
-def _log_alone() -> None:
+def _reset_after_fork() -> None:
     """Stop collecting in a child that a task forked, since its records would never be read."""
     _relays.set(None, True)
     _relays.set(None, False)
 
 
-in_children(_log_alone)
+in_children(_reset_after_fork)
 
 
 def _patch() -> None:
@@ -274,10 +274,10 @@ _show_here: Final = warnings.showwarning
 
 def _apply(program: Settings) -> None:
     """Apply the program's levels and warning filters."""
-    for name, (level, hands_on) in program.levels.items():
+    for name, (level, propagates) in program.levels.items():
         logger = logging.getLogger(name or None)
         logger.setLevel(level)
-        logger.propagate = hands_on
+        logger.propagate = propagates
     logging.disable(program.disabled)
     if logging.lastResort is not None:
         logging.lastResort.setLevel(program.printed)

@@ -21,7 +21,7 @@ _mains: list[ModuleType] = []
 """The engine's original `__main__`, kept alive because its code is still running."""
 
 
-def start_as(method: str | None) -> None:
+def set_start_method(method: str | None) -> None:
     """Set this worker process's start method to the program's, and give it an empty `__main__`.
 
     Parameters
@@ -36,7 +36,7 @@ def start_as(method: str | None) -> None:
 
 
 @contextlib.contextmanager
-def main_of(call: Any) -> Iterator[None]:
+def globals_in_main(call: Any) -> Iterator[None]:
     """Temporarily add a call's globals to `__main__` if it was defined there, so that pickle finds them by name.
 
     Parameters
@@ -59,7 +59,7 @@ def main_of(call: Any) -> Iterator[None]:
             space.pop(name, None)
 
 
-def hand_on() -> None:
+def pickle_main_by_value() -> None:
     """Make `multiprocessing` pickle the functions and classes of `__main__` by value, in both directions."""
     ForkingPickler.reducer_override = _by_value  # type: ignore[method-assign,assignment]
 
@@ -71,5 +71,5 @@ def _by_value(pickler: ForkingPickler, value: Any) -> Any:
 
 
 def _taken(data: bytes) -> Any:
-    hand_on()
+    pickle_main_by_value()
     return pickle.loads(data)

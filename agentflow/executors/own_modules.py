@@ -15,12 +15,12 @@ from typing import Any, Final
 
 from agentflow._util.user_code import is_user_source
 
-__all__ = ["EditedModules", "OwnModules", "Reloads", "fact_of"]
+__all__ = ["EditedModules", "OwnModules", "Reloads", "module_attribute"]
 
 _NO_MODULES: Final = ("__main__", "__mp_main__")
 
 
-def fact_of(module: object, name: str) -> Any:
+def module_attribute(module: object, name: str) -> Any:
     """Return a module's attribute, or None, without triggering the import of a lazily loaded module."""
     try:
         return object.__getattribute__(module, "__dict__").get(name)
@@ -43,7 +43,7 @@ class OwnModules:
         if not sys.modules.keys() <= self._seen:
             modules = sys.modules.copy()
             for name in modules.keys() - self._seen:
-                file = fact_of(modules[name], "__file__")
+                file = module_attribute(modules[name], "__file__")
                 if isinstance(file, str) and is_user_source(file):
                     self._files[name] = file
             self._seen.update(modules)
@@ -76,7 +76,7 @@ class Reloads:
                 self._edited_at[name] = reloaded_at[name]
                 self._count += 1
             if (module := sys.modules.get(name)) is not None:
-                spec = fact_of(module, "__spec__")
+                spec = module_attribute(module, "__spec__")
                 self._count += self._specs.setdefault(name, spec) is not spec
                 self._specs[name] = spec
         return self._count
@@ -120,7 +120,10 @@ class EditedModules:
         with self._lock:
             files = self._own.files()
             own = {name: module for name in files if (module := sys.modules.get(name)) is not None}
-            if any(getattr(fact_of(module, "__spec__"), "_initializing", False) for module in own.values()):
+            if any(
+                getattr(module_attribute(module, "__spec__"), "_initializing", False)
+                for module in own.values()
+            ):
                 return []  # another thread is importing one; check again on the next call
             before, self._looked = self._looked, time.time_ns()
             edited = [name for name in own if self._is_edited(name, files[name], before)]

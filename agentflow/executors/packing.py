@@ -15,12 +15,12 @@ from typing import Any
 from agentflow._util.global_names import global_names
 from agentflow._util.text import a_kind
 from agentflow.errors import Unpicklable
-from agentflow.executors.pickling import BufferCallback, can_travel, dumps
+from agentflow.executors.pickling import BufferCallback, dumps, is_picklable
 
 _DEPTH = 6
 _WIDTH = 1000
-MAKE_IT = "make it inside the task (with @af.once_per_process, once for all tasks of a process)"
-ADVICE = f"{MAKE_IT}, or run the task with executor='threads'"
+CREATE_IN_TASK = "make it inside the task (with @af.once_per_process, once for all tasks of a process)"
+ADVICE = f"{CREATE_IN_TASK}, or run the task with executor='threads'"
 _LIST = "it can be read only once; make a list of its items"
 
 
@@ -87,7 +87,7 @@ def find_culprit(value: Any) -> tuple[str, Any]:
     been = {id(value)}
     for _ in range(_DEPTH):
         for step, part in islice(_parts(value), _WIDTH):
-            if id(part) not in been and not can_travel(part):
+            if id(part) not in been and not is_picklable(part):
                 been.add(id(part))
                 steps.append(step)
                 value = part

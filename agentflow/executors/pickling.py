@@ -47,7 +47,7 @@ def unpack_call(data: bytes) -> Any:
         return unpack(data)
 
 
-def can_travel(value: Any) -> bool:
+def is_picklable(value: Any) -> bool:
     """Return whether a value can be pickled."""
     try:
         dumps(value)
@@ -140,7 +140,7 @@ def _quoted_globals(function: types.FunctionType) -> dict[str, Any]:
         return {}
     known = function.__globals__
     with _setting(_is_probed, True):
-        return {name: known[name] for name in names if name in known and can_travel(known[name])}
+        return {name: known[name] for name in names if name in known and is_picklable(known[name])}
 
 
 _is_probed: ContextVar[bool] = ContextVar("agentflow_is_probed", default=False)

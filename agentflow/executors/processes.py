@@ -112,7 +112,9 @@ class ProcessRunner:
         with self._lock:
             self._jobs[key] = job
         try:
-            self._threads.start(key, partial(self._carry, key, job, prepare, receive), partial(_report, done))
+            self._threads.start(
+                key, partial(self._run_job, key, job, prepare, receive), partial(_report, done)
+            )
         except BaseException:
             self._jobs.pop(key, None)
             raise
@@ -154,7 +156,7 @@ class ProcessRunner:
         _runners.discard(self)
         return left
 
-    def _carry(
+    def _run_job(
         self, key: int, job: _Job, prepare: Callable[[], Call], receive: Callable[[Any], None] | None
     ) -> CallOutcome:
         """Send a call to a process, wait, and unpack the outcome. This runs on the slot's thread."""
@@ -194,14 +196,14 @@ class ProcessRunner:
             with self._lock:
                 if job.is_killed:
                     raise self._cancelled()
-                surroundings = self._surroundings()
+                environment = self._environment()
                 # These processes could import other modules, or resolve paths differently, than a new one.
-                outdated = [each for each in self._idle if each.surroundings != surroundings]
-                self._idle = [each for each in self._idle if each.surroundings == surroundings]
+                outdated = [each for each in self._idle if each.environment != environment]
+                self._idle = [each for each in self._idle if each.environment == environment]
                 idle = self._idle.pop() if self._idle else None
             for each in outdated:
                 each.stop()
-            process = idle or self._new_process(surroundings)
+            process = idle or self._new_process(environment)
             try:
                 while not process.await_ready() and not job.is_killed:
                     pass
@@ -212,11 +214,11 @@ class ProcessRunner:
             else:
                 return process
 
-    def _new_process(self, surroundings: object) -> WorkerProcess:
+    def _new_process(self, environment: object) -> WorkerProcess:
         close_at_exit()
-        return WorkerProcess(self._processes, surroundings)
+        return WorkerProcess(self._processes, environment)
 
-    def _surroundings(self) -> tuple[int, tuple[str, ...], str]:
+    def _environment(self) -> tuple[int, tuple[str, ...], str]:
         """Return what a new process would inherit: the reload count, `sys.path` and the working directory."""
         folder = ""
         with contextlib.suppress(OSError):  # it has been deleted
@@ -238,7 +240,7 @@ def _report(done: Done, key: int, outer: CallOutcome) -> None:
 _runners: weakref.WeakSet[ProcessRunner] = weakref.WeakSet()
 
 
-def _leave_to_parent() -> None:
+def _reset_after_fork() -> None:
     """Forget the worker processes in a forked child.
 
     They belong to the parent, and the child must not wait for them.
@@ -248,7 +250,7 @@ def _leave_to_parent() -> None:
         multiprocessing.process._children.clear()  # type: ignore[attr-defined]
 
 
-in_children(_leave_to_parent)
+in_children(_reset_after_fork)
 
 
 def _close_all() -> None:

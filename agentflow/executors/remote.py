@@ -13,10 +13,10 @@ from typing import Any, TypeAlias
 
 from agentflow.errors import AgentflowError, RemoteError
 from agentflow.executors import captured_output
-from agentflow.executors.base import Call, CallOutcome, Clock, advise, perform
+from agentflow.executors.base import Call, CallOutcome, Clock, add_terminal_hint, perform
 from agentflow.executors.exceptions import pack_exception, unpack_exception
-from agentflow.executors.log_records import Relay, here, settings
-from agentflow.executors.nested_processes import hand_on
+from agentflow.executors.log_records import Relay, process_id, settings
+from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.executors.packing import pack
 from agentflow.executors.pickling import dumps, unpack, unpack_call
 
@@ -44,7 +44,7 @@ class SentCall:
         self.__name__ = getattr(call, "__name__", None) or "task"  # shown by the engine's own dashboard
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if isinstance(self._call, _Unread):
+        if isinstance(self._call, _PickledCall):
             return _sent_call, (self._call.data, self._capture, self._program)
         return _sent_call, (pack(self._call, "the call"), self._capture, dumps(settings()))
 
@@ -60,10 +60,10 @@ class SentCall:
     def __call__(self) -> SentOutcome:
         """Run the call in the current thread."""
         thread = threading.current_thread().name
-        return SentOutcome(*carry_out(self._call, self._capture, self._program, thread=thread))
+        return SentOutcome(*run_captured(self._call, self._capture, self._program, thread=thread))
 
 
-def carry_out(
+def run_captured(
     call: Call,
     limit: int,
     program: bytes,
@@ -91,15 +91,17 @@ def carry_out(
     """
     known = unpack(program) if program else None
     relay = (
-        None if known is None or known.home == here() else Relay(known, everywhere=owns_process, send=send)
+        None
+        if known is None or known.process == process_id()
+        else Relay(known, everywhere=owns_process, send=send)
     )
     kind = captured_output.SharedCapture if owns_process else captured_output.Capture
-    capture = kind(limit, is_away=relay is not None) if limit else None
+    capture = kind(limit, is_remote=relay is not None) if limit else None
     cpu_clock = time.process_time if owns_process else time.thread_time
     if capture is not None:
         captured_output.begin(capture)
     if relay is not None:
-        hand_on()
+        pickle_main_by_value()
         relay.begin()
     try:
         outcome = perform(call, capture=capture, thread=thread, cpu_clock=cpu_clock)
@@ -108,7 +110,7 @@ def carry_out(
         if capture is not None:
             captured_output.end()
     if relay is not None and capture is None and outcome.error is not None:
-        advise(outcome.error)
+        add_terminal_hint(outcome.error)
     return outcome, logged
 
 
@@ -151,8 +153,8 @@ def pack_outcome(outcome: CallOutcome) -> Packed:
     if error is None:
         try:
             value = pack(outcome.value, "the result")
-        except AgentflowError as unfit:
-            error = unfit
+        except AgentflowError as unpicklable:
+            error = unpicklable
     packed = None if error is None else pack_exception(error)
     return value, packed, (outcome.started, outcome.finished, outcome.cpu_s, outcome.stdout, outcome.thread)
 
@@ -171,10 +173,10 @@ def unpack_outcome(value: bytes, error: bytes | None, rest: tuple[Any, ...]) -> 
 
 
 def _sent_call(call: bytes, capture: int, program: bytes) -> SentCall:
-    return SentCall(_Unread(call), capture, program)
+    return SentCall(_PickledCall(call), capture, program)
 
 
-class _Unread:
+class _PickledCall:
     """A call that is unpickled only when it runs, so that a failure to unpickle it becomes the task's error."""
 
     def __init__(self, data: bytes) -> None:

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["core_count", "listen_again", "starting_deaf", "thread_limits"]
+__all__ = ["core_count", "sigint_blocked", "thread_limits", "unblock_sigint"]
 
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",
@@ -41,11 +41,11 @@ def thread_limits(processes: int) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def starting_deaf() -> Iterator[None]:
+def sigint_blocked() -> Iterator[None]:
     """Block SIGINT in this thread, and therefore in the processes that it starts.
 
     A terminal and Jupyter send interrupts to the whole process group. A new Python process takes a moment to
-    start, and until it runs our code only its inherited signal mask can protect it. It calls `listen_again`
+    start, and until it runs our code only its inherited signal mask can protect it. It calls `unblock_sigint`
     once it has set a handler.
     """
     if sys.platform == "win32":
@@ -62,7 +62,7 @@ def starting_deaf() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def listen_again() -> None:
-    """Unblock SIGINT in a process that was started under `starting_deaf`."""
+def unblock_sigint() -> None:
+    """Unblock SIGINT in a process that was started under `sigint_blocked`."""
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})

@@ -26,11 +26,11 @@ from agentflow.executors.base import Call, CallOutcome, Clock, Done, perform
 
 log = logging.getLogger("agentflow.executors")
 
-LATE_SECS = 10.0
+EXIT_SECS = 10.0
 """How long `close` waits for an idle thread to exit."""
 
 
-class _Seat:
+class _Slot:
     """One thread, and the key of the call that it is running."""
 
     __slots__ = ("is_leaked", "is_working", "key", "thread")
@@ -87,16 +87,16 @@ class ThreadRunner:
         self._work: SimpleQueue[int | None] = SimpleQueue()
         """The keys of the calls to run. None makes a thread exit."""
         self._queued: dict[int, tuple[Call, Done]] = {}
-        self._seats: list[_Seat] = []
-        self._leaked: list[_Seat] = []
+        self._active: list[_Slot] = []
+        self._leaked: list[_Slot] = []
         self._numbers = itertools.count()
         self._lock = threading.Lock()
         self._is_closed = False
-        self._is_silent = False
+        self._drops_outcomes = False
         self._birthplace = Birthplace("the pool of threads", "make one there")
 
     def __repr__(self) -> str:
-        running = sum(seat.key is not None for seat in self._seats)
+        running = sum(slot.key is not None for slot in self._active)
         return f"<ThreadRunner {self.name}: {running} of {self.slots} slots busy, {len(self._queued)} queued>"
 
     def start(self, key: int, call: Call, done: Done) -> None:
@@ -106,13 +106,13 @@ class ThreadRunner:
         if key in self._queued:
             raise InvalidConfig(f"{self.name} already holds work with the key {key}", field="key")
         self._queued[key] = (call, done)
-        if len(self._seats) < self.slots:
+        if len(self._active) < self.slots:
             with self._lock:
                 # In this order, a call that a thread claims meanwhile is counted twice rather than not at
                 # all.
-                wanted = len(self._queued) + sum(seat.is_working for seat in self._seats)
-                if not self._is_closed and len(self._seats) < min(wanted, self.slots):
-                    self._add_seat()
+                wanted = len(self._queued) + sum(slot.is_working for slot in self._active)
+                if not self._is_closed and len(self._active) < min(wanted, self.slots):
+                    self._add_thread()
         self._work.put(key)
 
     def abandon(self, key: int) -> bool:
@@ -125,75 +125,75 @@ class ThreadRunner:
         It exits after the call.
         """
         with self._lock:
-            for seat in self._seats:
-                if seat.key == key:
-                    seat.is_leaked = True
-                    self._seats.remove(seat)
-                    self._leaked.append(seat)
+            for slot in self._active:
+                if slot.key == key:
+                    slot.is_leaked = True
+                    self._active.remove(slot)
+                    self._leaked.append(slot)
                     if not self._is_closed:
-                        self._add_seat()
-                    return seat.thread.name
-            for seat in self._leaked:
-                if seat.key == key:  # it was replaced already
-                    return seat.thread.name
+                        self._add_thread()
+                    return slot.thread.name
+            for slot in self._leaked:
+                if slot.key == key:  # it was replaced already
+                    return slot.thread.name
         return None
 
     def close(self, timeout_secs: float = 1.0) -> list[str]:
         """Drop queued calls, wait for running ones, and return the names of the threads still running."""
         with self._lock:
             self._is_closed = True
-            seats = self._seats + self._leaked
+            threads = self._active + self._leaked
         self._queued.clear()
-        for _ in seats:
+        for _ in threads:
             self._work.put(None)
         end = time.monotonic() + timeout_secs
-        for seat in seats:
-            if seat.thread is not threading.current_thread():
-                seat.thread.join(max(0.0, end - time.monotonic()))
-                if seat.key is None:  # it is idle and merely slow to exit; the machine may have stalled
-                    seat.thread.join(LATE_SECS)
-        self._is_silent = True
-        return [seat.thread.name for seat in seats if seat.thread.is_alive()]
+        for slot in threads:
+            if slot.thread is not threading.current_thread():
+                slot.thread.join(max(0.0, end - time.monotonic()))
+                if slot.key is None:  # it is idle and merely slow to exit; the machine may have stalled
+                    slot.thread.join(EXIT_SECS)
+        self._drops_outcomes = True
+        return [slot.thread.name for slot in threads if slot.thread.is_alive()]
 
     # --- threads ----------------------------------------------------------------------------------------
 
-    def _add_seat(self) -> None:
-        seat = _Seat()
+    def _add_thread(self) -> None:
+        slot = _Slot()
         name = f"{self.name}/{next(self._numbers)}"
-        seat.thread = threading.Thread(target=self._sit, args=(seat, name), name=name, daemon=True)
-        self._seats.append(seat)
-        seat.thread.start()
+        slot.thread = threading.Thread(target=self._thread_main, args=(slot, name), name=name, daemon=True)
+        self._active.append(slot)
+        slot.thread.start()
 
-    def _sit(self, seat: _Seat, name: str) -> None:
+    def _thread_main(self, slot: _Slot, name: str) -> None:
         capture = captured_output.Capture(self._capture) if self._capture else None
         if capture is not None:
             captured_output.begin(capture)
         try:
-            self._serve(seat, name, capture)
+            self._serve(slot, name, capture)
         finally:
             if capture is not None:
                 captured_output.end()
             with self._lock:
-                if seat in self._leaked:
-                    self._leaked.remove(seat)
+                if slot in self._leaked:
+                    self._leaked.remove(slot)
 
-    def _serve(self, seat: _Seat, name: str, capture: captured_output.Capture | None) -> None:
+    def _serve(self, slot: _Slot, name: str, capture: captured_output.Capture | None) -> None:
         """Run calls until the runner closes or the thread is replaced."""
-        while not seat.is_leaked and (key := self._work.get()) is not None:
-            seat.key, seat.is_working = key, True
+        while not slot.is_leaked and (key := self._work.get()) is not None:
+            slot.key, slot.is_working = key, True
             claimed = self._queued.pop(key, None)
             if claimed is not None:
                 outcome = perform(claimed[0], self._clock, capture, name)
-                seat.is_working = False
+                slot.is_working = False
                 self._finish(key, claimed[1], outcome)
                 # An idle thread must not keep the last task's arguments alive.
                 del claimed, outcome
-            seat.key, seat.is_working = None, False
+            slot.key, slot.is_working = None, False
 
     def _finish(self, key: int, done: Done, outcome: CallOutcome) -> None:
         if not self._birthplace.is_here:
             end_child(outcome)
-        if self._is_silent:
+        if self._drops_outcomes:
             return
         try:
             done(key, outcome)

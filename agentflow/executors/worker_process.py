@@ -22,10 +22,10 @@ from typing import Any, Final
 from agentflow._util import janitor
 from agentflow._util.forks import Birthplace
 from agentflow.executors.log_records import deliver, settings
-from agentflow.executors.nested_processes import main_of, start_as
+from agentflow.executors.nested_processes import globals_in_main, set_start_method
 from agentflow.executors.pickling import dumps, unpack_call
-from agentflow.executors.remote import Packed, carry_out, pack_outcome
-from agentflow.executors.spawning import listen_again, starting_deaf, thread_limits
+from agentflow.executors.remote import Packed, pack_outcome, run_captured
+from agentflow.executors.spawning import sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
 
 __all__ = ["ProcessDied", "WorkerProcess", "on_idle", "send_to_program"]
@@ -56,25 +56,25 @@ class WorkerProcess:
     ----------
     processes : int
         The number of worker processes that share the machine's cores.
-    surroundings : object
+    environment : object
         The state that it inherited, which its owner compares to find outdated processes.
     """
 
-    def __init__(self, processes: int, surroundings: object) -> None:
+    def __init__(self, processes: int, environment: object) -> None:
         from loky.backend import get_context
 
-        self.surroundings = surroundings
+        self.environment = environment
         self._is_ready = False
-        self._connection, theirs = multiprocessing.Pipe()
+        self._connection, child_end = multiprocessing.Pipe()
         method = multiprocessing.get_start_method(allow_none=True)
         self._mark = janitor.new_mark()
         self._process = get_context("loky").Process(
             target=_serve,
-            args=(theirs, method, self._mark),
+            args=(child_end, method, self._mark),
             name="agentflow-worker",
             env=thread_limits(processes),
         )
-        with starting_deaf(), theirs:
+        with sigint_blocked(), child_end:
             self._process.start()
         self.pid: int = self._process.pid
         self._lock = threading.Lock()
@@ -192,10 +192,10 @@ def _send(kind: int, body: bytes) -> None:
 
 def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
     janitor.carry_mark(mark)
-    start_as(start_method)
+    set_start_method(start_method)
     # Jupyter sends an interrupt to the kernel's whole process group.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    listen_again()
+    unblock_sigint()
     if sys.platform != "win32":
         os.set_inheritable(connection.fileno(), False)
     _Program.connection, birthplace = connection, Birthplace("", "")
@@ -205,14 +205,14 @@ def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
             if not connection.poll(IDLE_SECS):
                 for callback in _Program.idle_callbacks:
                     callback()
-            _answer(birthplace, *pickle.loads(connection.recv_bytes()))
+            _run_call(birthplace, *pickle.loads(connection.recv_bytes()))
     except (EOFError, ConnectionError):
         # The program has ended. Threads and processes that tasks left behind must not keep this one alive.
         janitor.kill_marked({mark})
         janitor.kill_tree(os.getpid())
 
 
-def _answer(
+def _run_call(
     birthplace: Birthplace, data: bytes, capture: int, program: bytes, setup: Callable[[], None] | None
 ) -> None:
     """Unpack a call, run it, and send its outcome."""
@@ -221,11 +221,11 @@ def _answer(
         if setup is not None:
             setup()
         call = unpack_call(data)
-        with main_of(call):
+        with globals_in_main(call):
             return call()
 
     name = f"process {os.getpid()}"
-    outcome, _ = carry_out(
+    outcome, _ = run_captured(
         work, capture, program, thread=name, owns_process=True, send=lambda record: _send(RECORD, record)
     )
     if not birthplace.is_here:

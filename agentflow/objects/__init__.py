@@ -11,7 +11,7 @@ How a result reaches the tasks that depend on it:
 2. For each dependent task, `MemoryStore.kept` looks the value up, and `Loan.borrow` places it among the
    arguments. The last reader of a large result that the run does not retain gets the original, through
    `MemoryStore.take`.
-3. `Copying.copy_all` copies all arguments in one pass, so objects that they share are also shared by the
+3. `CopyContext.copy_all` copies all arguments in one pass, so objects that they share are also shared by the
    copies.
 
 The cost of step 3 depends on the type:

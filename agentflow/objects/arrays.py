@@ -18,16 +18,16 @@ from typing import Any, Final
 from agentflow.core.references import other_references
 from agentflow.objects.copying import (
     IMMUTABLE,
-    Copying,
-    Notes,
+    Copier,
+    CopyContext,
+    CopyHints,
     Storage,
-    Way,
-    as_it_is,
-    copy_by,
     copy_by_parts,
     copy_object,
+    no_copy,
     pinned,
     reduces_as,
+    register_copier,
     register_resolver,
 )
 from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
@@ -35,20 +35,20 @@ from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
 _LIBRARIES: Final = ("numpy", "pandas", "pyarrow", "matplotlib")
 
 
-def _resolve(kind: type) -> Way | None:
+def _resolve(kind: type) -> Copier | None:
     library = kind.__module__.partition(".")[0]
     if library not in _LIBRARIES:
-        return _way_of_subclass(kind)
+        return _subclass_copier(kind)
     # Only the types of libraries are cached: caching the user's classes would keep every redefinition alive.
-    way = _way_of_library(kind, library) or copy_object
-    copy_by(way, kind)
-    return way
+    copier = _library_copier(kind, library) or copy_object
+    register_copier(copier, kind)
+    return copier
 
 
 register_resolver(_resolve)
 
 
-def _way_of_library(kind: type, library: str) -> Way | None:
+def _library_copier(kind: type, library: str) -> Copier | None:
     """Return the copier for a library's type, or None to use the generic one."""
     if library == "numpy":
         return _numpy(kind)
@@ -59,10 +59,10 @@ def _way_of_library(kind: type, library: str) -> Way | None:
     import pyarrow as pa  # type: ignore[import-untyped]
 
     kinds = (pa.Table, pa.RecordBatch, pa.Array, pa.ChunkedArray, pa.Scalar, pa.DataType, pa.Field, pa.Schema)
-    return as_it_is if issubclass(kind, kinds) else None
+    return no_copy if issubclass(kind, kinds) else None
 
 
-def _way_of_subclass(kind: type) -> Way | None:
+def _subclass_copier(kind: type) -> Copier | None:
     """Return the copier for a subclass of an array or table, whose inherited `__deepcopy__` misses added state."""
     deep = getattr(kind, "__deepcopy__", None)
     if deep is None:
@@ -74,73 +74,73 @@ def _way_of_subclass(kind: type) -> Way | None:
     return copy_by_parts if frame is not None and deep is frame.__deepcopy__ else None
 
 
-def _numpy(kind: type) -> Way | None:
+def _numpy(kind: type) -> Copier | None:
     import numpy as np
 
     if kind is np.ndarray:
         return _array
     if kind is np.memmap:
         return _mapped
-    return as_it_is if issubclass(kind, np.generic | np.dtype | np.ufunc) and kind is not np.void else None
+    return no_copy if issubclass(kind, np.generic | np.dtype | np.ufunc) and kind is not np.void else None
 
 
-def _pandas(kind: type) -> Way | None:
+def _pandas(kind: type) -> Copier | None:
     import pandas as pd
 
     if kind in (pd.DataFrame, pd.Series):
         return _frame if int(pd.__version__.partition(".")[0]) >= 3 else copy_by_parts
     kinds = (pd.Timestamp, pd.Timedelta, pd.Period, pd.Interval, type(pd.NaT), type(pd.NA))
-    return as_it_is if issubclass(kind, (*kinds, pd.api.extensions.ExtensionDtype)) else None
+    return no_copy if issubclass(kind, (*kinds, pd.api.extensions.ExtensionDtype)) else None
 
 
 # --- arrays -----------------------------------------------------------------------------------------------------
 
 
-def _array(copying: Copying, value: Any) -> Any:
+def _array(context: CopyContext, value: Any) -> Any:
     if value.dtype.hasobject:
-        return copying.whole(value, _with_cells)
+        return context.whole(value, _with_cells)
     if _is_file(value):
-        return pinned(copying, value)
-    is_large = copying.notes is not None and value.nbytes >= copying.large_from
-    made = _large(copying, value) if is_large else value.copy("K")
+        return pinned(context, value)
+    is_large = context.hints is not None and value.nbytes >= context.large_from
+    made = _large(context, value) if is_large else value.copy("K")
     made.flags.writeable = value.flags.writeable
-    copying.memo[id(value)] = made
+    context.memo[id(value)] = made
     return made
 
 
-def _with_cells(copying: Copying, value: Any) -> Any:
+def _with_cells(context: CopyContext, value: Any) -> Any:
     """Copy an array and the Python objects in it."""
     import numpy as np
 
-    made = copying.memo[id(value)] = np.ndarray.copy(value, "K")
-    _copy_cells(copying, np.asarray(made))
+    made = context.memo[id(value)] = np.ndarray.copy(value, "K")
+    _copy_cells(context, np.asarray(made))
     return made
 
 
-def _copy_cells(copying: Copying, array: Any) -> None:
+def _copy_cells(context: CopyContext, array: Any) -> None:
     """Replace the Python objects in an array by copies."""
     for name in array.dtype.names or ():
-        _copy_cells(copying, array[name])
+        _copy_cells(context, array[name])
     if array.dtype == object and not IMMUTABLE.issuperset(map(type, cells := array.ravel().tolist())):
         import numpy as np
 
-        array[...] = np.fromiter(map(copying.copy, cells), object, len(cells)).reshape(array.shape)
+        array[...] = np.fromiter(map(context.copy, cells), object, len(cells)).reshape(array.shape)
 
 
-def _with_attributes(copying: Copying, value: Any) -> Any:
-    return copying.whole(value, _subclass)
+def _with_attributes(context: CopyContext, value: Any) -> Any:
+    return context.whole(value, _subclass)
 
 
-def _subclass(copying: Copying, value: Any) -> Any:
-    made = _with_cells(copying, value)
+def _subclass(context: CopyContext, value: Any) -> Any:
+    made = _with_cells(context, value)
     if attributes := getattr(value, "__dict__", None):
-        vars(made).update(copying.copy(attributes))
+        vars(made).update(context.copy(attributes))
     return made
 
 
-def _mapped(copying: Copying, value: Any) -> Any:
+def _mapped(context: CopyContext, value: Any) -> Any:
     """Share a file-backed `memmap`. An array computed from one has the same type, but is copied as usual."""
-    return pinned(copying, value) if _is_file(value) else copying.whole(value, _with_cells)
+    return pinned(context, value) if _is_file(value) else context.whole(value, _with_cells)
 
 
 def _is_file(value: Any) -> bool:
@@ -158,20 +158,20 @@ def _memory_of(value: Any) -> Any:
     return value
 
 
-def _large(copying: Copying, value: Any) -> Any:
-    """Store a large array according to `copying.storage`, and record how to lend it."""
-    copying.large_bytes += value.nbytes
-    placed = _in_pages(value) or (_place(copying, value) if copying.storage is Storage.PAGES else None)
+def _large(context: CopyContext, value: Any) -> Any:
+    """Store a large array according to `context.storage`, and record how to lend it."""
+    context.large_bytes += value.nbytes
+    placed = _in_pages(value) or (_place(context, value) if context.storage is Storage.PAGES else None)
     if placed is not None:
         made = placed.array(value)
-        copying.note(made, placed)
+        context.add_hint(made, placed)
         return made
-    made = value.view() if copying.storage is Storage.VIEW else None
+    made = value.view() if context.storage is Storage.VIEW else None
     if made is not None and type(made.base) is type(made) and made.base.flags.owndata:
-        copying.views.append(made)
+        context.views.append(made)
     else:
         made = value.copy("K")
-    copying.note(made, _COPIED)
+    context.add_hint(made, _COPIED)
     return made
 
 
@@ -183,9 +183,9 @@ def _in_pages(value: Any) -> PlacedArray | None:
     return PlacedArray(pages, value.__array_interface__["data"][0] - pages.address, value.strides)
 
 
-def _place(copying: Copying, value: Any) -> PlacedArray | None:
+def _place(context: CopyContext, value: Any) -> PlacedArray | None:
     """Copy an array into `Pages`. Return None if the file cannot be created or written."""
-    pages = copying.pages
+    pages = context.pages
     packed = value if value.flags.c_contiguous or value.flags.f_contiguous else value.copy("C")
     try:
         if not pages or not pages[-1].has_room(value.nbytes):
@@ -210,12 +210,12 @@ def are_unshared(views: list[Any]) -> bool:
     return True
 
 
-def whole_array(view: Any, notes: Notes) -> Any:
+def whole_array(view: Any, hints: CopyHints) -> Any:
     """Return the base array if a stored view covers all of it, so that a reader can resize it; otherwise the view."""
     owner = view.base
     if owner.__array_interface__ != view.__array_interface__ or owner.dtype is not view.dtype:
         return view
-    notes[id(owner)] = owner, notes.pop(id(view))[1]
+    hints[id(owner)] = owner, hints.pop(id(view))[1]
     return owner
 
 
@@ -224,7 +224,7 @@ class LargeArray:
 
     __slots__ = ()
 
-    def __call__(self, copying: Copying, value: Any) -> Any:
+    def __call__(self, context: CopyContext, value: Any) -> Any:
         """Return a private copy."""
         made = value.copy("K")
         made.flags.writeable = value.flags.writeable
@@ -244,16 +244,16 @@ class PlacedArray(LargeArray):
         self._at = at
         self._strides = strides
 
-    def __call__(self, copying: Copying, value: Any) -> Any:
+    def __call__(self, context: CopyContext, value: Any) -> Any:
         """Return a copy-on-write map of the array, or a copy if mapping fails."""
         pages = self._pages
-        mapped = copying.maps.get(id(pages))
+        mapped = context.maps.get(id(pages))
         if mapped is None:
             try:
-                mapped = copying.maps[id(pages)] = pages.private()
+                mapped = context.maps[id(pages)] = pages.private()
                 mapped.copy_of = weakref.ref(pages)
             except OSError:
-                return super().__call__(copying, value)
+                return super().__call__(context, value)
         made = self.array(value, mapped)
         made.flags.writeable = value.flags.writeable
         return made
@@ -266,21 +266,22 @@ class PlacedArray(LargeArray):
         return np.ndarray(value.shape, value.dtype, whole, self._at, self._strides)
 
 
-def for_many(notes: Notes) -> Notes:
+def as_read_only(hints: CopyHints) -> CopyHints:
     """Return hints that lend large arrays as read-only views."""
     return {
-        at: (part, _read_only if isinstance(way, LargeArray) else way) for at, (part, way) in notes.items()
+        at: (part, _read_only if isinstance(copier, LargeArray) else copier)
+        for at, (part, copier) in hints.items()
     }
 
 
-def _read_only(copying: Copying, value: Any) -> Any:
+def _read_only(context: CopyContext, value: Any) -> Any:
     """Return a read-only view. Unlike one from `value.view()`, it cannot be made writable again."""
     from numpy.lib.stride_tricks import as_strided
 
     return as_strided(value, writeable=False)
 
 
-def view_to_lend(copying: Copying, value: Any) -> Any:
+def view_to_lend(context: CopyContext, value: Any) -> Any:
     """Store a view of an array that was just lent and will not be modified. Return None if it should be copied."""
     if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None) or value.dtype.hasobject:
         return None
@@ -289,39 +290,39 @@ def view_to_lend(copying: Copying, value: Any) -> Any:
     if isinstance(memory, mmap.mmap):
         return None
     if not value.flags.writeable:
-        made = _read_only(copying, value)
-        copying.note(made, _view)
+        made = _read_only(context, value)
+        context.add_hint(made, _view)
     elif pages is not None:
         made, at = value.view(), value.__array_interface__["data"][0] - ctypes.addressof(memory)
-        copying.note(made, PlacedArray(pages, at, value.strides))
-    elif value.nbytes < copying.large_from:
+        context.add_hint(made, PlacedArray(pages, at, value.strides))
+    elif value.nbytes < context.large_from:
         made = value.view()
     else:
         return None
-    copying.memo[id(value)] = made
+    context.memo[id(value)] = made
     return made
 
 
-def _view(copying: Copying, value: Any) -> Any:
+def _view(context: CopyContext, value: Any) -> Any:
     return value.view()
 
 
 # --- tables -----------------------------------------------------------------------------------------------------
 
 
-def _frame(copying: Copying, value: Any) -> Any:
-    if not _has_still_cells(value):
-        return copy_by_parts(copying, value)  # its own `__deepcopy__` shares the cells
-    made = copying.memo[id(value)] = value.copy(deep=False)
-    copying.note(made, _frame_again)
+def _frame(context: CopyContext, value: Any) -> Any:
+    if not _has_immutable_cells(value):
+        return copy_by_parts(context, value)  # its own `__deepcopy__` shares the cells
+    made = context.memo[id(value)] = value.copy(deep=False)
+    context.add_hint(made, _shallow_frame)
     return made
 
 
-def _frame_again(copying: Copying, value: Any) -> Any:
+def _shallow_frame(context: CopyContext, value: Any) -> Any:
     return value.copy(deep=False)
 
 
-def _has_still_cells(value: Any) -> bool:
+def _has_immutable_cells(value: Any) -> bool:
     """Return whether all cells are immutable; a column of lists, for example, is not."""
     if value.ndim == 1:
         columns = [value]

@@ -14,12 +14,12 @@ from urllib.parse import quote
 import msgspec
 
 from agentflow.errors import ObjectLost, StorageFailed
-from agentflow.objects.lending import Kept
+from agentflow.objects.lending import StoredValue
 from agentflow.objects.value_files import Damaged
 
 Key: TypeAlias = str | tuple[str | int, ...]
 
-_LONGEST_NAME: Final = 200
+_MAX_NAME_CHARS: Final = 200
 
 
 class StoreUnavailable(StorageFailed):
@@ -55,8 +55,8 @@ class ObjectStore(Protocol):
     def put(self, key: Key, value: Any, size: int | None = None) -> int:
         """Store a value, replacing any with the same key, and return its size in bytes.
 
-        A `Kept`, `Result` or `TemporaryValue` is unwrapped. If `size` is given, a store may use it instead of
-        measuring.
+        A `StoredValue`, `Result` or `TemporaryValue` is unwrapped. If `size` is given, a store may use it
+        instead of measuring.
         """
         ...
 
@@ -64,11 +64,11 @@ class ObjectStore(Protocol):
         """Return a private copy of a value, or raise `ObjectLost`."""
         ...
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the stored value without copying it, or raise `ObjectLost`. The caller must not modify it."""
         ...
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return the stored value to its last reader. The store may remove the value to avoid a copy."""
         ...
 
@@ -117,6 +117,6 @@ def file_name(key: Key) -> str:
     ('value-7', '%2E%2E%2Fx')
     """
     name = quote(key if isinstance(key, str) else "-".join(map(str, key)), safe="")
-    if len(name) > _LONGEST_NAME:
-        name = f"{name[:_LONGEST_NAME]}~{blake2b(name.encode(), digest_size=16).hexdigest()}"
+    if len(name) > _MAX_NAME_CHARS:
+        name = f"{name[:_MAX_NAME_CHARS]}~{blake2b(name.encode(), digest_size=16).hexdigest()}"
     return name.replace(".", "%2E")

@@ -64,7 +64,7 @@ sentinel `object()`.
 """
 
 
-def is_flat(value: Any) -> bool:
+def has_immutable_items(value: Any) -> bool:
     """Return whether a value is a built-in container of immutable values."""
     kind = type(value)
     if kind is dict:
@@ -72,24 +72,24 @@ def is_flat(value: Any) -> bool:
     return kind in (list, tuple, set) and IMMUTABLE.issuperset(map(type, value))
 
 
-LARGE: Final = 1 << 23
+LARGE_ARRAY_BYTES: Final = 1 << 23
 """The size in bytes from which it pays to lend an array without copying it."""
 
-DEEP: Final = 15_000
+MAX_DEPTH: Final = 15_000
 """The recursion limit for copying; a thread's stack has room for several times as many frames.
 
 A more deeply nested value is shared.
 """
 
-_deep: Final = free_in_children(threading.Lock())
+_recursion_lock: Final = free_in_children(threading.Lock())
 
-Way: TypeAlias = "Callable[[Copying, Any], Any]"
-"""A function that copies one value within a `Copying`."""
+Copier: TypeAlias = "Callable[[CopyContext, Any], Any]"
+"""A function that copies one value within a `CopyContext`."""
 
-Notes: TypeAlias = dict[int, tuple[Any, Way]]
+CopyHints: TypeAlias = dict[int, tuple[Any, Copier]]
 """The copiers for parts of a stored value, by `id`. Each entry also holds the part, so that its id is not reused."""
 
-_resolvers: Final[list[Callable[[type], Way | None]]] = []
+_resolvers: Final[list[Callable[[type], Copier | None]]] = []
 _BUFFERS: Final = (io.BytesIO, io.StringIO)
 
 
@@ -104,14 +104,14 @@ class Storage(enum.Enum):
     """Not copied. The caller must check with `are_unshared` that no other code can modify them."""
 
 
-class Copying:
+class CopyContext:
     """The state of one copy operation, which may cover several values. An object that they share is copied once.
 
     Parameters
     ----------
     known : iterable of dict
         The hints that were recorded when the values were stored.
-    notes : dict, optional
+    hints : dict, optional
         Receives hints for copying the copies. Pass it when storing a value.
 
     Attributes
@@ -124,33 +124,33 @@ class Copying:
         The large arrays that were not copied.
     pinned : dict
         The mutable objects that are shared instead of copied, by `id`.
-    once : list or None
+    one_shots : list or None
         Collects one-shot iterators such as generators. If it is None, they raise `Unpicklable`.
 
     Examples
     --------
     >>> row = {"name": "a"}
-    >>> one, other = Copying().copy([row, row])
+    >>> one, other = CopyContext().copy([row, row])
     >>> one is other, one is row
     (True, False)
     """
 
-    def __init__(self, known: Iterable[Notes | None] = (), notes: Notes | None = None) -> None:
+    def __init__(self, known: Iterable[CopyHints | None] = (), hints: CopyHints | None = None) -> None:
         self.memo: dict[int, Any] = {}
         self.known = [each for each in known if each]
-        self.notes = notes
-        self.large_from = LARGE
+        self.hints = hints
+        self.large_from = LARGE_ARRAY_BYTES
         self.storage = Storage.PAGES
         self.large_bytes = 0
         self.pages: list[Pages] = []
         self.views: list[Any] = []
         self.pinned: dict[int, Any] = {}
         self.maps: dict[int, Any] = {}
-        self.once: list[Any] | None = None
+        self.one_shots: list[Any] | None = None
         self._alive: list[Any] = []
         self._is_inside = False
         self._is_opaque = False
-        self._again: set[int] = set()
+        self._revisited: set[int] = set()
         self._tables: list[Any] = []
 
     def copy(self, value: Any) -> Any:
@@ -158,40 +158,40 @@ class Copying:
         kind = type(value)
         if kind in IMMUTABLE:
             return value
-        made = self.memo.get(id(value), self)
-        if made is not self:
-            if self.notes is not None:
-                self._again.add(id(made))
-            return made
-        for notes in self.known:
-            noted = notes.get(id(value))
-            if noted is not None:
-                made = self.memo[id(value)] = noted[1](self, value)
-                return made
-        return (_WAYS.get(kind) or _way_of(kind))(self, value)
+        copied = self.memo.get(id(value), self)
+        if copied is not self:
+            if self.hints is not None:
+                self._revisited.add(id(copied))
+            return copied
+        for hints in self.known:
+            hint = hints.get(id(value))
+            if hint is not None:
+                copied = self.memo[id(value)] = hint[1](self, value)
+                return copied
+        return (_COPIERS.get(kind) or _find_copier(kind))(self, value)
 
     def copy_all(self, value: Any) -> Any:
         """Copy a top-level value, raising Python's recursion limit if necessary."""
-        begun = len(self.memo)
+        memo_size = len(self.memo)
         try:
             return self.copy(value)
         except RecursionError:
             pass
-        with _deep:
+        with _recursion_lock:
             limit = sys.getrecursionlimit()
-            sys.setrecursionlimit(max(limit, DEEP))
+            sys.setrecursionlimit(max(limit, MAX_DEPTH))
             try:
-                self._forget(begun)
+                self._roll_back(memo_size)
                 return self.copy(value)
             except RecursionError:
-                self._forget(begun)
+                self._roll_back(memo_size)
                 return self.own(value)
             finally:
                 sys.setrecursionlimit(limit)
 
-    def _forget(self, begun: int) -> None:
-        """Roll the memo back to its first `begun` entries."""
-        while len(self.memo) > begun:
+    def _roll_back(self, memo_size: int) -> None:
+        """Roll the memo back to its first `memo_size` entries."""
+        while len(self.memo) > memo_size:
             self.memo.popitem()
 
     def own(self, value: Any) -> Any:
@@ -199,36 +199,36 @@ class Copying:
         self.memo[id(value)] = value
         return pinned(self, value)
 
-    def note(self, made: Any, way: Way) -> None:
-        """Record the copier for later copies of `made`, if hints are being collected."""
-        if self.notes is not None:
-            self.notes[id(made)] = (made, way)
+    def add_hint(self, copied: Any, copier: Copier) -> None:
+        """Record the copier for later copies of `copied`, if hints are being collected."""
+        if self.hints is not None:
+            self.hints[id(copied)] = (copied, copier)
 
     def finish(self) -> None:
         """Add hints for the tables that can be copied row by row: those whose rows are not referenced elsewhere."""
         for table in self._tables:
             rows = table.values() if type(table) is dict else table
-            if not self._is_opaque and self._again.isdisjoint(map(id, rows)):
-                self.note(table, _rows_of_dict if type(table) is dict else _rows_of_list)
+            if not self._is_opaque and self._revisited.isdisjoint(map(id, rows)):
+                self.add_hint(table, _rows_of_dict if type(table) is dict else _rows_of_list)
         self._tables.clear()
 
-    def whole(self, value: Any, way: Way) -> Any:
+    def whole(self, value: Any, copier: Copier) -> Any:
         """Copy an object and its contents with a copier. If any part cannot be copied, share the whole object."""
         if self._is_inside:
-            return way(self, value)
-        self._is_inside, begun = True, len(self.memo)
+            return copier(self, value)
+        self._is_inside, memo_size = True, len(self.memo)
         try:
-            return way(self, value)
+            return copier(self, value)
         except (MemoryError, RecursionError):
             raise
         except Exception:
-            self._forget(begun)
+            self._roll_back(memo_size)
         finally:
             self._is_inside = False
-        if is_read_once(value):
-            if self.once is None:
-                raise read_once(value)
-            self.once.append(value)
+        if is_one_shot(value):
+            if self.one_shots is None:
+                raise one_shot_error(value)
+            self.one_shots.append(value)
             return value
         return self.own(value)
 
@@ -237,7 +237,7 @@ class Copying:
         self._alive.append(value)
         return value
 
-    def look_away(self) -> None:
+    def mark_opaque(self) -> None:
         """Record that an object's `__deepcopy__` ran, which may have referenced rows without our seeing it."""
         self._is_opaque = True
 
@@ -251,40 +251,40 @@ class Copying:
         ids = list(map(id, rows))
         if not is_immutable or len(set(ids)) < len(ids) or not self.memo.keys().isdisjoint(ids):
             return None
-        made = [row.copy() for row in rows]
-        self.memo.update(zip(ids, made, strict=True))
-        return made
+        copied = [row.copy() for row in rows]
+        self.memo.update(zip(ids, copied, strict=True))
+        return copied
 
     def table(self, table: Any) -> None:
         """Record a table that was copied by `rows`, for `finish`."""
-        if self.notes is not None:
+        if self.hints is not None:
             self._tables.append(table)
 
 
-def hand_on(*kinds: type) -> None:
+def register_shared(*kinds: type) -> None:
     """Register types whose instances are shared instead of copied."""
-    _WAYS.update(dict.fromkeys(kinds, pinned))
+    _COPIERS.update(dict.fromkeys(kinds, pinned))
 
 
-def copy_by(way: Way, kind: type) -> None:
+def register_copier(copier: Copier, kind: type) -> None:
     """Register the copier for a type."""
-    _WAYS[kind] = way
+    _COPIERS[kind] = copier
 
 
-def register_resolver(resolve: Callable[[type], Way | None]) -> None:
+def register_resolver(resolve: Callable[[type], Copier | None]) -> None:
     """Register a function that finds copiers for the types of libraries that may not be imported yet."""
     _resolvers.append(resolve)
 
 
-def _way_of(kind: type) -> Way:
+def _find_copier(kind: type) -> Copier:
     """Find the copier for a type that has none registered."""
     if issubclass(kind, type | enum.Enum | BaseException):
         return pinned
     if issubclass(kind, _BUFFERS):
         return copy_by_parts
     for resolve in _resolvers:
-        if (way := resolve(kind)) is not None:
-            return way
+        if (copier := resolve(kind)) is not None:
+            return copier
     return copy_object
 
 
@@ -295,51 +295,51 @@ _CONTAINERS: Final = (OrderedDict, defaultdict, deque, dict, list)
 _RESOURCES: Final = frozenset({type(threading.Lock()), type(threading.RLock()), weakref.finalize})
 
 
-def as_it_is(copying: Copying, value: Any) -> Any:
+def no_copy(context: CopyContext, value: Any) -> Any:
     """Return the value itself."""
     return value
 
 
-def pinned(copying: Copying, value: Any) -> Any:
+def pinned(context: CopyContext, value: Any) -> Any:
     """Share a value whose identity matters. It stays in memory when the value that contains it is spilled."""
-    copying.pinned[id(value)] = value
+    context.pinned[id(value)] = value
     return value
 
 
-def copy_object(copying: Copying, value: Any) -> Any:
+def copy_object(context: CopyContext, value: Any) -> Any:
     """Copy an instance of any class by `__deepcopy__` or `__reduce_ex__`, unless it owns a resource such as a lock."""
-    return pinned(copying, value) if module_of_generator(value) else copying.whole(value, _anew)
+    return pinned(context, value) if module_of_generator(value) else context.whole(value, _copy_instance)
 
 
-def _anew(copying: Copying, value: Any) -> Any:
+def _copy_instance(context: CopyContext, value: Any) -> Any:
     kind = type(value)
     if kind in _RESOURCES or hasattr(kind, "__del__"):
-        refuse(copying, value)  # an object with a finalizer owns something that its copy would not
+        refuse(context, value)  # an object with a finalizer owns something that its copy would not
     is_plain = all(getattr(kind, name) is getattr(object, name) for name in _REDUCING)
     if is_plain:
         attributes = getattr(value, "__dict__", None)
         if type(attributes) is dict and not _RESOURCES.isdisjoint(map(type, list(attributes.values()))):
-            refuse(copying, value)  # fail early, before the other attributes are copied
+            refuse(context, value)  # fail early, before the other attributes are copied
     deep = getattr(kind, "__deepcopy__", None)
     if deep is not None:
-        copying.look_away()
-        made = copying.memo[id(value)] = deep(value, copying.memo)
-        if type(made) is kind or "__deepcopy__" in vars(kind):
-            return made
-        del copying.memo[id(value)]  # the inherited method knows only its own class, as that of `array.array`
+        context.mark_opaque()
+        copied = context.memo[id(value)] = deep(value, context.memo)
+        if type(copied) is kind or "__deepcopy__" in vars(kind):
+            return copied
+        del context.memo[id(value)]  # the inherited method knows only its own class, as that of `array.array`
     parts = parts_of(value)
     if isinstance(parts, str) or (is_plain and _is_constant(value, parts)):
-        return pinned(copying, value)
-    return _build(copying, value, *copying.keep_alive(parts))
+        return pinned(context, value)
+    return _build(context, value, *context.keep_alive(parts))
 
 
-def copy_by_parts(copying: Copying, value: Any) -> Any:
+def copy_by_parts(context: CopyContext, value: Any) -> Any:
     """Copy an object as `pickle` would, ignoring its `__deepcopy__` and `__del__`."""
-    return copying.whole(value, _by_parts)
+    return context.whole(value, _by_parts)
 
 
-def _by_parts(copying: Copying, value: Any) -> Any:
-    return _build(copying, value, *copying.keep_alive(parts_of(value)))
+def _by_parts(context: CopyContext, value: Any) -> Any:
+    return _build(context, value, *context.keep_alive(parts_of(value)))
 
 
 def parts_of(value: Any) -> Any:
@@ -354,13 +354,13 @@ def reduces_as(kind: type, base: type) -> bool:
     return all(getattr(kind, name, None) is getattr(base, name, None) for name in names)
 
 
-def refuse(copying: Copying, value: Any) -> Any:
-    """Raise an error for a value that cannot be copied. `Copying.whole` then shares the object that contains it."""
+def refuse(context: CopyContext, value: Any) -> Any:
+    """Raise an error for a value that cannot be copied. `CopyContext.whole` then shares the object that contains it."""
     raise TypeError(f"a {type(value).__name__} cannot be copied")
 
 
 def _build(
-    copying: Copying,
+    context: CopyContext,
     value: Any,
     make: Callable[..., Any],
     args: tuple[Any, ...],
@@ -370,22 +370,22 @@ def _build(
     setter: Callable[[Any, Any], Any] | None = None,
 ) -> Any:
     """Rebuild an object from its reduction. As in `pickle`, the items are added before the state is set."""
-    copy = copying.copy
+    copy = context.copy
     given = [copy(each) for each in args]
-    if id(value) in copying.memo:  # one of the arguments contains it
+    if id(value) in context.memo:  # one of the arguments contains it
         return copy(value)
-    made = copying.memo[id(value)] = make(*given)
+    copied = context.memo[id(value)] = make(*given)
     if items is not None or pairs is not None:
-        _fill(copying, value, made, items, pairs)
+        _fill(context, value, copied, items, pairs)
     if state is not None:
-        _set_state(made, copy(state), setter)
-    return made
+        _set_state(copied, copy(state), setter)
+    return copied
 
 
 def _fill(
-    copying: Copying,
+    context: CopyContext,
     value: Any,
-    made: Any,
+    copied: Any,
     items: Iterable[Any] | None,
     pairs: Iterable[tuple[Any, Any]] | None,
 ) -> None:
@@ -394,7 +394,7 @@ def _fill(
     A subclass's methods are bypassed where possible: they may need attributes that are not set yet, or
     convert an item a second time.
     """
-    copy, kind = copying.copy, type(made)
+    copy, kind = context.copy, type(copied)
     base: Any = next((each for each in _CONTAINERS if issubclass(kind, each)), None)
     if base is None or kind is not type(value) or not reduces_as(kind, base):
         base = kind
@@ -402,27 +402,29 @@ def _fill(
         items = base.__iter__(value)
     else:
         pairs = base.items(value)
-    if items is not None and (copies := [copy(each) for each in copying.keep_alive(list(items))]):
+    if items is not None and (copies := [copy(each) for each in context.keep_alive(list(items))]):
         if hasattr(base, "extend"):
-            base.extend(made, copies)
+            base.extend(copied, copies)
         else:
             for each in copies:
-                made.append(each)
-    for key, item in copying.keep_alive(list(() if pairs is None else pairs)):
-        base.__setitem__(made, copy(key), copy(item))
+                copied.append(each)
+    for key, item in context.keep_alive(list(() if pairs is None else pairs)):
+        base.__setitem__(copied, copy(key), copy(item))
 
 
-def _set_state(made: Any, state: Any, setter: Callable[[Any, Any], Any] | None) -> None:
+def _set_state(copied: Any, state: Any, setter: Callable[[Any, Any], Any] | None) -> None:
     if setter is not None:
-        setter(made, state)
-    elif hasattr(type(made), "__setstate__"):  # on the type: an instance's `__getattr__` may accept any name
-        made.__setstate__(state)
+        setter(copied, state)
+    elif hasattr(
+        type(copied), "__setstate__"
+    ):  # on the type: an instance's `__getattr__` may accept any name
+        copied.__setstate__(state)
     else:
         attributes, slots = state if type(state) is tuple and len(state) == 2 else (state, None)
         if attributes:
-            made.__dict__.update(attributes)
+            copied.__dict__.update(attributes)
         for name, item in (slots or {}).items():
-            setattr(made, name, item)
+            setattr(copied, name, item)
 
 
 def _is_constant(value: Any, parts: tuple[Any, ...]) -> bool:
@@ -435,7 +437,7 @@ def _is_constant(value: Any, parts: tuple[Any, ...]) -> bool:
     )
 
 
-def is_read_once(value: Any) -> bool:
+def is_one_shot(value: Any) -> bool:
     """Return whether a value is an iterator that reading exhausts. A write-only or closed file is not."""
     if not hasattr(type(value), "__next__") and not hasattr(type(value), "__anext__"):
         return False
@@ -446,7 +448,7 @@ def is_read_once(value: Any) -> bool:
         return False
 
 
-def read_once(value: Any) -> Unpicklable:
+def one_shot_error(value: Any) -> Unpicklable:
     """Return the error for a one-shot iterator that would have several readers."""
     kind = a_kind(value)
     return Unpicklable(
@@ -457,111 +459,115 @@ def read_once(value: Any) -> Unpicklable:
 
 # --- built-in containers ------------------------------------------------------------------------------------
 
-MANY: Final = 32
+HINT_FROM_ITEMS: Final = 32
 """The length from which a container gets a hint."""
 
 
-def _list(copying: Copying, value: list[Any]) -> Any:
-    made: Any
+def _list(context: CopyContext, value: list[Any]) -> Any:
+    copied: Any
     if IMMUTABLE.issuperset(map(type, value)):
-        made = copying.memo[id(value)] = value.copy()
-        if len(made) >= MANY:
-            copying.note(made, _shallow)
-        return made
-    if len(value) >= MANY and (made := copying.rows(value)) is not None:
-        copying.memo[id(value)] = made
-        copying.table(made)
-        return made
-    made = copying.memo[id(value)] = []  # before its items: one of them may contain it
-    copy = copying.copy
-    made.extend([copy(each) for each in value])
-    if len(made) >= MANY and all(map(is_, made, value)):
-        copying.note(made, _shallow)
-    return made
+        copied = context.memo[id(value)] = value.copy()
+        if len(copied) >= HINT_FROM_ITEMS:
+            context.add_hint(copied, _shallow)
+        return copied
+    if len(value) >= HINT_FROM_ITEMS and (copied := context.rows(value)) is not None:
+        context.memo[id(value)] = copied
+        context.table(copied)
+        return copied
+    copied = context.memo[id(value)] = []  # before its items: one of them may contain it
+    copy = context.copy
+    copied.extend([copy(each) for each in value])
+    if len(copied) >= HINT_FROM_ITEMS and all(map(is_, copied, value)):
+        context.add_hint(copied, _shallow)
+    return copied
 
 
-def _dict(copying: Copying, value: dict[Any, Any]) -> Any:
-    memo, copy, at = copying.memo, copying.copy, id(value)
+def _dict(context: CopyContext, value: dict[Any, Any]) -> Any:
+    memo, copy, at = context.memo, context.copy, id(value)
     value = value.copy()  # another thread may add to it meanwhile
     has_immutable_keys = IMMUTABLE.issuperset(map(type, value))
     if has_immutable_keys and IMMUTABLE.issuperset(map(type, value.values())):
         memo[at] = value
-        if len(value) >= MANY:
-            copying.note(value, _shallow)
+        if len(value) >= HINT_FROM_ITEMS:
+            context.add_hint(value, _shallow)
         return value
-    if has_immutable_keys and len(value) >= MANY and (rows := copying.rows(value.values())) is not None:
-        made = memo[at] = dict(zip(value, rows, strict=True))
-        copying.table(made)
-        return made
-    made = memo[at] = {}
+    if (
+        has_immutable_keys
+        and len(value) >= HINT_FROM_ITEMS
+        and (rows := context.rows(value.values())) is not None
+    ):
+        copied = memo[at] = dict(zip(value, rows, strict=True))
+        context.table(copied)
+        return copied
+    copied = memo[at] = {}
     for key, item in value.items():
-        made[key if has_immutable_keys else copy(key)] = copy(item)
-    return made
+        copied[key if has_immutable_keys else copy(key)] = copy(item)
+    return copied
 
 
-def _tuple(copying: Copying, value: tuple[Any, ...]) -> Any:
+def _tuple(context: CopyContext, value: tuple[Any, ...]) -> Any:
     if IMMUTABLE.issuperset(map(type, value)):
         is_immutable = True
     else:
-        copy = copying.copy
+        copy = context.copy
         parts = [copy(each) for each in value]
         is_immutable = all(map(is_, parts, value))
     if is_immutable:
-        return _unchanging(copying, value)
+        return _share_immutable(context, value)
     # If the tuple contains itself, copying its parts has already created the copy.
-    return copying.memo.setdefault(id(value), tuple(parts))
+    return context.memo.setdefault(id(value), tuple(parts))
 
 
-def _set(copying: Copying, value: set[Any]) -> Any:
-    made: set[Any]
+def _set(context: CopyContext, value: set[Any]) -> Any:
+    copied: set[Any]
     items = list(value)
     if IMMUTABLE.issuperset(map(type, items)):
-        made = copying.memo[id(value)] = set(items)
-        if len(made) >= MANY:
-            copying.note(made, _shallow)
-        return made
-    made = copying.memo[id(value)] = set()
-    made.update([copying.copy(each) for each in items])
-    return made
+        copied = context.memo[id(value)] = set(items)
+        if len(copied) >= HINT_FROM_ITEMS:
+            context.add_hint(copied, _shallow)
+        return copied
+    copied = context.memo[id(value)] = set()
+    copied.update([context.copy(each) for each in items])
+    return copied
 
 
-def _frozenset(copying: Copying, value: frozenset[Any]) -> Any:
+def _frozenset(context: CopyContext, value: frozenset[Any]) -> Any:
     items = list(value)
-    parts = items if IMMUTABLE.issuperset(map(type, items)) else [copying.copy(each) for each in items]
+    parts = items if IMMUTABLE.issuperset(map(type, items)) else [context.copy(each) for each in items]
     if all(map(is_, parts, items)):
-        return _unchanging(copying, value)
-    return copying.memo.setdefault(id(value), frozenset(parts))
+        return _share_immutable(context, value)
+    return context.memo.setdefault(id(value), frozenset(parts))
 
 
-def _unchanging(copying: Copying, value: tuple[Any, ...] | frozenset[Any]) -> Any:
+def _share_immutable(context: CopyContext, value: tuple[Any, ...] | frozenset[Any]) -> Any:
     """Share a deeply immutable container. A long one gets a hint, so that it is scanned only once."""
-    if len(value) >= MANY:
-        copying.memo[id(value)] = value
-        copying.note(value, as_it_is)
+    if len(value) >= HINT_FROM_ITEMS:
+        context.memo[id(value)] = value
+        context.add_hint(value, no_copy)
     return value
 
 
-def _deque(copying: Copying, value: deque[Any]) -> Any:
-    made = copying.memo[id(value)] = deque(maxlen=value.maxlen)
-    made.extend([copying.copy(each) for each in list(value)])
-    return made
+def _deque(context: CopyContext, value: deque[Any]) -> Any:
+    copied = context.memo[id(value)] = deque(maxlen=value.maxlen)
+    copied.extend([context.copy(each) for each in list(value)])
+    return copied
 
 
-def _shallow(copying: Copying, value: Any) -> Any:
+def _shallow(context: CopyContext, value: Any) -> Any:
     return value.copy()
 
 
-def _remembered(copying: Copying, value: Any) -> Any:
-    made = copying.memo[id(value)] = value.copy()
-    return made
+def _bytearray(context: CopyContext, value: Any) -> Any:
+    copied = context.memo[id(value)] = value.copy()
+    return copied
 
 
-def _rows_of_list(copying: Copying, value: list[Any]) -> Any:
+def _rows_of_list(context: CopyContext, value: list[Any]) -> Any:
     """Copy a list of flat rows."""
     return [row.copy() for row in value]
 
 
-def _rows_of_dict(copying: Copying, value: dict[Any, Any]) -> Any:
+def _rows_of_dict(context: CopyContext, value: dict[Any, Any]) -> Any:
     """Copy a dict of flat rows."""
     return {key: row.copy() for key, row in value.items()}
 
@@ -569,70 +575,70 @@ def _rows_of_dict(copying: Copying, value: dict[Any, Any]) -> Any:
 # --- views, methods and references --------------------------------------------------------------------------------
 
 
-def _keys(copying: Copying, value: Any) -> Any:
-    return copying.copy(copying.keep_alive(dict(value.mapping))).keys()
+def _keys(context: CopyContext, value: Any) -> Any:
+    return context.copy(context.keep_alive(dict(value.mapping))).keys()
 
 
-def _values(copying: Copying, value: Any) -> Any:
-    return copying.copy(copying.keep_alive(dict(value.mapping))).values()
+def _values(context: CopyContext, value: Any) -> Any:
+    return context.copy(context.keep_alive(dict(value.mapping))).values()
 
 
-def _items(copying: Copying, value: Any) -> Any:
-    return copying.copy(copying.keep_alive(dict(value.mapping))).items()
+def _items(context: CopyContext, value: Any) -> Any:
+    return context.copy(context.keep_alive(dict(value.mapping))).items()
 
 
-def _proxy(copying: Copying, value: Any) -> Any:
-    return types.MappingProxyType(copying.copy(copying.keep_alive(dict(value))))
+def _proxy(context: CopyContext, value: Any) -> Any:
+    return types.MappingProxyType(context.copy(context.keep_alive(dict(value))))
 
 
-def _memoryview(copying: Copying, value: memoryview) -> Any:
-    return copying.whole(value, _bytes_anew)
+def _memoryview(context: CopyContext, value: memoryview) -> Any:
+    return context.whole(value, _copy_buffer)
 
 
-def _bytes_anew(copying: Copying, value: memoryview) -> Any:
+def _copy_buffer(context: CopyContext, value: memoryview) -> Any:
     data = value.tobytes()
-    made = memoryview(data if value.readonly else bytearray(data))
+    copied = memoryview(data if value.readonly else bytearray(data))
     if value.format != "B" or value.ndim != 1:
-        made = made.cast(value.format, value.shape)  # type: ignore[call-overload]
-    copying.memo[id(value)] = made
-    return made
+        copied = copied.cast(value.format, value.shape)  # type: ignore[call-overload]
+    context.memo[id(value)] = copied
+    return copied
 
 
-def _method(copying: Copying, value: types.MethodType) -> Any:
-    owner = copying.copy(value.__self__)
+def _method(context: CopyContext, value: types.MethodType) -> Any:
+    owner = context.copy(value.__self__)
     return value if owner is value.__self__ else types.MethodType(value.__func__, owner)
 
 
-def _built_in(copying: Copying, value: Any) -> Any:
+def _built_in(context: CopyContext, value: Any) -> Any:
     """Copy a built-in method with its object.
 
     A container's method is shared: `found.append` is passed for its side effect.
     """
     owner = value.__self__
     if isinstance(owner, types.ModuleType | type | list | dict | set | deque | bytearray):
-        return pinned(copying, value)
-    mine = copying.copy(owner)
-    return value if mine is owner else getattr(mine, value.__name__)
+        return pinned(context, value)
+    copied_owner = context.copy(owner)
+    return value if copied_owner is owner else getattr(copied_owner, value.__name__)
 
 
-def _reference(copying: Copying, value: weakref.ref[Any]) -> Any:
+def _reference(context: CopyContext, value: weakref.ref[Any]) -> Any:
     """Redirect a weak reference within the value, such as a node's parent link, to the copy of its target."""
     target = value()
     if target is None:
         return value
-    if id(target) not in copying.memo or value.__callback__ is not None:
-        return copying.whole(value, refuse)
-    return weakref.ref(copying.memo[id(target)])
+    if id(target) not in context.memo or value.__callback__ is not None:
+        return context.whole(value, refuse)
+    return weakref.ref(context.memo[id(target)])
 
 
-_WAYS: Final[dict[type, Way]] = {
+_COPIERS: Final[dict[type, Copier]] = {
     list: _list,
     dict: _dict,
     tuple: _tuple,
     set: _set,
     frozenset: _frozenset,
     deque: _deque,
-    bytearray: _remembered,
+    bytearray: _bytearray,
     type({}.keys()): _keys,
     type({}.values()): _values,
     type({}.items()): _items,

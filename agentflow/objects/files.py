@@ -43,8 +43,8 @@ from agentflow.objects.base import (
     unreadable,
 )
 from agentflow.objects.folder_writes import NO_ROOM, chunks_of, write_failed, write_file
-from agentflow.objects.lending import Kept, keep
-from agentflow.objects.read_cache import REMEMBERED_BYTES, Remembered
+from agentflow.objects.lending import StoredValue, keep
+from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
 from agentflow.objects.shared_memory import Pages
 from agentflow.objects.temporary_values import plain_value
 from agentflow.objects.url_files import SHARED_MODE, UrlFiles, open_url
@@ -124,9 +124,9 @@ class FileStore:
             self._gets += 1
         return value
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Read a value as `get` does. The caller is its only user."""
-        return Kept(self.get(key))
+        return StoredValue(self.get(key))
 
     take = kept
 
@@ -241,11 +241,11 @@ class DividedStore:
         """Return a private copy of a value, or raise `ObjectLost`."""
         return self._of(key).get(key)
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the stored value without copying it, or raise `ObjectLost`."""
         return self._of(key).kept(key)
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return the stored value to its last reader."""
         return self._of(key).take(key)
 
@@ -311,7 +311,7 @@ class RemoteFiles:
         self._files = open_url(url, functools.partial(_prepare_shared, is_known=waits), waits=waits)
         self.url = self._files.url
         self._dumps = dumps
-        self._remembered: Remembered[Key, tuple[Kept, object]] = Remembered(REMEMBERED_BYTES)
+        self._cache: ReadCache[Key, tuple[StoredValue, object]] = ReadCache(CACHE_BYTES)
         self._lock = free_in_children(threading.Lock())
         self._counts = {"puts": 0, "gets": 0, "deletes": 0, "lost": 0}
 
@@ -333,7 +333,7 @@ class RemoteFiles:
         """Write a value, and return the size of its file."""
         data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
         self._files.write(self._path(key), data, is_durable=is_irreplaceable(key))
-        self._remembered.forget(key)
+        self._cache.forget(key)
         self._count("puts")
         return len(data)
 
@@ -341,7 +341,7 @@ class RemoteFiles:
         """Return a private copy of a value, or raise `ObjectLost` if it is missing or damaged."""
         return self.kept(key).lend()
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the cached value without copying it.
 
         Raises
@@ -352,41 +352,41 @@ class RemoteFiles:
             If this process cannot unpickle it, for example because a module is missing.
         """
         version = self._files.info(self._path(key)) if key[0] == "payload" else None
-        known = self._remembered.get(key)
+        known = self._cache.get(key)
         if known is None or known[1] != version:
             value, size = self._read(key)
             known = (value, version)
-            self._remembered.add(key, known, size)
+            self._cache.add(key, known, size)
         self._count("gets")
         return known[0]
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return a value to its last reader, and remove it from the cache."""
         known = self.kept(key)
-        self._remembered.forget(key)
+        self._cache.forget(key)
         return known
 
     def reference(self, key: Key) -> Reference | None:
         """Return a reference that another process can resolve, or None if there is no file that it could read."""
         if self._files.is_in_memory or key not in self:
             return None
-        return Reference(_read_again, self._files, self._path(key), key)
+        return Reference(_read_shared, self._files, self._path(key), key)
 
     def forget(self, key: Key) -> None:
         """Mark a value as lost after a reader found it missing or damaged."""
-        self._remembered.forget(key)
+        self._cache.forget(key)
         self._count("lost")
 
     def forget_values(self) -> None:
         """Remove all results from the cache, because their classes may have been redefined."""
-        self._remembered.forget_where(lambda key, _: key[0] == "value")
+        self._cache.forget_where(lambda key, _: key[0] == "value")
 
     def delete(self, key: Key) -> bool:
         """Remove a value for all machines, and return whether it existed.
 
         A bucket does not report that, and yields True.
         """
-        self._remembered.forget(key)
+        self._cache.forget(key)
         if not self._files.remove(self._path(key)):
             return False
         self._count("deletes")
@@ -436,7 +436,7 @@ class RemoteFiles:
         """Stop waiting for an unavailable service. The values are kept."""
         self._files.close()
 
-    def _read(self, key: Key) -> tuple[Kept, int]:
+    def _read(self, key: Key) -> tuple[StoredValue, int]:
         try:
             value, size, pages = _fetch(self._files, self._path(key))
         except (FileNotFoundError, Damaged) as error:
@@ -465,7 +465,7 @@ def _prepare_shared(files: UrlFiles, *, is_known: bool) -> None:
     files.probe(files.root)
 
 
-def _read_again(files: UrlFiles, path: str, key: Key) -> Any:
+def _read_shared(files: UrlFiles, path: str, key: Key) -> Any:
     try:
         return _fetch(files, path)[0]
     except (FileNotFoundError, Damaged) as error:

@@ -24,38 +24,46 @@ from agentflow.objects.arrays import (
     LargeArray,
     PlacedArray,
     are_unshared,
-    for_many,
+    as_read_only,
     view_to_lend,
     whole_array,
 )
-from agentflow.objects.copying import IMMUTABLE, LARGE, Copying, Notes, Storage, as_it_is, is_flat
+from agentflow.objects.copying import (
+    IMMUTABLE,
+    LARGE_ARRAY_BYTES,
+    CopyContext,
+    CopyHints,
+    Storage,
+    has_immutable_items,
+    no_copy,
+)
 from agentflow.objects.sizes import size_bytes
 
-SMALL_PART: Final = 1 << 16
+LARGE_BUFFER_BYTES: Final = 1 << 16
 """The size in bytes from which an array within a large value counts as large."""
 
-MANY_TAKERS: Final = 4
-MUCH: Final = 1 << 25
-"""Arrays of this total size in bytes are lent read-only if they have more than `MANY_TAKERS` readers."""
+MANY_READERS: Final = 4
+READ_ONLY_BYTES: Final = 1 << 25
+"""Arrays of this total size in bytes are lent read-only if they have more than `MANY_READERS` readers."""
 
-HUGE: Final = 1 << 26
+MAP_RESULT_BYTES: Final = 1 << 26
 """The size in bytes from which a copy for each of several readers would use too much memory."""
 
 
-class Kept:
+class StoredValue:
     """A stored value, with hints for copying it.
 
     Attributes
     ----------
     value : Any
         The value. It must not be modified.
-    notes : dict or None
+    hints : dict or None
         Hints for copying its parts; None if readers can share the value.
     is_large : bool
         Whether its arrays are large enough to be lent read-only when there are many readers.
     pinned : dict
         The mutable objects in it that all readers share, by `id`.
-    parts : sequence of Kept
+    parts : sequence of StoredValue
         The stored values that it shares memory with. These references stop `take` from giving them away.
 
     Examples
@@ -68,41 +76,43 @@ class Kept:
     [3, 1, 2]
     """
 
-    __slots__ = ("_for_many", "is_large", "notes", "parts", "pinned", "value")
+    __slots__ = ("_read_only_hints", "hints", "is_large", "parts", "pinned", "value")
 
     def __init__(
         self,
         value: Any,
-        notes: Notes | None = None,
+        hints: CopyHints | None = None,
         is_large: bool = False,
         pinned: dict[int, Any] | None = None,
-        parts: Sequence[Kept] = (),
+        parts: Sequence[StoredValue] = (),
     ) -> None:
         self.value = value
-        self.notes = notes
+        self.hints = hints
         self.is_large = is_large
         self.pinned = pinned
         self.parts = parts
-        self._for_many: Notes | None = None
+        self._read_only_hints: CopyHints | None = None
 
     def lend(self) -> Any:
         """Return a copy that the caller may modify."""
-        return self.value if self.notes is None else Copying((self.notes,)).copy_all(self.value)
+        return self.value if self.hints is None else CopyContext((self.hints,)).copy_all(self.value)
 
-    def notes_for_many(self) -> Notes | None:
+    def read_only_hints(self) -> CopyHints | None:
         """Return the hints for one of many readers, which make large arrays read-only."""
-        if self.is_large and self._for_many is None:
-            self._for_many = for_many(self.notes or {})
-        return self._for_many if self.is_large else self.notes
+        if self.is_large and self._read_only_hints is None:
+            self._read_only_hints = as_read_only(self.hints or {})
+        return self._read_only_hints if self.is_large else self.hints
 
     @property
     def is_separate(self) -> bool:
         """Whether it shares no memory with another stored value, a read-only view or a file."""
-        ways = (way for _, way in (self.notes or {}).values())
-        return not (self.parts or self._for_many or any(type(way) is PlacedArray for way in ways))
+        copiers = (copier for _, copier in (self.hints or {}).values())
+        return not (
+            self.parts or self._read_only_hints or any(type(copier) is PlacedArray for copier in copiers)
+        )
 
 
-def take(box: list[Kept]) -> Kept | None:
+def take(box: list[StoredValue]) -> StoredValue | None:
     """Give a stored value to its last reader without a copy. Return None if anything but `box` still refers to it.
 
     Examples
@@ -116,7 +126,7 @@ def take(box: list[Kept]) -> Kept | None:
     """
     if other_references(box) or not box[0].is_separate:
         return None
-    return Kept(box[0].value)
+    return StoredValue(box[0].value)
 
 
 class Result:
@@ -136,22 +146,22 @@ class Result:
         self.value = value
         self.count_readers = count_readers
 
-    def keep(self, size: int) -> Kept:
+    def keep(self, size: int) -> StoredValue:
         """Store the value and reset `value` to None. Large arrays with no other references are not copied."""
-        if size < 16 * SMALL_PART:
-            return _keep(self._pop(), LARGE, Storage.COPY)[0]
-        readers = self.count_readers() if size >= LARGE else 0
+        if size < 16 * LARGE_BUFFER_BYTES:
+            return _keep(self._pop(), LARGE_ARRAY_BYTES, Storage.COPY)[0]
+        readers = self.count_readers() if size >= LARGE_ARRAY_BYTES else 0
         # Writing to a file costs about as much as four copies, and saves each reader's copy.
-        if size < MUCH if readers > MANY_TAKERS else readers > 1 and size >= HUGE:
+        if size < READ_ONLY_BYTES if readers > MANY_READERS else readers > 1 and size >= MAP_RESULT_BYTES:
             return keep(self._pop(), size)
         # Copy everything except the large arrays, and drop the original. An array that still has other
         # references after that is reachable by other code, and must be copied too.
-        kept, views = _keep(self._pop(), SMALL_PART, Storage.VIEW)
+        kept, views = _keep(self._pop(), LARGE_BUFFER_BYTES, Storage.VIEW)
         if not are_unshared(views):
-            return _keep(kept.value, SMALL_PART, Storage.COPY)[0]
+            return _keep(kept.value, LARGE_BUFFER_BYTES, Storage.COPY)[0]
         if views and kept.value is views[0]:
-            assert kept.notes is not None
-            kept.value = whole_array(kept.value, kept.notes)
+            assert kept.hints is not None
+            kept.value = whole_array(kept.value, kept.hints)
         return kept
 
     def _pop(self) -> Any:
@@ -159,7 +169,7 @@ class Result:
         return value
 
 
-def keep(value: Any, size: int = 0) -> Kept:
+def keep(value: Any, size: int = 0) -> StoredValue:
     """Store a snapshot of a value, for any number of readers.
 
     Parameters
@@ -177,97 +187,97 @@ def keep(value: Any, size: int = 0) -> Kept:
     return _keep(value, large_from(size), Storage.PAGES)[0]
 
 
-def _keep(value: Any, large_from: int, storage: Storage) -> tuple[Kept, list[Any]]:
+def _keep(value: Any, large_from: int, storage: Storage) -> tuple[StoredValue, list[Any]]:
     """Store a value, and also return the views of the arrays that were not copied."""
     if type(value) in IMMUTABLE:
-        return Kept(value), []
-    notes: Notes = {}
-    copying = Copying(notes=notes)
-    copying.large_from, copying.storage = large_from, storage
-    made = copying.copy_all(value)
+        return StoredValue(value), []
+    hints: CopyHints = {}
+    context = CopyContext(hints=hints)
+    context.large_from, context.storage = large_from, storage
+    made = context.copy_all(value)
     if made is value:
-        return Kept(value, pinned=copying.pinned), []
-    copying.finish()
-    return Kept(made, notes, copying.large_bytes >= MUCH, copying.pinned), copying.views
+        return StoredValue(value, pinned=context.pinned), []
+    context.finish()
+    return StoredValue(made, hints, context.large_bytes >= READ_ONLY_BYTES, context.pinned), context.views
 
 
 def large_from(size: int) -> int:
     """Return the size from which an array counts as large, within a value of `size` bytes."""
-    return SMALL_PART if size >= LARGE else LARGE
+    return LARGE_BUFFER_BYTES if size >= LARGE_ARRAY_BYTES else LARGE_ARRAY_BYTES
 
 
-def together(parts: Iterable[Kept], join: Callable[[list[Any]], Any]) -> Kept:
+def combine(parts: Iterable[StoredValue], join: Callable[[list[Any]], Any]) -> StoredValue:
     """Combine stored values into one without copying them."""
     parts = list(parts)
-    notes: Notes = {}
+    hints: CopyHints = {}
     pinned: dict[int, Any] = {}
     for part in parts:
-        notes.update(part.notes or {})
+        hints.update(part.hints or {})
         pinned.update(part.pinned or {})
     is_large = any(part.is_large for part in parts)
     shared = [part for part in parts if type(part.value) not in IMMUTABLE]
-    return Kept(join([part.value for part in parts]), notes, is_large, pinned, shared)
+    return StoredValue(join([part.value for part in parts]), hints, is_large, pinned, shared)
 
 
-class Loan(Copying):
+class Loan(CopyContext):
     """One copy operation over several stored values: a call's arguments and the results of its dependencies."""
 
-    def borrow(self, kept: Kept, *, is_for_many: bool = False) -> Any:
+    def borrow(self, kept: StoredValue, *, is_read_only: bool = False) -> Any:
         """Return a stored value to place among the arguments, which `copy_all` then copies."""
         value = self.keep_alive(kept).value  # the reference stops `take` while the copy is in progress
-        notes = kept.notes_for_many() if is_for_many else kept.notes
-        if notes is not None:
-            self.known.append(notes)
+        hints = kept.read_only_hints() if is_read_only else kept.hints
+        if hints is not None:
+            self.known.append(hints)
         elif type(value) not in IMMUTABLE:
             self.own(value)
         return value
 
 
-class ValueKeeper:
+class ValueGroup:
     """Stores several values together, so that an object that they share is stored once.
 
     Attributes
     ----------
-    notes : dict
+    hints : dict
         Hints for copying their parts. They are complete after `done`.
     """
 
     def __init__(self) -> None:
-        self.notes: Notes = {}
-        self._copying = Copying(notes=self.notes)
-        self._copying.once = []
+        self.hints: CopyHints = {}
+        self._copying = CopyContext(hints=self.hints)
+        self._copying.one_shots = []
 
     def keep(self, value: Any) -> Any:
         """Return a copy of a value, or the value itself if it is immutable."""
-        copying = self._copying
-        if id(value) not in copying.memo and not is_flat(value):
-            copying.large_from = large_from(size_bytes(value))
-        return copying.copy_all(value)
+        context = self._copying
+        if id(value) not in context.memo and not has_immutable_items(value):
+            context.large_from = large_from(size_bytes(value))
+        return context.copy_all(value)
 
     def share(self, value: Any) -> None:
         """Share an object with all readers, wherever it occurs."""
         self._copying.own(value)
-        self._copying.note(value, as_it_is)
+        self._copying.add_hint(value, no_copy)
 
-    def take_once(self) -> list[Any]:
+    def pop_one_shots(self) -> list[Any]:
         """Return the one-shot iterators that were found since the last call."""
-        once, self._copying.once = self._copying.once or [], []
-        return once
+        one_shots, self._copying.one_shots = self._copying.one_shots or [], []
+        return one_shots
 
-    def done(self, takers: Iterable[Iterable[Any]]) -> None:
+    def done(self, readers: Iterable[Iterable[Any]]) -> None:
         """Complete the hints.
 
         Parameters
         ----------
-        takers : iterable
+        readers : iterable
             For each reader, the values that it receives. Large arrays with many readers are lent read-only.
         """
         self._copying.finish()
-        if self._copying.large_bytes < MUCH:
+        if self._copying.large_bytes < READ_ONLY_BYTES:
             return
-        counts = Counter(chain.from_iterable(self._placed_in(each) for each in takers))
-        many = {at: self.notes[at] for at, count in counts.items() if count > MANY_TAKERS}
-        self.notes.update(for_many(many))
+        counts = Counter(chain.from_iterable(self._placed_in(each) for each in readers))
+        many = {at: self.hints[at] for at, count in counts.items() if count > MANY_READERS}
+        self.hints.update(as_read_only(many))
 
     def _placed_in(self, values: Iterable[Any]) -> set[int]:
         """Return the ids of the large arrays that are reachable from these values."""
@@ -277,10 +287,10 @@ class ValueKeeper:
             if type(each) in IMMUTABLE or isinstance(each, type) or id(each) in seen:
                 continue
             seen.add(id(each))
-            noted = self.notes.get(id(each))
-            if noted is None:
+            hint = self.hints.get(id(each))
+            if hint is None:
                 waiting += gc.get_referents(each)
-            elif isinstance(noted[1], LargeArray):
+            elif isinstance(hint[1], LargeArray):
                 found.add(id(each))
         return found
 
@@ -289,7 +299,7 @@ MAPPED_FROM: Final = 1 << 18
 """The size in bytes from which mapping an array for each call is cheaper than copying it."""
 
 
-class RepeatedLoan(Copying):
+class RepeatedLoan(CopyContext):
     """Stores a task's unmodified arguments, to lend them to each of the calls that the task makes.
 
     No call sees another's changes. Besides immutable values, these are shared instead of copied: read-only
@@ -305,7 +315,7 @@ class RepeatedLoan(Copying):
     """
 
     def __init__(self) -> None:
-        super().__init__(notes={})
+        super().__init__(hints={})
 
     def keep_common(self, value: Any) -> Any:
         """Store the arguments that all calls receive. Return the value itself if it is immutable.
@@ -315,23 +325,23 @@ class RepeatedLoan(Copying):
         Unpicklable
             If it contains a one-shot iterator.
         """
-        self.large_from, self.once = MAPPED_FROM, None
+        self.large_from, self.one_shots = MAPPED_FROM, None
         return self.copy_all(value)
 
     def keep_item(self, value: Any) -> Any:
         """Store the item of one call, which may share parts with other items."""
-        self.large_from, self.once = sys.maxsize, []
+        self.large_from, self.one_shots = sys.maxsize, []
         return self.copy_all(value)
 
     def lend(self, kept: Any) -> Any:
         """Return a copy of stored values for one call. Call `finish` first, after storing the last value."""
-        copying = Copying((self.notes,))
-        copying.once = []
-        return copying.copy_all(kept)
+        context = CopyContext((self.hints,))
+        context.one_shots = []
+        return context.copy_all(kept)
 
     def share(self, value: Any) -> Any:
         """Share an object with all calls."""
-        self.note(value, as_it_is)
+        self.add_hint(value, no_copy)
         return self.own(value)
 
     def copy(self, value: Any) -> Any:

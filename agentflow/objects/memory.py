@@ -18,7 +18,7 @@ from agentflow._util.forks import free_in_children
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import Key, StoreStats, lost
 from agentflow.objects.copying import IMMUTABLE
-from agentflow.objects.lending import Kept, Result, keep, take
+from agentflow.objects.lending import Result, StoredValue, keep, take
 from agentflow.objects.memory_limit import MemoryLimit, Throttle
 from agentflow.objects.scratch import Scratch, temporary_root
 from agentflow.objects.sizes import size_bytes
@@ -104,10 +104,10 @@ class MemoryStore:
         if kind is TemporaryValue:
             size = value.size
         elif size is None:
-            size = size_bytes(value.value if kind is Kept or kind is Result else value)
+            size = size_bytes(value.value if kind is StoredValue or kind is Result else value)
         if kind is Result:
             value = value.keep(size)
-        elif kind not in IMMUTABLE and kind is not Kept and kind is not TemporaryValue:
+        elif kind not in IMMUTABLE and kind is not StoredValue and kind is not TemporaryValue:
             value = keep(value, size)
         is_spillable = size >= SPILLED_FROM and self._limit is not None and kind is not TemporaryValue
         with self._lock:
@@ -132,23 +132,23 @@ class MemoryStore:
     def get(self, key: Key) -> Any:
         """Return a private copy of a value."""
         value = self.stored(key)
-        if type(value) is Kept:
+        if type(value) is StoredValue:
             return value.lend()
         return self._read(key, value) if type(value) is TemporaryValue else value
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the stored value without copying it. The caller must not modify it."""
         value = self.stored(key)
-        if type(value) is Kept:
+        if type(value) is StoredValue:
             return value
-        return self._read(key, value, is_kept=True) if type(value) is TemporaryValue else Kept(value)
+        return self._read(key, value, is_kept=True) if type(value) is TemporaryValue else StoredValue(value)
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return a value to its last reader, and remove it from the store if that avoids a copy."""
         box = [self.stored(key)]
         if type(box[0]) is TemporaryValue:
-            return Kept(self._read(key, box[0]))
-        if type(box[0]) is not Kept or box[0].notes is None:
+            return StoredValue(self._read(key, box[0]))
+        if type(box[0]) is not StoredValue or box[0].hints is None:
             return self.kept(key)
         with self._lock:
             size = self._values[key][1] if self._values.get(key, (None,))[0] is box[0] else None
@@ -159,11 +159,11 @@ class MemoryStore:
                     return taken
                 self._values[key] = (box[0], size)
                 self._bytes += size
-        found: Kept = box[0]
+        found: StoredValue = box[0]
         return found
 
     def stored(self, key: Key) -> Any:
-        """Return a value in its internal form: a `Kept`, a `TemporaryValue`, or the value itself if it is immutable."""
+        """Return a value in its internal form: a `StoredValue`, a `TemporaryValue`, or the value itself if it is immutable."""
         with self._lock:
             found = self._values.get(key)
             if found is None:
@@ -261,7 +261,9 @@ class MemoryStore:
                     self._spillable_bytes -= self._spillable.pop(key)
                     value, size = self._values[key]
                 try:
-                    file = spill(value if type(value) is Kept else Kept(value), self.scratch.new_path)
+                    file = spill(
+                        value if type(value) is StoredValue else StoredValue(value), self.scratch.new_path
+                    )
                 except OSError as error:
                     raise _disk_full(limit, size, error) from error
                 if file is not None:

@@ -42,8 +42,8 @@ from agentflow.objects.folder_writes import (
     write_failed,
     write_file,
 )
-from agentflow.objects.lending import Kept, keep
-from agentflow.objects.read_cache import REMEMBERED_BYTES, Remembered
+from agentflow.objects.lending import StoredValue, keep
+from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.small_values import SMALL_BYTES, SmallValues
 from agentflow.objects.temporary_values import plain_value
@@ -66,12 +66,12 @@ _SMALL: Final = ".small-1"
 
 _NUMBERED: Final = ("value", "error")
 _ONE_PAGE: Final = 4096
-_WORTH_A_LOOK: Final = 1 << 20
+_EVICT_DELETED_BYTES: Final = 1 << 20
 """Cached values of at least this size are evicted when their files are deleted, and not only to make room."""
 
 
-class _Remembered(NamedTuple):
-    kept: Kept
+class _CacheEntry(NamedTuple):
+    kept: StoredValue
     version: tuple[int, int, int]
 
 
@@ -112,7 +112,7 @@ class SharedFiles:
         folder: str | os.PathLike[str],
         *,
         dumps: Dumps = plain_dumps,
-        remembered_bytes: int = REMEMBERED_BYTES,
+        remembered_bytes: int = CACHE_BYTES,
         is_replaced: Callable[[], bool] = lambda: False,
         is_known: bool = False,
     ) -> None:
@@ -120,7 +120,7 @@ class SharedFiles:
         try:
             if not is_known:
                 make_folder(self.folder)
-            self._remove_remains()
+            self._remove_incomplete()
         except OSError as error:
             raise InvalidConfig(f"{self.folder} cannot hold values: {error}", field="folder") from error
         self._root = f"{self.folder}/"
@@ -128,7 +128,7 @@ class SharedFiles:
         self._dumps = dumps
         self._is_replaced = is_replaced
         self._lock = free_in_children(threading.Lock())
-        self._known: Remembered[Key, _Remembered] = Remembered(remembered_bytes)
+        self._cache: ReadCache[Key, _CacheEntry] = ReadCache(remembered_bytes)
         self._puts = self._gets = self._deletes = self._lost = 0
 
     def __repr__(self) -> str:
@@ -163,7 +163,7 @@ class SharedFiles:
             raise write_failed(str(self.folder), error) from error
         with self._lock:
             self._puts += 1
-        self._known.forget(key)
+        self._cache.forget(key)
         return length
 
     def get(self, key: Key) -> Any:
@@ -172,7 +172,7 @@ class SharedFiles:
         small = self._small_value(key)
         return self.kept(key).lend() if small is None else self._read_small(small)
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the cached value without copying it.
 
         Raises
@@ -184,25 +184,25 @@ class SharedFiles:
         """
         return self._kept(key, remember=True)
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return a value to its last reader, and remove it from the cache. Raises the same errors as `kept`."""
         return self._kept(key, remember=False)
 
-    def _kept(self, key: Key, *, remember: bool) -> Kept:
+    def _kept(self, key: Key, *, remember: bool) -> StoredValue:
         self._check_owner()
         small = self._small_value(key)
         if small is not None:
             value = self._read_small(small)
-            return keep(value, len(small)) if remember else Kept(value)
+            return keep(value, len(small)) if remember else StoredValue(value)
         path = self._path(key)
-        known = self._known.get(key)
+        cached = self._cache.get(key)
         if not remember:
-            self._known.forget(key)
+            self._cache.forget(key)
         with self._lock:
             self._gets += 1
         try:
-            if known is not None and known.version == version_of(os.stat(path)):
-                return known.kept
+            if cached is not None and cached.version == version_of(os.stat(path)):
+                return cached.kept
             self.forget_deleted()
             value, file, pages = read_value(path)
         except (FileNotFoundError, Damaged) as error:
@@ -210,16 +210,16 @@ class SharedFiles:
             self.forget(key)
             raise unreadable(key, error) from None
         if not remember:
-            return Kept(value)
+            return StoredValue(value)
         # `pages` must stay alive until `keep` returns, so that it can reuse the mapped arrays.
         made = keep(value, file.st_size)
         del pages
-        self._known.add(key, _Remembered(made, version_of(file)), file.st_size)
+        self._cache.add(key, _CacheEntry(made, version_of(file)), file.st_size)
         return made
 
     def forget_deleted(self) -> None:
         """Evict the large values that another process has deleted, since their maps hold memory and disk space."""
-        self._known.forget_where(lambda key, size: size >= _WORTH_A_LOOK and not self._has_file(key))
+        self._cache.forget_where(lambda key, size: size >= _EVICT_DELETED_BYTES and not self._has_file(key))
 
     def reference(self, key: Key) -> Reference | None:
         """Return a reference that another process can resolve, or None if the value has no file of its own."""
@@ -229,19 +229,19 @@ class SharedFiles:
         """Mark a value as lost after a reader found it missing or damaged."""
         with self._lock:
             self._lost += 1
-        self._known.forget(key)
+        self._cache.forget(key)
 
     def forget_calls(self) -> None:
         """Remove the calls of all runs from the cache, because their functions may have been redefined."""
-        self._known.forget_where(lambda key, _: key[0] == "payload")
+        self._cache.forget_where(lambda key, _: key[0] == "payload")
 
     def forget_values(self) -> None:
         """Remove all results from the cache, because their classes may have been redefined."""
-        self._known.forget_where(lambda key, _: key[0] == "value")
+        self._cache.forget_where(lambda key, _: key[0] == "value")
 
     def delete(self, key: Key) -> bool:
         """Remove a value for all processes, and return whether it existed."""
-        self._known.forget(key)
+        self._cache.forget(key)
         if self._is_replaced():
             return False
         attempt = _attempt_of(key)
@@ -299,7 +299,7 @@ class SharedFiles:
     def _small_value(self, key: Key) -> bytes | None:
         """Return the pickle of a small result, or None if the key has none."""
         attempt = _attempt_of(key)
-        return None if attempt is None or key in self._known else self._small.get(attempt)
+        return None if attempt is None or key in self._cache else self._small.get(attempt)
 
     def _read_small(self, pickled: bytes) -> Any:
         with self._lock:
@@ -327,7 +327,7 @@ class SharedFiles:
             return f"{self._root}{key[0]}-{key[1]}"
         return self._root + file_name(key)
 
-    def _remove_remains(self) -> None:
+    def _remove_incomplete(self) -> None:
         """Delete the incomplete files that dead processes left behind."""
         for path in self.folder.glob(f"{NEW}*"):
             from psutil import pid_exists

@@ -31,7 +31,7 @@ ALIGNED: Final = 64
 MAX_OPEN_FILES: Final = 64
 """The number of files that are kept open for mapping again. Large files may use up to twice this limit."""
 
-_AT_ONCE: Final = 1 << 30
+_CHUNK_BYTES: Final = 1 << 30
 """The size of the largest single write; macOS rejects one of 2 GiB or more."""
 
 _open: weakref.WeakSet[Pages] = weakref.WeakSet()
@@ -151,7 +151,7 @@ class Pages:
         """
         begin, written = self._end, 0
         while written < len(data):
-            written += write_at(self._descriptor, data[written : written + _AT_ONCE], begin + written)
+            written += write_at(self._descriptor, data[written : written + _CHUNK_BYTES], begin + written)
         self._end = begin + -(-len(data) // ALIGNED) * ALIGNED
         return begin
 

@@ -28,24 +28,24 @@ from agentflow._util.portable_files import lock, open_descriptor, read_at, try_l
 
 __all__ = ["SMALL_BYTES", "SmallValues"]
 
-_LONGEST: Final = 4096
+_MAX_PICKLE_BYTES: Final = 4096
 
-SMALL_BYTES: Final = 0 if sys.platform == "win32" else _LONGEST
+SMALL_BYTES: Final = 0 if sys.platform == "win32" else _MAX_PICKLE_BYTES
 """The size limit for a pickle in a shared file. It is zero on Windows, which cannot rename or remove an open file."""
 
-OPEN_AT_MOST: Final = 32
+MAX_OPEN_FILES: Final = 32
 """The number of complete files that are kept open, the most recently read. There may be thousands in all."""
 
-_FULL: Final = 1 << 22
-_AT_ONCE: Final = 1 << 18
+_FILE_BYTES: Final = 1 << 22
+_CHUNK_BYTES: Final = 1 << 18
 
 _HEAD: Final = struct.Struct("<4sIQ")
 """A record's header: the checksum (zero once deleted), the length of the pickle that follows, and the attempt."""
 
 _LENGTH: Final = re.compile(rb"(?=(?:[^\x00][\x00-\x0f]|\x00[\x01-\x10])\x00\x00)")
-"""Matches bytes that could be the length field of a header: 1 to `_LONGEST`."""
+"""Matches bytes that could be the length field of a header: 1 to `_MAX_PICKLE_BYTES`."""
 
-_STRUCK_OUT: Final = bytes(4)
+_DELETED: Final = bytes(4)
 _NEW: Final = ".new-"
 
 
@@ -105,24 +105,24 @@ class SmallValues:
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._lock = free_in_children(threading.Lock())
-        self._mine: _File | None = None
+        self._writing: _File | None = None
         self._files: dict[str, _File] = {}
         self._recent: dict[_File, None] = {}
         """The complete files that are open, least recently read first."""
-        self._places: dict[int, tuple[_File, int, int]] = {}
+        self._index: dict[int, tuple[_File, int, int]] = {}
         """For each attempt, the file, offset and length of its record."""
 
     def put(self, attempt: int, pickled: bytes) -> int:
         """Append the result of an attempt, and return the number of bytes written."""
         record = _HEAD.pack(_checksum(attempt, pickled), len(pickled), attempt) + pickled
         with self._lock:
-            mine = self._mine
+            mine = self._writing
             if mine is None or not os.fstat(mine.descriptor).st_nlink:  # readers cannot see a deleted file
                 mine = self._begin()
             written = os.write(mine.descriptor, record)
             mine.end += written
-            if written < len(record) or mine.end >= _FULL:
-                self._mine = None
+            if written < len(record) or mine.end >= _FILE_BYTES:
+                self._writing = None
         if written < len(record):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self._folder)
         return written
@@ -147,15 +147,15 @@ class SmallValues:
             place = self._find(attempt)
             if place is None:
                 return False
-            del self._places[attempt]
+            del self._index[attempt]
             file, at, _ = place
             file.left -= 1
             try:
                 descriptor = self._opened(file)
             except FileNotFoundError:
                 return False
-            was_there = read_at(descriptor, len(_STRUCK_OUT), at) != _STRUCK_OUT
-            write_at(descriptor, _STRUCK_OUT, at)
+            was_there = read_at(descriptor, len(_DELETED), at) != _DELETED
+            write_at(descriptor, _DELETED, at)
             if file.is_complete and not file.left:
                 self._drop_empty()
         return was_there
@@ -163,8 +163,8 @@ class SmallValues:
     def sizes(self) -> list[int]:
         """Return the sizes of all values. It rescans the folder, to account for deletions by other processes."""
         now = SmallValues(self._folder)
-        now._look()
-        return [length for _, _, length in now._places.values()]
+        now._scan()
+        return [length for _, _, length in now._index.values()]
 
     def _begin(self) -> _File:
         """Start a new file. It is locked before it gets its final name, so that no reader takes it for complete."""
@@ -174,7 +174,7 @@ class SmallValues:
         mine = _File(os.path.join(self._folder, os.path.basename(path).removeprefix(_NEW)), descriptor)
         lock(descriptor)
         os.rename(path, mine.path)
-        self._mine = mine  # only after the rename, since readers skip temporary names
+        self._writing = mine  # only after the rename, since readers skip temporary names
         return mine
 
     def _opened(self, file: _File) -> int:
@@ -183,18 +183,18 @@ class SmallValues:
         if file.is_complete:
             self._recent.pop(file, None)
             self._recent[file] = None
-            if len(self._recent) > OPEN_AT_MOST:
+            if len(self._recent) > MAX_OPEN_FILES:
                 oldest = next(iter(self._recent))
                 del self._recent[oldest]
                 oldest.close()
         return descriptor
 
     def _find(self, attempt: int) -> tuple[_File, int, int] | None:
-        if attempt not in self._places:
-            self._look()
-        return self._places.get(attempt)
+        if attempt not in self._index:
+            self._scan()
+        return self._index.get(attempt)
 
-    def _look(self) -> None:
+    def _scan(self) -> None:
         """Index the records that were added since the last scan."""
         try:
             names = {name for name in os.listdir(self._folder) if not name.startswith(_NEW)}
@@ -203,38 +203,38 @@ class SmallValues:
         gone = {self._files.pop(name) for name in self._files.keys() - names}
         if gone:
             self._recent = {file: None for file in self._recent if file not in gone}
-            self._places = {each: place for each, place in self._places.items() if place[0] not in gone}
+            self._index = {each: place for each, place in self._index.items() if place[0] not in gone}
         for name in names - self._files.keys():
             self._files[name] = _File(os.path.join(self._folder, name))
         for file in self._files.values():
             if not file.is_complete:
                 with suppress(FileNotFoundError):
-                    self._read_on(file)
+                    self._scan_file(file)
         self._drop_empty()
 
-    def _read_on(self, file: _File) -> None:
+    def _scan_file(self, file: _File) -> None:
         """Index the records that were appended to one file."""
-        places, size, descriptor = self._places, _HEAD.size, file.open()
+        index, size, descriptor = self._index, _HEAD.size, file.open()
         while True:
             # A file whose lock is free is complete. Check this before reading, or records appended in between
             # would be missed.
             file.is_complete = try_lock(descriptor, shared=True)
-            data = read_at(descriptor, _AT_ONCE, file.end)
+            data = read_at(descriptor, _CHUNK_BYTES, file.end)
             at, end = 0, len(data) - size
             while at <= end:
                 checksum, length, attempt = _HEAD.unpack_from(data, at)
-                if file.is_torn or not 0 < length <= _LONGEST:
+                if file.is_torn or not 0 < length <= _MAX_PICKLE_BYTES:
                     found = _next_record(data, at)
                     file.is_torn = found is None
                     if found is None:
-                        at = max(at, end - _LONGEST)  # a record may begin there and end after `data`
+                        at = max(at, end - _MAX_PICKLE_BYTES)  # a record may begin there and end after `data`
                         break
                     at = found
                     continue
                 if at + length > end:
                     break
-                if checksum != _STRUCK_OUT:
-                    places[attempt] = file, file.end + at, length
+                if checksum != _DELETED:
+                    index[attempt] = file, file.end + at, length
                     file.left += 1
                 at += size + length
             file.end += at
@@ -252,8 +252,8 @@ class SmallValues:
 
 def _next_record(data: bytes, start: int) -> int | None:
     """Return the offset of the first complete record with a valid checksum at or after `start`, or None."""
-    for match in _LENGTH.finditer(data, start + len(_STRUCK_OUT)):
-        at = match.start() - len(_STRUCK_OUT)
+    for match in _LENGTH.finditer(data, start + len(_DELETED)):
+        at = match.start() - len(_DELETED)
         body = at + _HEAD.size
         if body <= len(data):
             checksum, length, attempt = _HEAD.unpack_from(data, at)

@@ -17,8 +17,8 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from agentflow._util.forks import Birthplace
-from agentflow.objects.copying import LARGE
-from agentflow.objects.lending import Kept, Result, keep
+from agentflow.objects.copying import LARGE_ARRAY_BYTES
+from agentflow.objects.lending import Result, StoredValue, keep
 from agentflow.objects.shared_memory import Pages
 from agentflow.objects.value_files import (
     contents_of,
@@ -59,13 +59,13 @@ class TemporaryValue:
         """Return a private copy of the value. Raises the same errors as `read_value`."""
         return self._read()[0]
 
-    def kept(self) -> Kept:
+    def kept(self) -> StoredValue:
         """Return the value for one reader. Large arrays stay mapped from the file, even when they are lent again."""
         value, pages = self._read()
         if pages is None:
-            return Kept(value)
+            return StoredValue(value)
         pages.owner = self
-        return keep(value, LARGE)
+        return keep(value, LARGE_ARRAY_BYTES)
 
     def detach(self) -> None:
         """Keep the value readable after the folder is deleted.
@@ -89,7 +89,7 @@ class TemporaryValue:
 def plain_value(value: Any) -> Any:
     """Unwrap a value that was passed to `put`, for a store that pickles it immediately."""
     kind = type(value)
-    if kind is Kept or kind is Result:
+    if kind is StoredValue or kind is Result:
         return value.value
     return value.read() if kind is TemporaryValue else value
 
@@ -105,7 +105,7 @@ def write_value(path: str, pickled: bytes, buffers: list[memoryview]) -> int:
         raise
 
 
-def spill(kept: Kept, new_path: Callable[[], str]) -> TemporaryValue | None:
+def spill(kept: StoredValue, new_path: Callable[[], str]) -> TemporaryValue | None:
     """Write a stored value to a file. Return None if it cannot be pickled, or if spilling it would free no memory.
 
     Classes, functions and the objects that readers share stay in memory and keep their identity.

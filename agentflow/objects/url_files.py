@@ -250,7 +250,7 @@ class UrlFiles:
             try:
                 result = operation(*args)
             except Exception as error:
-                if not is_transient(error) and not (isinstance(error, OSError) and self._is_folder_away()):
+                if not is_transient(error) and not (isinstance(error, OSError) and self._is_folder_missing()):
                     raise
                 waited_secs = time.monotonic() - began
                 if waited_secs >= OUTAGE_SECS_MAX or self._closed.is_set():
@@ -270,13 +270,13 @@ class UrlFiles:
             for removal in self._removals.values():
                 removal.cancel()
 
-    def _is_folder_away(self) -> bool:
+    def _is_folder_missing(self) -> bool:
         return self.is_local and not (os.path.ismount if self._is_mounted else os.path.isdir)(
             self.root or "/"
         )
 
     def _write_local(self, path: str, data: bytes, is_durable: bool) -> None:
-        if self._is_mounted and self._is_folder_away():
+        if self._is_mounted and self._is_folder_missing():
             raise FileNotFoundError(errno.ENOENT, "its disk is not mounted", self.root)
         write_file(path, [data], is_durable=is_durable, mode=SHARED_MODE)
 

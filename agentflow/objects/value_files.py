@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import IO, Any, Final, Protocol
 
 from agentflow.errors import Unpicklable
-from agentflow.objects.lending import SMALL_PART
+from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.shared_memory import ALIGNED, Pages, map_file
 
 __all__ = [
@@ -80,9 +80,9 @@ def pickle_value(value: Any, dumps: Dumps) -> tuple[bytes, list[memoryview]]:
 
     def is_small(buffer: pickle.PickleBuffer) -> bool:
         raw = buffer.raw()
-        if raw.nbytes >= SMALL_PART:
+        if raw.nbytes >= LARGE_BUFFER_BYTES:
             buffers.append(raw)
-        return raw.nbytes < SMALL_PART
+        return raw.nbytes < LARGE_BUFFER_BYTES
 
     return dumps(value, buffer_callback=is_small), buffers
 
@@ -122,7 +122,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
     """
     with open(path, "rb") as file:
         known, pages = os.fstat(file.fileno()), None
-        if known.st_size >= SMALL_PART:
+        if known.st_size >= LARGE_BUFFER_BYTES:
             with suppress(OSError):  # it cannot be mapped, so it is read
                 pages = Pages(file.fileno(), known.st_size, path)
         whole = contents_of(file, known.st_size) if pages is None else pages.buffer
@@ -133,7 +133,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
 
 def contents_of(file: io.BufferedReader, size: int) -> Any:
     """Return a file's contents as a private writable buffer, which is a memory map if possible."""
-    if size >= SMALL_PART:
+    if size >= LARGE_BUFFER_BYTES:
         with suppress(OSError):  # then it is read
             return map_file(file.fileno(), size)
     data = bytearray(size)

@@ -29,7 +29,7 @@ from agentflow.errors import Closed, InvalidConfig, Refused, Unpicklable
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
-from agentflow.executors.pickling import can_travel, has_bytecode
+from agentflow.executors.pickling import has_bytecode, is_picklable
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import ClusterSnapshot, Machines
@@ -381,7 +381,7 @@ class ProcessCluster(SharedRuns):
         if not self._has_submitted and not self._driver.is_on_loop:
             wait_until(None, lambda: self._driver.call(has_heard_all), HELLO_SECS)
         self._has_submitted = True
-        self._versions.check(self._links.versions(), lambda: can_travel(table) and has_bytecode(table))
+        self._versions.check(self._links.versions(), lambda: is_picklable(table) and has_bytecode(table))
 
     def _may_bundle(self) -> bool:
         return all(

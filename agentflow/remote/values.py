@@ -26,7 +26,7 @@ from agentflow.objects import Key, StoreStats
 from agentflow.objects.base import is_intact
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.folder_writes import write_failed
-from agentflow.objects.lending import Kept
+from agentflow.objects.lending import StoredValue
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.url_files import missing_folder
@@ -222,11 +222,11 @@ class AnnouncedValues:
         """Return the value; raise `ObjectLost` if it is not there."""
         return self._opened().get(key)
 
-    def kept(self, key: Key) -> Kept:
+    def kept(self, key: Key) -> StoredValue:
         """Return the value in a form that can be lent to readers; raise `ObjectLost` if it is not there."""
         return self._opened().kept(key)
 
-    def take(self, key: Key) -> Kept:
+    def take(self, key: Key) -> StoredValue:
         """Return the value for its last reader."""
         return self._opened().take(key)
 

@@ -19,7 +19,7 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
-from agentflow.executors.nested_processes import hand_on
+from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.executors.own_modules import EditedModules
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
@@ -86,7 +86,7 @@ def worker_launcher(
     InvalidConfig, MissingExtra
         If the executor is invalid or not installed.
     """
-    hand_on()
+    pickle_main_by_value()
     # Fail now rather than at the first task if the executor cannot work.
     runner_for(executor, name=name, slots=slots).close(0.0)
 

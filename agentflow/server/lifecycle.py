@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from agentflow.executors.captured_output import leave_program
+from agentflow.executors.captured_output import mark_worker_process
 from agentflow.ids import NodeId
 from agentflow.monitoring.logs import LineHandler, TaskRecords, write_with
 from agentflow.monitoring.traces import begin_traces, end_traces
@@ -58,7 +58,7 @@ def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
         each.setLevel(logging.INFO)
     if json:
         logging.lastResort = TaskRecords(printed, handler)
-    leave_program()
+    mark_worker_process()
 
 
 def run_until_ended(

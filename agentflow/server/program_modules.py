@@ -25,7 +25,7 @@ import agentflow
 from agentflow._util.user_code import is_installed, is_user_source
 from agentflow._util.versions import python_here
 from agentflow.execution.run_code import RunCode, Source
-from agentflow.executors.own_modules import OwnModules, fact_of
+from agentflow.executors.own_modules import OwnModules, module_attribute
 
 __all__ = ["Decision", "ProgramModules"]
 
@@ -111,7 +111,7 @@ class ProgramModules:
 
     def _imported(self) -> dict[str, Source]:
         """Return the sources of the modules that this finder has loaded."""
-        loaders = {name: fact_of(sys.modules.get(name), "__loader__") for name in self._own.files()}
+        loaders = {name: module_attribute(sys.modules.get(name), "__loader__") for name in self._own.files()}
         return {
             name: each.source
             for name, each in loaders.items()
@@ -169,7 +169,7 @@ def _is_current(held: Source, wanted: Source | None) -> bool:
 
 
 def _is_other_file(name: str, file: str) -> bool:
-    return name in sys.modules and fact_of(sys.modules.get(name), "__file__") != file
+    return name in sys.modules and module_attribute(sys.modules.get(name), "__file__") != file
 
 
 def _found_elsewhere(path: Sequence[str], sources: Mapping[str, Source]) -> list[str]:
@@ -177,7 +177,7 @@ def _found_elsewhere(path: Sequence[str], sources: Mapping[str, Source]) -> list
     folders = [each for each in path if not is_installed(each)]
     conflicts = []
     for name, module in sys.modules.copy().items():
-        spec = fact_of(module, "__spec__")
+        spec = module_attribute(module, "__spec__")
         if "." in name or name == agentflow.__name__ or not isinstance(spec, ModuleSpec) or spec.name != name:
             continue
         locations = _locations(spec)

@@ -10,8 +10,8 @@ from typing import Any
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
-from agentflow.execution.batch_run import BatchRun, patience_secs
-from agentflow.execution.call_runner import CallRunner, Given
+from agentflow.execution.batch_run import BatchRun, time_limit_secs
+from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.current_task import enter
 from agentflow.execution.locks import NO_LOCKS
 from agentflow.executors import perform
@@ -45,7 +45,7 @@ class VirtualBench:
     def lasting(self, work: Order | Sequence[Order]) -> float:
         """Say after how many virtual seconds an order ends, or a batch ends or is cut short."""
         if not isinstance(work, Order):
-            return min(sum(map(self.lasting, work)), patience_secs(work))
+            return min(sum(map(self.lasting, work)), time_limit_secs(work))
         slept = self._bench.sleeps(work)
         return work.duration if slept is None else slept
 
@@ -66,10 +66,10 @@ class VirtualBench:
         began = clock = now - self.lasting(orders)
         parts: list[tuple[float, list[Completion]]] = []
 
-        def perform_one(order: Order, given: Given | None) -> CallOutcome:
+        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
             nonlocal clock
             started, clock = clock, clock + self.lasting(order)
-            if clock > began + patience_secs(orders):
+            if clock > began + time_limit_secs(orders):
                 batch.cut()
             return self._outcome(node_id, order, given, started, clock)
 
@@ -87,14 +87,14 @@ class VirtualBench:
         )
 
     def _outcome(
-        self, node_id: NodeId, order: Order, given: Given | None, started: float, finished: float
+        self, node_id: NodeId, order: Order, given: HeldInputs | None, started: float, finished: float
     ) -> CallOutcome:
         # How long it really took is nothing that a seed fixes, so only what came of it is kept.
         call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
         done = perform(call, clock=lambda: self._driver.now)
         return CallOutcome(done.value, done.error, started, finished)
 
-    def _perform(self, node_id: NodeId, order: Order, given: Given | None) -> Any:
+    def _perform(self, node_id: NodeId, order: Order, given: HeldInputs | None) -> Any:
         if order.locks:  # of a workflow that a task returned; what is submitted is refused before
             raise InvalidConfig(f"{order.id!r} declares locks, and {NO_LOCKS}", field="locks")
         enter(order, node_id)

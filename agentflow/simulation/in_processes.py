@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from agentflow.executors.pickling import dumps, unpack
-from agentflow.executors.spawning import starting_deaf
+from agentflow.executors.spawning import sigint_blocked
 
 __all__ = ["in_processes"]
 
@@ -97,7 +97,7 @@ def _starting() -> Iterator[None]:
     main = sys.modules["__main__"]
     sys.modules["__main__"] = _WithoutScript(main)
     try:
-        with starting_deaf():
+        with sigint_blocked():
             yield
     finally:
         sys.modules["__main__"] = main

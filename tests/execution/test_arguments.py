@@ -11,7 +11,7 @@ import pytest
 
 import agentflow as af
 from agentflow.execution.compile import compile_flow
-from agentflow.objects.lending import MANY_TAKERS, MUCH
+from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES
 
 SOON = 60.0
 
@@ -201,21 +201,21 @@ def test_a_map_over_a_value_refuses_what_a_map_refuses(cluster, value):
 
 
 def test_much_that_many_take_is_lent_to_read_and_who_writes_is_told_how():
-    much = np.zeros(MUCH // 8)
+    much = np.zeros(READ_ONLY_BYTES // 8)
     with af.Cluster(masters=1, workers=1) as cluster:
-        for few in (MANY_TAKERS, MANY_TAKERS + 1):
+        for few in (MANY_READERS, MANY_READERS + 1):
             flow = af.Workflow("takers")
             given = [
                 flow.add(lambda pair: pair[0].fill(pair[1]), (much, at), id=f"given-{at}")
                 for at in range(few)
             ]
-            value = flow.add(lambda: {"data": np.zeros(MUCH // 8)}, id="value")
+            value = flow.add(lambda: {"data": np.zeros(READ_ONLY_BYTES // 8)}, id="value")
             taken = [
                 flow.add(lambda data: data["data"].fill(1), value, id=f"taken-{at}") for at in range(few)
             ]
             run = cluster.submit(flow, keep=True).wait(SOON)
             for task in (given[-1], taken[-1]):
-                if few == MANY_TAKERS:
+                if few == MANY_READERS:
                     run.result(task)
                 else:
                     with pytest.raises(af.TaskFailed, match=r"read-only.*x = x\.copy\(\)"):

@@ -5,7 +5,7 @@ import numpy as np
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.batch_run import BatchRun
-from agentflow.execution.call_runner import GivenBack, Unstored
+from agentflow.execution.call_runner import OrderReturned, Unstored
 from agentflow.executors.base import perform
 
 
@@ -38,7 +38,7 @@ class Chain:
 
     def finish(self, order, outcome):
         if outcome.error is not None:
-            return "returned" if isinstance(outcome.error, GivenBack) else "failed", False
+            return "returned" if isinstance(outcome.error, OrderReturned) else "failed", False
         if isinstance(outcome.value, Unstored):
             return "unstored", True
         self.stored[order.attempt] = outcome.value

@@ -86,7 +86,7 @@ def test_files_count_in_long_lists_and_in_variables_that_a_function_reads(sim, t
 def test_a_file_is_a_path_that_is_there(tmp_path):
     path = tmp_path / "x.csv"
     with pytest.raises(
-        af.InvalidConfig, match=r"there is no file .*; the path of a file that a task is to write"
+        af.InvalidConfig, match=r"there is no file .*; pass the path of a file that a task will create"
     ):
         af.File(path)
     path.write_text("a,b")

@@ -248,7 +248,7 @@ def test_a_report_that_raises_does_not_end_the_runner(runners, ends, kind, caplo
     ends.next()
     runner.start(2, lambda: 2, ends)
     assert ends.outcome().value == 2
-    assert "could not report the end of 1" in caplog.text
+    assert "could not report the outcome of 1" in caplog.text
 
 
 @pytest.mark.parametrize("kind", ["threads", "pool", "processes"])

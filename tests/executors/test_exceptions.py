@@ -186,7 +186,7 @@ def test_what_cannot_be_read_here_arrives_as_its_text(monkeypatch):
 
 
 def test_a_long_chain_loses_its_oldest(monkeypatch):
-    monkeypatch.setattr(exceptions, "CHAINED_AT_MOST", 3)
+    monkeypatch.setattr(exceptions, "MAX_CHAINED", 3)
     error = None
     for i in range(9):
         latest = ValueError(i)

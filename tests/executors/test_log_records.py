@@ -168,10 +168,10 @@ def test_very_many_records_are_cut_off_with_a_word(ends, etl):
     runner = ExecutorRunner("w1", pool, 1, owns=True)
 
     def work():
-        for i in range(log_records.KEPT_AT_MOST + 5):
+        for i in range(log_records.MAX_RECORDS + 5):
             logging.getLogger("etl").info(i)
 
     runner.start(1, work, ends)
     assert ends.outcome().ok
-    assert len(etl.records) == log_records.KEPT_AT_MOST
+    assert len(etl.records) == log_records.MAX_RECORDS
     assert runner.close(60) == []

@@ -11,15 +11,15 @@ import pytest
 
 from agentflow.objects import lending
 from agentflow.objects import shared_memory as paging
-from agentflow.objects.copying import LARGE
-from agentflow.objects.lending import SMALL_PART
+from agentflow.objects.copying import LARGE_ARRAY_BYTES
+from agentflow.objects.lending import LARGE_BUFFER_BYTES
 
-LARGE_ARRAY = np.arange(SMALL_PART // 8 + 5, dtype=float)
+LARGE_ARRAY = np.arange(LARGE_BUFFER_BYTES // 8 + 5, dtype=float)
 
 
 def keep(value):
     """Keep it as a part of something large: then its arrays are placed where they are lent without a copy."""
-    return lending.keep(value, LARGE)
+    return lending.keep(value, LARGE_ARRAY_BYTES)
 
 
 def dates():

@@ -20,7 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentflow.errors import Unpicklable
-from agentflow.objects.copying import Copying
+from agentflow.objects.copying import CopyContext
 from agentflow.objects.lending import keep
 
 
@@ -176,7 +176,7 @@ def test_a_table_is_copied_row_by_row_and_a_row_that_is_changed_stays_one_s_own(
         {at: [at] for at in range(100)},
     ):
         kept = keep(table)
-        assert len(kept.notes) == 1
+        assert len(kept.hints) == 1
         mine = kept.lend()
         mine[5].clear()
         mine.clear()
@@ -303,7 +303,7 @@ def test_parts_that_are_made_for_the_copy_only_are_not_taken_for_others():
         def __reduce__(self):
             return Odd, ([self.at][0],), {"at": self.at, "more": [self.at]}
 
-    made = Copying().copy([Odd(at) for at in range(200)])
+    made = CopyContext().copy([Odd(at) for at in range(200)])
     assert [each.more for each in made] == [[at] for at in range(200)]
 
 

@@ -175,8 +175,8 @@ def test_what_a_process_remembers_is_bounded(tmp_path):
     for number in range(20):
         store.put(("value", number), "x" * 5000 + str(number))
         assert store.get(("value", number)).endswith(str(number))
-    assert store._known._bytes <= 50_000
-    assert 0 < sum(("value", number) in store._known for number in range(20)) < 10
+    assert store._cache._bytes <= 50_000
+    assert 0 < sum(("value", number) in store._cache for number in range(20)) < 10
     store.put(KEY, "y" * 250_000)
     assert store.kept(KEY) is store.kept(KEY)  # the newest is remembered, however large
 

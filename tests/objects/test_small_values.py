@@ -49,7 +49,7 @@ def test_a_full_disk_is_the_writers_error_and_spoils_no_later_value(store, monke
 
 
 def test_space_comes_back_when_all_values_of_a_full_file_are_deleted(store, tmp_path, monkeypatch):
-    monkeypatch.setattr(small_values, "_FULL", 1000)
+    monkeypatch.setattr(small_values, "_FILE_BYTES", 1000)
     other = SmallValues(str(tmp_path))
     for attempt in range(100):
         store.put(attempt, bytes(84))
@@ -69,7 +69,7 @@ def test_however_many_files_there_are_few_are_open(store, tmp_path):
     others = psutil.Process().num_fds()
     for _ in range(2):
         assert [store.get(attempt) for attempt in range(200)] == [b"value %d" % each for each in range(200)]
-    assert psutil.Process().num_fds() <= others + small_values.OPEN_AT_MOST
+    assert psutil.Process().num_fds() <= others + small_values.MAX_OPEN_FILES
     assert all(store.delete(attempt) for attempt in range(200))
     assert list(tmp_path.iterdir()) == []
     assert psutil.Process().num_fds() <= others
