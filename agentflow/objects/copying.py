@@ -68,8 +68,18 @@ def has_immutable_items(value: Any) -> bool:
     """Return whether a value is a built-in container of immutable values."""
     kind = type(value)
     if kind is dict:
-        return IMMUTABLE.issuperset(map(type, value.values()))
+        return IMMUTABLE.issuperset(map(type, value.values())) and _are_immutable_keys(value)
     return kind in (list, tuple, set) and IMMUTABLE.issuperset(map(type, value))
+
+
+def _are_immutable_keys(keys: Collection[Any]) -> bool:
+    # Hashable is not enough: an instance of an ordinary class is hashable and mutable.
+    if IMMUTABLE.issuperset(map(type, keys)):
+        return True
+    others = [key for key in keys if type(key) not in IMMUTABLE]
+    return set(map(type, others)) <= {tuple, frozenset} and _are_immutable_keys(
+        list(chain.from_iterable(others))
+    )
 
 
 LARGE_ARRAY_BYTES: Final = 1 << 23

@@ -75,6 +75,24 @@ def test_a_table_of_mutable_values_is_not_shared():
     assert lookup_tables(lambda key, table: table[key].append(1), {"table": {"a": []}}) == []
 
 
+def test_no_call_of_a_chunk_sees_what_another_did_to_the_keys_of_a_table():
+    class Tally:
+        count = 0
+
+    def bump(_, table):
+        for key in table:
+            key.count += 1
+        return max(key.count for key in table)
+
+    assert InBatches(bump)([1, 2, 3], table={Tally(): "a"}) == [1, 1, 1]
+    assert lookup_tables(lambda key, table: table[key], {"table": {("a", Tally()): 1}}) == []
+
+
+def test_a_table_with_tuples_as_keys_is_shared():
+    table = {("a", (1, 2)): 1, "b": 2}
+    assert lookup_tables(lambda key, table: table[key], {"table": table}) == [table]
+
+
 def test_the_calls_of_a_chunk_get_one_table_as_a_keyword_or_in_a_partial():
     def owner(table, _):
         return id(table.get.__self__)
