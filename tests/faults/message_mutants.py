@@ -138,8 +138,8 @@ def a_task_for_every_message():
 
     handle = Consumer._handle
 
-    async def spawn(self, message, expires):
-        task = asyncio.create_task(handle(self, message, expires))
+    async def spawn(self, batch, message, expires):
+        task = asyncio.create_task(handle(self, batch, message, expires))
         if message.requires_response:
             return await task
         self._spawned = {*getattr(self, "_spawned", ()), task}
