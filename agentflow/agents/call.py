@@ -234,7 +234,7 @@ class Call(Coroutine[Any, Any, T]):
 
     def __repr__(self) -> str:
         if not self._done:
-            return "<call under way>"
+            return "<call pending>"
         if self._error is not None:
             return f"<call failed: {type(self._error).__name__}: {self._error}>"
         return f"<call done: {self._value!r}>"

@@ -61,7 +61,7 @@ class HandlerThread:
                     result = fn(*args)
                 except BaseException as raised:
                     error = raised
-            with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
+            with contextlib.suppress(RuntimeError):  # the loop was closed in the meantime
                 self._loop.call_soon_threadsafe(_settle, future, result, error)
             del job, future, fn, args, result, error
 

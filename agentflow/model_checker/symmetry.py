@@ -68,12 +68,11 @@ class Symmetry:
     ) -> tuple[GlobalState, list[tuple[int, int]]]:
         """Return the canonical image of a global state and of its messages, which are paired with their counts."""
         best, number = min(
-            (self._renamed(global_state, permutation), number)
-            for number, permutation in enumerate(self._permutations)
+            (self._renamed(global_state, perm), number) for number, perm in enumerate(self._permutations)
         )
-        permutation = self._permutations[number]
+        perm = self._permutations[number]
         return (*best, *global_state[len(best) :]), [
-            (self._message(each, permutation), count) for each, count in in_flight
+            (self._message(each, perm), count) for each, count in in_flight
         ]
 
     def check(self) -> bool:
@@ -92,10 +91,10 @@ class Symmetry:
         for state, known in enumerate(list(local.known)):
             members[self._state_image(state, same)].add(state)
             for given, moves in list(known.items()):
-                for permutation in self._permutations:
-                    expected[self._state_image(state, permutation)].setdefault(
-                        self._input(given, permutation), []
-                    ).append((self._effects(moves, permutation), {move.answers for move in moves}))
+                for perm in self._permutations:
+                    expected[self._state_image(state, perm)].setdefault(self._input(given, perm), []).append(
+                        (self._effects(moves, perm), {move.answers for move in moves})
+                    )
         todo = [state for states in members.values() for state in states]
         while todo:
             state = todo.pop()
@@ -116,7 +115,7 @@ class Symmetry:
                 (*[min(members[each]) for each in image], *global_state[len(image) :])
             )
             for global_state in self.visited
-            for image in (self._renamed(global_state, permutation) for permutation in self._permutations)
+            for image in (self._renamed(global_state, perm) for perm in self._permutations)
         )
 
     def _refusal(self, state: int, given: int | Action) -> InvalidConfig:
@@ -129,24 +128,21 @@ class Symmetry:
             field="symmetric",
         )
 
-    def _renamed(self, global_state: GlobalState, permutation: _Permutation) -> list[int]:
+    def _renamed(self, global_state: GlobalState, perm: _Permutation) -> list[int]:
         successor = [0] * self._space.size
-        for node, other in enumerate(permutation.indices):
-            successor[other] = self._state_image(global_state[node], permutation)
+        for node, other in enumerate(perm.indices):
+            successor[other] = self._state_image(global_state[node], perm)
         return successor
 
-    def _input(self, given: int | Action, permutation: _Permutation) -> int | Action:
+    def _input(self, given: int | Action, perm: _Permutation) -> int | Action:
         local = self._space.locals
         if isinstance(given, int):
-            return local.message(*_swapped(local.message_keys[given], permutation.names))
-        return given[0], _swapped(given[1], permutation.names)
+            return local.message(*_swapped(local.message_keys[given], perm.names))
+        return given[0], _swapped(given[1], perm.names)
 
-    def _effects(self, moves: Sequence[Move], permutation: _Permutation) -> set[Any]:
+    def _effects(self, moves: Sequence[Move], perm: _Permutation) -> set[Any]:
         return {
-            (
-                self._state_image(move.state, permutation),
-                *sorted(self._message(each, permutation) for each in move.sent),
-            )
+            (self._state_image(move.state, perm), *sorted(self._message(each, perm) for each in move.sent))
             for move in moves
         }
 
@@ -157,10 +153,10 @@ class Symmetry:
             return ()
         return value[1][3] if value[1][0] is Tag.OBJECT and len(value) == 2 else [(None, value)]
 
-    def _state_image(self, state: int, permutation: _Permutation) -> int:
-        found = permutation.states.get(state)
+    def _state_image(self, state: int, perm: _Permutation) -> int:
+        found = perm.states.get(state)
         if found is None:
-            node_state, names = self._space.locals.states[state], permutation.names
+            node_state, names = self._space.locals.states[state], perm.names
             initial = self._initial[node_state.node]
             fields = frozenset(
                 (name, Tag.SEEN if name in initial and initial[name] == value else _image(value, names))
@@ -169,21 +165,21 @@ class Symmetry:
             timers = frozenset(_swapped(tuple(timer), names) for timer in node_state.timers)
             rest = _image((tuple, node_state.disk, *node_state.decided), names)
             key = (
-                permutation.indices[node_state.node],
+                perm.indices[node_state.node],
                 node_state.value is None,
                 fields,
                 timers,
                 rest,
                 node_state.sampled,
             )
-            found = permutation.states[state] = self._state_images.setdefault(key, len(self._state_images))
+            found = perm.states[state] = self._state_images.setdefault(key, len(self._state_images))
         return found
 
-    def _message(self, message: int, permutation: _Permutation) -> int:
-        found = permutation.messages.get(message)
+    def _message(self, message: int, perm: _Permutation) -> int:
+        found = perm.messages.get(message)
         if found is None:
-            key = _image(self._space.locals.message_keys[message], permutation.names)
-            found = permutation.messages[message] = self._messages.setdefault(key, len(self._messages))
+            key = _image(self._space.locals.message_keys[message], perm.names)
+            found = perm.messages[message] = self._messages.setdefault(key, len(self._messages))
         return found
 
 
