@@ -38,8 +38,8 @@ _SHARED_TYPES: Final = IMMUTABLE | {TaskHandle, MapHandle}
 def snapshot_calls(
     calls: Sequence[Call | None],
     tasks: Sequence[TaskId],
-    again: Collection[int] = (),
-    late: Collection[TaskId] = (),
+    retried: Collection[int] = (),
+    dynamic_maps: Collection[TaskId] = (),
 ) -> tuple[list[Call | None], dict[int, CopyHints]]:
     """Take a snapshot of a workflow's calls.
 
@@ -49,9 +49,9 @@ def snapshot_calls(
         A `Call` for each task, or None for a task without a function.
     tasks : list of str
         The task ids, in the same order.
-    again : collection of int
+    retried : collection of int
         The positions of the tasks that may be retried.
-    late : collection of str
+    dynamic_maps : collection of str
         The maps over another task's result, whose call is made once for each item.
 
     Returns
@@ -76,7 +76,7 @@ def snapshot_calls(
         for value in one_shots:
             task = tasks[at]
             other = readers.setdefault(id(value), task)
-            if other != task or at in again or task in late:
+            if other != task or at in retried or task in dynamic_maps:
                 why = f"{other!r} takes it too" if other != task else "it may be called more than once"
                 raise InvalidConfig(
                     f"{task!r} takes {a_kind(value)}, which can be read only once, and {why}; pass a list",

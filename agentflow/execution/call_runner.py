@@ -235,7 +235,8 @@ class CallRunner:
     def table(self, order: Order) -> CallTable:
         """Return the call table of the workflow that an order's task belongs to."""
         payload, run, table, until = self._latest
-        # The payload of a run never changes, but a later run may have the same key. Asking the store can cost a system call.
+        # A run's payload never changes, but a later run may reuse its key. The cache saves a system call for
+        # each task.
         is_other = payload != order.payload or run != order.run
         if table is None or is_other or time.monotonic() > until:
             if is_other:
@@ -317,7 +318,8 @@ class CallRunner:
         source = (
             StoredValue(_missing(order, name, at)) if attempt is None else self._value(order, at, attempt)
         )
-        # Iterating uses up an iterator and may change another object, and other tasks may take the value too.
+        # Iterating exhausts an iterator and may modify another object, which other tasks may also read. Use a
+        # copy then.
         is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
         items = combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
         items.is_large = False  # each item has one reader
@@ -385,7 +387,7 @@ class CallRunner:
             return _postponed_or_skipped(order, outcome, error, stdout)
         report = report_of(error, retry=self._worth_retrying(order, error))
         if keep and not isinstance(error, StoreUnavailable):
-            with contextlib.suppress(StorageFailed):  # the report has its type, text and traceback
+            with contextlib.suppress(StorageFailed):  # the report still has the type, message and traceback
                 # Stored without a copy, since readers only raise it.
                 self.objects.put(("error", order.attempt), StoredValue(without_frames(error)))
         return Completion(
@@ -475,7 +477,7 @@ class CallRunner:
 
     def _worth_retrying(self, order: Order, error: BaseException) -> bool:
         if isinstance(error, StoreUnavailable):
-            return True  # `retry_on=` is about the function's own errors
+            return True  # `retry_on=` applies only to the function's own errors
         try:
             wanted = self.table(order).retry_on.get(order.call)
         except (ObjectLost, Unpicklable):

@@ -281,7 +281,7 @@ class CodeHash(ValueHash):
 
     def _add_class(self, cls: type) -> None:
         inside = {name: each for name, each in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
-        # A dataclass without a docstring gets its signature as one, with the addresses of its defaults.
+        # A dataclass without a docstring gets its signature as one, which may contain object addresses.
         doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__
         was_unconditional, self._is_unconditional = self._is_unconditional, False
         self.write(b"class")
@@ -344,7 +344,7 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     """Return the current value of a variable that a function uses, or the module that it imports."""
     if use.scope == "closure":
         return cells[use.name]
-    # mypy knows the attribute only until it reads the standard library from its cache.
+    # mypy knows this attribute only when it does not read the standard library from its cache.
     built_in: dict[str, Any] = fn.__builtins__  # type: ignore[attr-defined, unused-ignore]
     if use.scope == "global":
         value = fn.__globals__.get(use.name, _ABSENT)

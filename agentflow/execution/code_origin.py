@@ -41,7 +41,7 @@ def installed_name(thing: Any) -> str:
     if not isinstance(module, str) or not isinstance(name, str):
         return ""
     if isinstance(thing, type) and thing.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) != _HEAP_TYPE:
-        # Written in C. Such a class need not be an attribute of its module, as `NoneType` is not.
+        # A class written in C need not be an attribute of its module; `NoneType` is not.
         return f"{version_of(module)}:{name}"
     # A wrapper that replaces a library's function has its name, but the user's globals.
     if is_local(module) or (
@@ -80,7 +80,8 @@ def _version(top: str) -> str:
     try:
         return metadata.version(top)
     except (metadata.PackageNotFoundError, ValueError):
-        # The distribution has another name, as that of `sklearn`. Searching all of them takes seconds.
+        # The distribution has a different name, as with `sklearn`. Searching all of them takes seconds, so
+        # use the file's stamp.
         return str(stamp_of(_file_of(top) or ""))
 
 

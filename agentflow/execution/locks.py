@@ -182,6 +182,7 @@ class LockedWork:
         self._worker = worker
         self._begin, self._stop, self._done = begin, stop, done
         self._gone, self._clock = gone, clock
+        self._began = clock()
         self._give_up = threading.Event()
         self._events: SimpleQueue[CallOutcome | str] = SimpleQueue()
         self._guard = threading.Lock()
@@ -216,7 +217,6 @@ class LockedWork:
     # --- the thread -----------------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        self._began = self._clock()
         try:
             self._perform()
         except LockHeld as held:
@@ -231,9 +231,9 @@ class LockedWork:
                 return
             # Nothing ran, so it is safe to try again later. A database that is restarting or full must not
             # fail the task.
-            doubt = LockHeld(f"unknown whether it is free: {error}")
-            doubt.__cause__ = error
-            self._notify(doubt)
+            unknown = LockHeld(f"unknown whether it is free: {error}")
+            unknown.__cause__ = error
+            self._notify(unknown)
         finally:
             self._gone()
 

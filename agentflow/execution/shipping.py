@@ -155,7 +155,7 @@ class Shipper:
             if function.whole is not None:
                 parts.append(function.whole)
         if own := [at for at in positions if functions[at].whole is None]:
-            parts.append(self._own(self._part(table, own, is_reused=len(orders) > 1), "the call"))
+            parts.append(self._ship_owned(self._part(table, own, is_reused=len(orders) > 1), "the call"))
         return parts
 
     def _whole(self, function: _Function, table: CallTable, *, is_late: bool) -> Shipped | TemporaryValue:
@@ -174,7 +174,7 @@ class Shipper:
                 first != last and alone + size(last) - size(first, last) < SHARED_BYTES
             ):
                 return None
-            return self._own(self._part(table, function.positions, is_reused=True), "the call")
+            return self._ship_owned(self._part(table, function.positions, is_reused=True), "the call")
         except Unpicklable:
             return None  # shipped batch by batch, only the task that cannot be pickled fails
 
@@ -195,15 +195,15 @@ class Shipper:
         key, objects = ("value", attempt), self._objects
         if not isinstance(objects, MemoryStore):
             reference = getattr(objects, "reference", lambda key: None)(key)
-            return self._own(objects.kept(key).value if reference is None else reference, "an input")
+            return self._ship_owned(objects.kept(key).value if reference is None else reference, "an input")
         stored = objects.stored(key)
         if isinstance(stored, TemporaryValue) and stored.pinned is None:
             return stored
         if objects.size(key) >= LARGE_BUFFER_BYTES:
-            return objects.derived(key, lambda value: self._own(value, "an input"))
-        return self._own(plain_value(stored), "an input")
+            return objects.derived(key, lambda value: self._ship_owned(value, "an input"))
+        return self._ship_owned(plain_value(stored), "an input")
 
-    def _own(self, value: Any, subject: str) -> Shipped | TemporaryValue:
+    def _ship_owned(self, value: Any, subject: str) -> Shipped | TemporaryValue:
         """Ship a value. If it needs a file, the file is deleted when the returned object is freed."""
         shipped = ship(value, subject, self.scratch.new_path)
         return TemporaryValue(*shipped) if isinstance(shipped, InFile) else shipped

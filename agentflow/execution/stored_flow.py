@@ -100,12 +100,14 @@ _NO_WORKFLOW: Final = Workflow("calls of a run")
 """The empty workflow that unpickled handles belong to."""
 
 
-class _Sent:
+class _HandlePlaceholder:
     """A placeholder that unpickles as a handle."""
 
     __slots__ = ("items", "source", "task")
 
-    def __init__(self, task: TaskId, items: tuple[TaskId, ...] | None, source: _Sent | None) -> None:
+    def __init__(
+        self, task: TaskId, items: tuple[TaskId, ...] | None, source: _HandlePlaceholder | None
+    ) -> None:
         self.task = task
         self.items = items
         self.source = source
@@ -118,25 +120,25 @@ class SentHandles:
     """Replaces handles by placeholders for pickling, using one placeholder per handle."""
 
     def __init__(self) -> None:
-        self._made: dict[tuple[type, TaskId], _Sent] = {}
+        self._made: dict[tuple[type, TaskId], _HandlePlaceholder] = {}
 
     def replace_in(self, calls: list[Call | None]) -> list[Call | None]:
         """Return the calls with their handles replaced by placeholders."""
         return [call if call is None or not call.has_handles else self._replaced(call) for call in calls]
 
     def _replaced(self, call: Call) -> Call:
-        args, kwargs = substitute(call.args, self._sent), substitute(call.kwargs, self._sent)
+        args, kwargs = substitute(call.args, self._placeholder), substitute(call.kwargs, self._placeholder)
         return msgspec.structs.replace(call, args=args, kwargs=kwargs)
 
-    def _sent(self, handle: TaskHandle | MapHandle) -> _Sent:
+    def _placeholder(self, handle: TaskHandle | MapHandle) -> _HandlePlaceholder:
         key = type(handle), handle.id
         made = self._made.get(key)
         if made is None:
             items, source = None, None
             if isinstance(handle, MapHandle):
                 items = tuple(each.id for each in handle) if handle.static else ()
-                source = None if handle.source is None else self._sent(handle.source)
-            made = self._made[key] = _Sent(handle.id, items, source)
+                source = None if handle.source is None else self._placeholder(handle.source)
+            made = self._made[key] = _HandlePlaceholder(handle.id, items, source)
         return made
 
 

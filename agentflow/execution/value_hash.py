@@ -161,7 +161,7 @@ class ValueHash:
         kinds = set(map(type, items))
         if not kinds <= _SCALARS:
             return False
-        if not kinds.isdisjoint(_TEXTS):  # before they are copied
+        if not kinds.isdisjoint(_TEXTS):  # check the budget before `marshal` copies them
             self._budget.require(sum(map(operator.length_hint, items)))
         return True
 
@@ -193,7 +193,7 @@ class ValueHash:
 
     def _add_array(self, array: Any) -> None:
         self._budget.require(array.nbytes)
-        # The order in memory shows in `ravel("K")` and in the rounding of sums.
+        # The memory layout affects `ravel("K")` and the rounding of sums.
         axes = sorted(range(array.ndim), key=lambda at: (array.shape[at] > 1) * -abs(array.strides[at]))
         dtype = array.dtype
         self.write(b"array")
@@ -212,7 +212,7 @@ class ValueHash:
         if not has_identity(value) or self.is_new(value):
             self._budget.require(least_bytes(value))
             self.write(b"object")
-            if library_of(type(value)) != "pytz":  # it makes a class for each zone, which the parts name
+            if library_of(type(value)) != "pytz":  # pytz creates a class for each zone; the parts identify it
                 self.add(type(value))
             self.add(parts_of(value))
 

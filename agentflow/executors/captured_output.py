@@ -185,8 +185,8 @@ class _StreamProxy:
         return getattr(self._stream, name)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        # During a cell IPython replaces `write` by a function that calls the former one. Set on the stream,
-        # that function would call itself through us.
+        # During a cell, IPython replaces `write` by a wrapper around the previous one. If the wrapper were
+        # set on the stream, it would call itself through this proxy.
         if name in _OURS:
             object.__setattr__(self, name, value)
         else:

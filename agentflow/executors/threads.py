@@ -16,6 +16,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from queue import SimpleQueue
 from typing import NoReturn
 
@@ -35,7 +36,7 @@ class _Slot:
 
     __slots__ = ("is_leaked", "is_working", "key", "thread")
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, main: Callable[[_Slot, str], None]) -> None:
         self.key: int | None = None
         self.is_leaked = False
         self.is_working = False
@@ -43,7 +44,7 @@ class _Slot:
 
         A thread that is only reporting an outcome is about to be free for the next.
         """
-        self.thread: threading.Thread
+        self.thread = threading.Thread(target=main, args=(self, name), name=name, daemon=True)
 
 
 class ThreadRunner:
@@ -158,9 +159,7 @@ class ThreadRunner:
     # --- threads ----------------------------------------------------------------------------------------
 
     def _add_thread(self) -> None:
-        slot = _Slot()
-        name = f"{self.name}/{next(self._numbers)}"
-        slot.thread = threading.Thread(target=self._thread_main, args=(slot, name), name=name, daemon=True)
+        slot = _Slot(f"{self.name}/{next(self._numbers)}", self._thread_main)
         self._active.append(slot)
         slot.thread.start()
 

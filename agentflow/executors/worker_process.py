@@ -122,7 +122,7 @@ class WorkerProcess:
     def kill(self) -> None:
         """Kill the process and its descendants. The thread that is waiting for it gets `ProcessDied`."""
         with self._lock:
-            # Until it is joined, its id cannot be another process's.
+            # Its pid cannot be reused until it has been joined.
             if not self._is_stopped and self._process.is_alive():
                 janitor.kill_tree(self.pid)
 

@@ -98,7 +98,7 @@ def _pandas(kind: type) -> Copier | None:
 
 def _array(context: CopyContext, value: Any) -> Any:
     if value.dtype.hasobject:
-        return context.whole(value, _with_cells)
+        return context.copy_or_share(value, _with_cells)
     if _is_file(value):
         return pinned(context, value)
     is_large = context.hints is not None and value.nbytes >= context.large_from
@@ -128,7 +128,7 @@ def _copy_cells(context: CopyContext, array: Any) -> None:
 
 
 def _with_attributes(context: CopyContext, value: Any) -> Any:
-    return context.whole(value, _subclass)
+    return context.copy_or_share(value, _subclass)
 
 
 def _subclass(context: CopyContext, value: Any) -> Any:
@@ -140,7 +140,7 @@ def _subclass(context: CopyContext, value: Any) -> Any:
 
 def _mapped(context: CopyContext, value: Any) -> Any:
     """Share a file-backed `memmap`. An array computed from one has the same type, but is copied as usual."""
-    return pinned(context, value) if _is_file(value) else context.whole(value, _with_cells)
+    return pinned(context, value) if _is_file(value) else context.copy_or_share(value, _with_cells)
 
 
 def _is_file(value: Any) -> bool:

@@ -222,7 +222,7 @@ class CopyContext:
                 self.add_hint(table, _rows_of_dict if type(table) is dict else _rows_of_list)
         self._tables.clear()
 
-    def whole(self, value: Any, copier: Copier) -> Any:
+    def copy_or_share(self, value: Any, copier: Copier) -> Any:
         """Copy an object and its contents with a copier. If any part cannot be copied, share the whole object."""
         if self._is_inside:
             return copier(self, value)
@@ -251,7 +251,7 @@ class CopyContext:
         """Record that an object's `__deepcopy__` ran, which may have referenced rows without our seeing it."""
         self._is_opaque = True
 
-    def rows(self, rows: Collection[Any]) -> list[Any] | None:
+    def copy_rows(self, rows: Collection[Any]) -> list[Any] | None:
         """Copy the rows of a table if they are distinct, flat dicts or lists. Return None otherwise."""
         kinds = set(map(type, rows))
         if kinds == {dict}:
@@ -265,8 +265,8 @@ class CopyContext:
         self.memo.update(zip(ids, copied, strict=True))
         return copied
 
-    def table(self, table: Any) -> None:
-        """Record a table that was copied by `rows`, for `finish`."""
+    def add_table(self, table: Any) -> None:
+        """Record a table that was copied by `copy_rows`, for `finish`."""
         if self.hints is not None:
             self._tables.append(table)
 
@@ -318,7 +318,9 @@ def pinned(context: CopyContext, value: Any) -> Any:
 
 def copy_object(context: CopyContext, value: Any) -> Any:
     """Copy an instance of any class by `__deepcopy__` or `__reduce_ex__`, unless it owns a resource such as a lock."""
-    return pinned(context, value) if module_of_generator(value) else context.whole(value, _copy_instance)
+    return (
+        pinned(context, value) if module_of_generator(value) else context.copy_or_share(value, _copy_instance)
+    )
 
 
 def _copy_instance(context: CopyContext, value: Any) -> Any:
@@ -336,7 +338,7 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
         copied = context.memo[id(value)] = deep(value, context.memo)
         if type(copied) is kind or "__deepcopy__" in vars(kind):
             return copied
-        del context.memo[id(value)]  # the inherited method knows only its own class, as that of `array.array`
+        del context.memo[id(value)]  # an inherited method may return its own class, as `array.array` does
     parts = parts_of(value)
     if isinstance(parts, str) or (is_plain and _is_constant(value, parts)):
         return pinned(context, value)
@@ -345,7 +347,7 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
 
 def copy_by_parts(context: CopyContext, value: Any) -> Any:
     """Copy an object as `pickle` would, ignoring its `__deepcopy__` and `__del__`."""
-    return context.whole(value, _by_parts)
+    return context.copy_or_share(value, _by_parts)
 
 
 def _by_parts(context: CopyContext, value: Any) -> Any:
@@ -365,7 +367,7 @@ def reduces_as(kind: type, base: type) -> bool:
 
 
 def refuse(context: CopyContext, value: Any) -> Any:
-    """Raise an error for a value that cannot be copied. `CopyContext.whole` then shares the object that contains it."""
+    """Raise an error for a value that cannot be copied. `CopyContext.copy_or_share` then shares the object that contains it."""
     raise TypeError(f"a {type(value).__name__} cannot be copied")
 
 
@@ -480,11 +482,11 @@ def _list(context: CopyContext, value: list[Any]) -> Any:
         if len(copied) >= HINT_FROM_ITEMS:
             context.add_hint(copied, _shallow)
         return copied
-    if len(value) >= HINT_FROM_ITEMS and (copied := context.rows(value)) is not None:
+    if len(value) >= HINT_FROM_ITEMS and (copied := context.copy_rows(value)) is not None:
         context.memo[id(value)] = copied
-        context.table(copied)
+        context.add_table(copied)
         return copied
-    copied = context.memo[id(value)] = []  # before its items: one of them may contain it
+    copied = context.memo[id(value)] = []  # before copying the items, which may refer back to the list
     copy = context.copy
     copied.extend([copy(each) for each in value])
     if len(copied) >= HINT_FROM_ITEMS and all(map(is_, copied, value)):
@@ -504,10 +506,10 @@ def _dict(context: CopyContext, value: dict[Any, Any]) -> Any:
     if (
         has_immutable_keys
         and len(value) >= HINT_FROM_ITEMS
-        and (rows := context.rows(value.values())) is not None
+        and (rows := context.copy_rows(value.values())) is not None
     ):
         copied = memo[at] = dict(zip(value, rows, strict=True))
-        context.table(copied)
+        context.add_table(copied)
         return copied
     copied = memo[at] = {}
     for key, item in value.items():
@@ -602,7 +604,7 @@ def _proxy(context: CopyContext, value: Any) -> Any:
 
 
 def _memoryview(context: CopyContext, value: memoryview) -> Any:
-    return context.whole(value, _copy_buffer)
+    return context.copy_or_share(value, _copy_buffer)
 
 
 def _copy_buffer(context: CopyContext, value: memoryview) -> Any:
@@ -637,7 +639,7 @@ def _reference(context: CopyContext, value: weakref.ref[Any]) -> Any:
     if target is None:
         return value
     if id(target) not in context.memo or value.__callback__ is not None:
-        return context.whole(value, refuse)
+        return context.copy_or_share(value, refuse)
     return weakref.ref(context.memo[id(target)])
 
 

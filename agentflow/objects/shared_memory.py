@@ -53,7 +53,7 @@ def map_file(descriptor: int, size: int, *, shared: bool = False) -> Any:
     OSError
         If the file cannot be mapped: the caller then reads or copies.
     """
-    if sys.platform == "win32" or not can_map():  # type checkers understand only the first
+    if sys.platform == "win32" or not can_map():  # type checkers understand only the first condition
         raise OSError(f"files are not mapped on {sys.platform}")
     libc = _libc()
     flags = mmap.MAP_SHARED if shared else mmap.MAP_PRIVATE

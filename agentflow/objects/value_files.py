@@ -123,7 +123,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
     with open(path, "rb") as file:
         known, pages = os.fstat(file.fileno()), None
         if known.st_size >= LARGE_BUFFER_BYTES:
-            with suppress(OSError):  # it cannot be mapped, so it is read
+            with suppress(OSError):  # fall back to reading it
                 pages = Pages(file.fileno(), known.st_size, path)
         whole = contents_of(file, known.st_size) if pages is None else pages.buffer
     value = unpack_value(whole, checked=checked)
@@ -134,7 +134,7 @@ def read_value(path: str, *, checked: bool = True) -> tuple[Any, os.stat_result,
 def contents_of(file: io.BufferedReader, size: int) -> Any:
     """Return a file's contents as a private writable buffer, which is a memory map if possible."""
     if size >= LARGE_BUFFER_BYTES:
-        with suppress(OSError):  # then it is read
+        with suppress(OSError):  # fall back to reading it
             return map_file(file.fileno(), size)
     data = bytearray(size)
     del data[file.readinto(data) :]
