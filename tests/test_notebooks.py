@@ -95,9 +95,9 @@ TOLD = {
     "10_why_raft_has_this_rule": [
         "2 steps to this: one leader a term",
         "4 steps to this: one leader a term",
-        "3 steps to this: .* c leads and lacks some of",
-        "2 steps to this: .* b settled",
-        "8 steps to this: .* b leads and lacks some of",
+        "3 steps to this: .* c is leader but lacks some of",
+        "2 steps to this: .* b committed",
+        "8 steps to this: .* b is leader but lacks some of",
         "6 steps to this: one leader a term",
     ],
 }

@@ -1,6 +1,6 @@
-"""Judge nodes that the user wrote: they raise nothing, and send only to nodes that exist and that they reach.
+"""Basic checks of custom nodes: callbacks raise no exception, and messages go only to existing neighbours.
 
-Law: a crash on purpose is not a failure of the node.
+An injected crash is not a violation.
 """
 
 from __future__ import annotations
@@ -17,27 +17,28 @@ LINKED = "messages go to neighbours"
 
 
 def judge_running(records: Iterable[Record], look: Callable[[int], Record | None]) -> Verdict:
-    """Judge whether a node raised an exception.
+    """Check that no node raised an exception.
 
     Parameters
     ----------
     records : iterable of Record
-        A trace, or the `error` records of it.
+        A trace, or its `error` records.
     look : callable
-        Returns the record with a number: what the node was handling when it raised.
+        Returns the record with a given `seq`, to find the event that the node was handling.
 
     Returns
     -------
     Verdict
-        If it is violated, `first_bad` is the record of the exception, the first line of the explanation tells what was
-        raised, where and on what, and the traceback follows. `facts` are `node`, `error`, `traceback`, `doing` and
-        `failed`, the names of all nodes that did.
+        On a violation, `first_bad` is the `error` record, and the explanation is a one-line summary
+        followed by the traceback. `facts` has `node`, `error`, `traceback`, `doing`, and `failed`, the
+        names of all nodes that raised.
 
     Examples
     --------
     >>> report = {"error": "KeyError: 'votes'", "doing": "on 'VOTE' from b", "line": "on_VOTE, line 9: x"}
     >>> judge_running([Record(4, 0.25, "a", "error", payload=report)], {}.get)
-    <Verdict violated: no node fails: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE, line 9: x>
+    <Verdict violated: no node fails: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE,
+    line 9: x>
     """
     errors = [record for record in records if record.kind == "error"]
     if not errors:
@@ -69,14 +70,14 @@ def _describe(record: Record) -> str:
 
 
 def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verdict:
-    """Judge whether nodes sent messages to names that no node ever had.
+    """Check that no message was addressed to a node that never existed.
 
     Parameters
     ----------
     records : iterable of Record
         A trace; `send` and `deliver` records may be left out.
     senders : collection of str
-        The nodes whose messages are judged.
+        The nodes whose messages are checked.
 
     Examples
     --------
@@ -102,7 +103,7 @@ def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verd
 
 
 def judge_links(records: Iterable[Record], peers: Callable[[str], Collection[str]]) -> Verdict:
-    """Judge whether nodes sent messages only to their neighbours in the topology.
+    """Check that nodes sent messages only to their neighbours in the topology.
 
     Parameters
     ----------
@@ -122,7 +123,7 @@ def judge_links(records: Iterable[Record], peers: Callable[[str], Collection[str
             text = (
                 f"{record.source} sent a message {record.type!r} to {record.destination} at t={record.time:.6g} s, which "
                 f"is not a neighbour of {record.source} in the topology; ctx.peers are: "
-                f"{', '.join(peers(record.source)) or 'nobody'}"
+                f"{', '.join(peers(record.source)) or 'none'}"
             )
             return violated(LINKED, text, record, node=record.source, destination=record.destination)
     return Verdict(LINKED)

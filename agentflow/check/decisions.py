@@ -1,6 +1,6 @@
-"""Judge what nodes gave to `ctx.decide`: that they agree, and that somebody proposed it.
+"""Checks the values passed to `ctx.decide` for agreement and validity.
 
-Law: decisions are judged in their order, each with what was known when it was taken.
+Decisions are checked in order, each against the requests that preceded it.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from agentflow.ids import NodeId
 __all__ = ["DECISIONS", "checked_decisions", "judge_decisions"]
 
 DECISIONS: Final = {"agreement": agreement, "validity": validity}
-"""What can be asked of decisions, by name."""
+"""The properties of decisions, by name."""
 
 _RELEVANT_KINDS: Final = frozenset({"ask", "answer", "decide"})
 
 
 def checked_decisions(names: Any) -> tuple[str, ...]:
-    """Return the names of what is to be asked of decisions.
+    """Validate a `decisions=` argument, and return it as a tuple of names.
 
     Examples
     --------
@@ -37,8 +37,8 @@ def checked_decisions(names: Any) -> tuple[str, ...]:
     given = tuple(names) if isinstance(names, Iterable) else (names,)
     if not all(isinstance(name, str) and name in DECISIONS for name in given):
         raise InvalidConfig(
-            f"decisions can be judged by {' and '.join(DECISIONS)}, not by {names!r}; () asks nothing of them. A "
-            "property of your own is given by itself",
+            f"decisions can be checked for {' and '.join(DECISIONS)}, not for {names!r}; () disables the check. Pass "
+            "a custom property as a separate argument",
             field="decisions",
         )
     return given
@@ -50,7 +50,7 @@ def judge_decisions(
     look: Callable[[int], Record | None],
     which: Sequence[str] = tuple(DECISIONS),
 ) -> list[Verdict]:
-    """Judge all decisions of a run; nothing is said of a run that has none.
+    """Check the decisions of a run. Return one verdict per property, or none if nothing was decided.
 
     Parameters
     ----------
@@ -59,7 +59,7 @@ def judge_decisions(
     nodes : collection of str
         The nodes whose users' requests count as proposals.
     look : callable
-        Returns the record with a number: the event at which a node decided.
+        Returns the record with a given `seq`, to find the event at which a node decided.
     which : sequence of str
         Names from `DECISIONS`.
 
@@ -80,7 +80,7 @@ def judge_decisions(
         if record.kind != "decide":
             continue
         first = first or record
-        # Each decision is held against the first alone, so that many of them are judged in no time.
+        # Comparing each decision with only the first keeps the check linear.
         decided = {first.node: (first.payload,)}
         if record is not first:
             decided[record.node] = (*decided.get(record.node, ()), record.payload)

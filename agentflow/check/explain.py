@@ -1,7 +1,6 @@
-"""Explain why a history has no order, with as few operations as possible.
+"""Explains a linearizability violation with as few operations as possible.
 
-Law: the operations shown have no order by themselves, so neither has any history that contains them with
-all its other changes.
+The reported core is not linearizable by itself, and adding back the omitted reads cannot make it so.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from agentflow.check.shrink import ddmin
 from agentflow.check.verdict import Verdict, violated
 
 EFFORT = 400_000
-"""Operations looked at, over all the smaller histories that are tried: some three seconds."""
+"""The step budget for all the smaller histories together: about three seconds."""
 
 
 def search_for(operations: Sequence[Operation], model: Model) -> OrderSearch:
-    """Make the search for an order of one object's operations."""
+    """Create the search for a linearization of one object's operations."""
     arranged = arrange(operations, model)
     if is_key_value(model):
         return OrderSearch(arranged, ValueProblem(arranged, model))
@@ -31,20 +30,20 @@ def search_for(operations: Sequence[Operation], model: Model) -> OrderSearch:
 
 
 def explained(promise: str, key: Any, part: Sequence[Operation], model: Model, steps: int) -> Verdict:
-    """Find the first answer that no order explains, and as few others as still show it.
+    """Return a violation that names the first operation that cannot be linearized, with minimal evidence.
 
     Parameters
     ----------
     promise : str
         The name of the verdict.
     key : Any
-        The object.
+        The object's key.
     part : sequence of Operation
-        Its operations, which have no order.
+        Its operations, which are known not to be linearizable.
     model : Model
-        What the object does.
+        The object's specification.
     steps : int
-        What it took to find that out.
+        The number of steps that the search took.
     """
     trials = _Trials(model, 20_000 + 2 * steps)
     ends = sorted({each.returned for each in part if not each.is_pending})
@@ -82,7 +81,7 @@ def _have_one(count: int) -> str:
 
 
 class _Trials:
-    """Smaller histories tried, within a limit."""
+    """Checks smaller histories within a shared budget."""
 
     def __init__(self, model: Model, budget: int) -> None:
         self.model = model
@@ -91,7 +90,7 @@ class _Trials:
         self._left = EFFORT
 
     def is_violation(self, operations: Sequence[Operation]) -> bool:
-        """Say whether these surely have no order."""
+        """Return whether these operations are certainly not linearizable."""
         if self._left <= 0:
             return False
         search = search_for(operations, self.model)
@@ -105,7 +104,7 @@ def _invoked_by(operations: Iterable[Operation], instant: float) -> list[Operati
 
 
 def _prefix(operations: Iterable[Operation], instant: float) -> list[Operation]:
-    """Return the history as it stood at an instant: what had not returned by then had no answer."""
+    """Return the history as of a time: operations that had not returned by then become pending."""
     replace = msgspec.structs.replace
     return [
         each if each.returned <= instant else replace(each, returned=FOREVER, result=None)
@@ -114,9 +113,9 @@ def _prefix(operations: Iterable[Operation], instant: float) -> list[Operation]:
 
 
 def _minimize_reads(prefix: list[Operation], culprit: Operation, trials: _Trials) -> list[Operation]:
-    """Leave out reads that the violation does without.
+    """Remove the reads that the violation does not need.
 
-    Only reads can go: without a read there are more orders, without a change there may be fewer.
+    Only reads can be removed: that never rules out a linearization, whereas removing a write can.
     """
     others = [each for each in prefix if each.function in trials.reads and each is not culprit]
     rest = [each for each in prefix if each.function not in trials.reads or each is culprit]
@@ -129,7 +128,7 @@ def _minimize_reads(prefix: list[Operation], culprit: Operation, trials: _Trials
 
 
 def _is_relevant(each: Operation, culprit: Operation, core: list[Operation], reads: frozenset[str]) -> bool:
-    """Say whether an operation belongs on the picture: a read that is needed, or a change beside one."""
+    """Return whether an operation belongs in the evidence: a required read, or a write that overlaps one."""
     if each is culprit or each.function in reads:
         return not each.is_pending
     observers = (

@@ -1,4 +1,4 @@
-"""What each promise means, in a sentence for those who have not met it."""
+"""A one-sentence definition of each built-in property, shown beside verdicts."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ RAFT: Final[tuple[type[Judge], ...]] = (*SAFETY, AppliedOnce, LivesAfterHealing)
 
 MEANINGS: Final[dict[str, str]] = {
     **{judge.promise: str(judge.__doc__).partition("\n")[0] for judge in RAFT},
-    "linearizable": "One order of all operations explains what every client saw.",
-    "replicas agree": "Masters that have applied the same entries hold the same tables.",
-    "each command takes effect once": "A command that a client sends again changes nothing the second time.",
-    "submitted once": "A task of a run is submitted once.",
-    "inputs first": "A task starts after all that it waits for is completed.",
+    "linearizable": "Every operation appears to take effect atomically, at some point between its call and its return.",
+    "replicas agree": "Masters that have applied the same entries have the same state.",
+    "each command takes effect once": "A command that a client retries is not applied a second time.",
+    "submitted once": "Each task of a run is submitted once.",
+    "inputs first": "A task starts only after its dependencies have completed.",
     "attempts fenced": "Only the newest attempt at a task can complete it.",
     "completed once": "A task that has ended neither starts nor ends again.",
-    "no task lost": "Each task of a run that is over has an end.",
-    "completed by its worker": "What the masters call done was begun once, by the worker that they name.",
+    "no task lost": "When a run is over, each of its tasks has ended.",
+    "completed by its worker": "A completed attempt was started once, by the worker that the masters recorded.",
     "sent before handled": "An agent handles only messages that were sent.",
-    "fifo per pair": "What one agent sends to another is handled in that order.",
+    "fifo per pair": "Messages from one agent to another are handled in the order in which they were sent.",
     "at most once": "No message is handled twice.",
-    "answers to their own caller": "An answer reaches the agent that asked, while it waits.",
-    "no node fails": "No callback of a node raises.",
-    "messages go to nodes that exist": "Whom a node sends to, there was one of that name.",
-    "nodes share only messages": "What one node changes is not in another's hands: no list or dict belongs to all of them.",
+    "answers to their own caller": "A reply reaches only the agent that sent the request, while it is still waiting.",
+    "no node fails": "No callback of a node raises an exception.",
+    "messages go to nodes that exist": "Every message is addressed to a node that exists or has existed.",
+    "nodes share only messages": "Nodes share no mutable state, such as a list in a class attribute or a global variable.",
     "messages go to neighbours": "A node sends only to its neighbours in the topology.",
     "agreement": "No two decisions differ.",
-    "validity": "The user of some node said each decided value before.",
+    "validity": "Every decided value was proposed by the user of some node.",
 }
-"""By the name of the promise; a property of one's own has none."""
+"""The definitions by property name. Those of Raft are the first lines of the checkers' docstrings."""

@@ -1,8 +1,7 @@
 """The history of a run: the operations of clients, which may overlap in time or never return.
 
-Law: an operation's interval begins when the client asked and ends when it knew. One whose outcome is not
-known never ends: it may take effect at any later moment, or never. One that was definitely refused did
-nothing and is left out.
+An operation lasts from its invocation to its return. One with an unknown outcome never returns: it may take effect
+at any later time, or never. One that definitely failed had no effect and is left out.
 
 Four kinds of record describe operations (`History.from_records`); their payload is any object with these
 attributes, or a mapping with these keys, or one of the structs below:
@@ -12,9 +11,9 @@ kind      payload                                     meaning
 ========  ==========================================  =================================================
 `invoke`  `op, function, argument, key, process`      the client `process` (default: the record's node)
                                                       invoked it; `op` is its number
-`return`  `op, result, process`                       it has its answer
-`fail`    `op, error, process`                        `Refused`: nothing took place
-`info`    `op, error, process`                        `Unknown`: it may have happened, or may yet
+`return`  `op, result, process`                       it completed with this result
+`fail`    `op, error, process`                        `Refused`: it did not take effect
+`info`    `op, error, process`                        `Unknown`: it may take or have taken effect
 ========  ==========================================  =================================================
 
 `key` names an independent object (None: the history is about one); `argument` is what the model's function
@@ -44,7 +43,7 @@ _OPERATION_KINDS = frozenset({"invoke", "return", "fail", "info"})
 
 
 class Invoked(msgspec.Struct, frozen=True, gc=False):
-    """Payload of an `invoke` record."""
+    """The payload of an `invoke` record: a client starts an operation."""
 
     op: Any
     function: str
@@ -54,7 +53,7 @@ class Invoked(msgspec.Struct, frozen=True, gc=False):
 
 
 class Returned(msgspec.Struct, frozen=True, gc=False):
-    """Payload of a `return` record."""
+    """The payload of a `return` record: the operation completed."""
 
     op: Any
     result: Any = None
@@ -62,7 +61,7 @@ class Returned(msgspec.Struct, frozen=True, gc=False):
 
 
 class Failed(msgspec.Struct, frozen=True, gc=False):
-    """Payload of a `fail` record: nothing took place."""
+    """The payload of a `fail` record: the operation did not take effect."""
 
     op: Any
     error: str = ""
@@ -70,7 +69,7 @@ class Failed(msgspec.Struct, frozen=True, gc=False):
 
 
 class Uncertain(msgspec.Struct, frozen=True, gc=False):
-    """Payload of an `info` record: it may have happened, or may yet."""
+    """The payload of an `info` record: the operation may have taken effect, or may still do so."""
 
     op: Any
     error: str = ""
@@ -89,13 +88,13 @@ class Operation(msgspec.Struct, frozen=True):
     argument : Any
         Its argument; a pair for `cas`.
     result : Any
-        What was answered; meaningless while pending.
+        The result; meaningless while the operation is pending.
     invoked, returned : float
-        When, on any scale that orders the whole history: seconds, or positions in a trace. Intervals that
-        share an instant overlap. `returned` is infinite where the outcome is not known; None, NaN, NaT and an
-        empty text mean the same.
+        Times on any scale that orders the whole history, such as seconds or positions in a trace. Intervals that
+        touch count as overlapping. `returned` is infinite if the outcome is unknown; None, NaN, NaT and an
+        empty string mean the same.
     key : Any
-        The object it was about.
+        The object that it operates on.
 
     Examples
     --------
@@ -130,7 +129,7 @@ class Operation(msgspec.Struct, frozen=True):
 
     @property
     def is_pending(self) -> bool:
-        """Whether its outcome is not known."""
+        """Whether its outcome is unknown."""
         return self.returned == FOREVER
 
     def __str__(self) -> str:
@@ -153,7 +152,7 @@ class History:
     ----------
     operations : iterable of Operation or dict, or a DataFrame
         The operations known so far, in any order. The keys of a dict, and the columns of a table, are the fields of
-        `Operation`; times may be instants, as text too. Blank rows are skipped. A column such as `status`, `ok` or `error`
+        `Operation`; times may be datetimes or strings. Blank rows are skipped. A column such as `status`, `ok` or `error`
         says how each operation ended, and a `cas` may have `from` and `to`, or `old` and `new`. Jepsen's events, with
         `process`, `type`, `f` and `value`, are accepted too.
     whole : bool
@@ -250,7 +249,7 @@ class History:
         del self._open[process, op]
 
     def unknown(self, process: Hashable, *, op: Hashable = None) -> None:
-        """Record that `process` gave up: its operation may have happened, or may yet."""
+        """Record that `process` gave up: its operation may have taken effect, or may still do so."""
         self._open_operation(process, op)
         del self._open[process, op]
 
@@ -273,10 +272,9 @@ class History:
 
     @classmethod
     def from_records(cls, records: Iterable[Record], *, whole: bool | None = None) -> History:
-        """Read the operations of a trace; time is the position in the trace.
+        """Build a history from a trace, with the positions of the records as times.
 
-        Positions are used because many things happen at one instant of virtual time, and the trace
-        knows their order.
+        Positions are used because many events can share one instant of virtual time.
 
         Parameters
         ----------

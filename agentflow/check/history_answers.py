@@ -1,6 +1,6 @@
-"""Recognise the answers that report an error or a success, and find the value in the others.
+"""Classifies the replies in a history as successes or errors, and extracts values from them.
 
-Law: an error is definite only if it says so, by its class, its Maelstrom code or a word such as "refused".
+An error counts as definite only if its class, its Maelstrom code or a word such as "refused" says so.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ __all__ = [
 
 
 class Failure(Enum):
-    """What an answer that is not a success says about its operation."""
+    """What an error implies about its operation."""
 
     DEFINITE = auto()
     """It did not take effect."""
     INDEFINITE = auto()
-    """It may have taken effect, or may yet."""
+    """It may have taken effect, or may still do so."""
     UNCLEAR = auto()
-    """One of these two."""
+    """The error does not say whether it is definite or indefinite."""
     NEGATIVE = auto()
     """A bare "no". From a `cas` it means that the value was not the expected one; otherwise it is unclear."""
     MISMATCH = auto()
@@ -158,7 +158,7 @@ def _is_error_text(value: Any) -> bool:
 
 
 def _most_specific(details: list[Any], default: Failure) -> Failure:
-    """Return the failure that the parts of an error add up to."""
+    """Return the most specific failure among the parts of an error."""
     found = {failure_of(each) for each in details if isinstance(each, str | Enum | BaseException)}
     for failure in (Failure.INDEFINITE, Failure.ABSENT, Failure.MISMATCH, Failure.DEFINITE):
         if failure in found:
@@ -169,7 +169,7 @@ def _most_specific(details: list[Any], default: Failure) -> Failure:
 def _record(answer: Any) -> dict[str, Any]:
     """Return the fields of an answer, and the name of its class as the field without a name."""
     if isinstance(answer, Mapping):
-        # An answer may be any stored value, so names that look alike are no error, as they are in a request.
+        # A reply can hold any stored value, so similar names are not an error as they are in a request.
         return {words_of(name) or repr(name): item for name, item in answer.items()}
     if type(answer).__module__.partition(".")[0] in ("builtins", "numpy", "pandas"):
         return {}
@@ -179,7 +179,7 @@ def _record(answer: Any) -> dict[str, Any]:
 
 
 def is_success(answer: Any) -> bool:
-    """Whether an answer says that its operation succeeded.
+    """Return whether a reply reports a success.
 
     Examples
     --------

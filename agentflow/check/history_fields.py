@@ -1,6 +1,6 @@
-"""Read the named fields of requests, answers and table rows, however their names are spelt.
+"""Reads the named fields of requests, replies and table rows, in any spelling.
 
-Law: a field is ignored only if its name or its values show that it cannot be the key of the operations.
+An unknown field is ignored only if its name or its values show that it cannot be the operations' key.
 """
 
 from __future__ import annotations
@@ -57,21 +57,22 @@ _ANNOTATIONS: Final = re.compile(
 
 
 class Caveats(msgspec.Struct):
-    """What the reader of a history leaves to be settled when the model is known.
+    """Findings from parsing a history that matter only once the model is known.
 
     Attributes
     ----------
     objection : tuple, optional
-        The message and the field of the first refusal that applies to registers and keys, but not to a user's model.
+        The message and the field of the first error that applies to registers and keys, but not to a
+        custom model.
     has_blank_cells : bool
-        Whether the history comes from a table, in which None and the empty text look the same.
+        Whether the history comes from a table, in which None and the empty string look the same.
     """
 
     objection: tuple[str, str] | None = None
     has_blank_cells: bool = False
 
     def object_to(self, message: str, field: str) -> None:
-        """Note a reason why the history cannot be judged as one of registers or keys."""
+        """Record a reason why the history cannot be checked as one of registers or keys."""
         self.objection = self.objection or (message, field)
 
     def raise_objection(self) -> None:
@@ -164,13 +165,13 @@ def cas_pair(fields: Mapping[str, Any]) -> tuple[Any, Any] | None:
 
 
 def is_annotation(name: str) -> bool:
-    """Whether the name of a field shows that it only describes an operation, as `node` or `latency_ms` does."""
+    """Return whether a field's name marks it as metadata, like `node` or `latency_ms`."""
     words = words_of(name)
     return bool(_ANNOTATIONS.search(words)) and not _KEYS.search(words)
 
 
 def could_be_key(name: str, values: Sequence[Any]) -> bool:
-    """Whether a field of unknown meaning could divide the operations among objects.
+    """Return whether an unknown field could identify the object of each operation.
 
     Examples
     --------

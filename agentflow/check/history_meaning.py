@@ -1,8 +1,10 @@
-"""Turn the answers of a history into those of a model: errors did not happen or may have, and a `cas` is true or false.
+"""Translates the results in a history into a model's terms.
 
-This is done when a history is judged, so that it is the same for every source, and because it depends on the model.
+An operation with a definite error is removed, one with any other error becomes pending, and the result of
+a `cas` becomes a boolean. This happens when the history is checked, because it depends on the model and
+should be the same for every source.
 
-Law: a value that was written, or that the model itself answers, is never taken for an error.
+A value that was written, or that the model itself can return, is never treated as an error.
 """
 
 from __future__ import annotations
@@ -27,23 +29,24 @@ _DEFINITE: Final = (Failure.DEFINITE, Failure.MISMATCH, Failure.ABSENT)
 _NULLS: Final = frozenset({"none", "nil", "null"})
 
 _PROBES_MAX: Final = 2_000
-"""Calls of a user's model that are spent on finding out which answers it can give."""
+"""How many calls of a custom model are used to discover the results that it can return."""
 
 
 class Interpretation:
-    """The operations of a history as a model understands them.
+    """The operations of a history in a model's terms.
 
     Attributes
     ----------
     operations : list of Operation
-        Without those that definitely failed. Those with any other error are pending.
+        All but those that definitely failed. Operations with any other error are pending.
     unclear : dict
-        The original of each operation whose error does not say whether it may have taken effect, by its position.
+        The original operations whose errors are neither definite nor indefinite, by their position in
+        `operations`.
 
     Raises
     ------
     InvalidConfig
-        If an operation lacks a value that the model needs, or has an answer that could mean several things.
+        If an operation lacks a value that the model needs, or has an ambiguous result.
     """
 
     def __init__(self, history: History, model: Model) -> None:
@@ -112,7 +115,7 @@ class Interpretation:
             return self._write_outcome(inside[0])
         return failure or answer
 
-    # --- models of the user's own -------------------------------------------------------------------------
+    # --- custom models --------------------------------------------------------------------------
 
     def _add_custom(self, given: list[Operation]) -> None:
         failures = {
@@ -168,7 +171,7 @@ def _cas_outcome(operation: Operation) -> Any:
 
 
 def _is_model_answer(result: Any, failure: Failure, answer: Any) -> bool:
-    """Whether a result that looks like an error is for the model to judge, given one answer of the model."""
+    """Return whether a result that looks like an error is one that the model can return, given a sample `answer`."""
     if numeric.own(result) is False or (type(answer) is type(result) and answer == result):
         return True
     # A model that reports errors may word them by state, as in "error: only 5 left".
@@ -216,7 +219,7 @@ class _Written:
         )
 
     def __contains__(self, value: Any) -> bool:
-        """Whether a value was written, or is a text that appends may have made."""
+        """Return whether a value was written, or is a string that appends may have built."""
         if isinstance(value, str) and value.startswith(self._beginnings):
             return True
         try:

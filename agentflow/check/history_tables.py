@@ -1,6 +1,8 @@
-"""Read a history from a pandas table, the rows of a csv file, or dicts; each row is an operation.
+"""Reads a history from a DataFrame, the rows of a CSV file, or dicts: one operation or one Jepsen event per row.
 
-Law: a row is read whole, or refused with its number and column. A blank end means that no answer came.
+A row is either read completely or rejected with its number and column. A blank `returned` means that no
+reply came. An extra column is ignored only if it can be neither the key nor the outcome of the
+operations.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from agentflow.user_files.text import folded
 __all__ = ["blank", "instant", "rows_of"]
 
 _NOTHING: Final = frozenset({"", "nan", "nat", "none", "null", "na", "<na>"})
-"""What programs write into an empty cell."""
+"""Common spellings of an empty cell."""
 
 _SPAN: Final = re.compile(r"(?:(-?\d+) days?,? ?)?(?:\+?(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
 
@@ -63,7 +65,7 @@ _LAYOUT: Final = Layout(
 
 
 def blank(value: Any) -> bool:
-    """Whether a time is missing.
+    """Return whether a time is missing.
 
     Examples
     --------
@@ -112,7 +114,7 @@ def _written(text: str) -> float | None:
 
 
 def rows_of(source: Any, caveats: Caveats) -> Iterator[tuple[str, Any]]:
-    """Yield each row with its place in words: an operation, or the fields of one.
+    """Yield each row's label for error messages, together with an `Operation` or a dict of its fields.
 
     Raises
     ------
@@ -150,7 +152,7 @@ def rows_of(source: Any, caveats: Caveats) -> Iterator[tuple[str, Any]]:
 
 
 def _is_text_row(row: Any) -> bool:
-    """Whether a row is like those of `csv.DictReader`."""
+    """Return whether a row holds only strings, like those of `csv.DictReader`."""
     return isinstance(row, Mapping) and all(
         key is None or cell is None or isinstance(cell, str) for key, cell in row.items()
     )
@@ -185,7 +187,7 @@ def _read_table(table: Table) -> list[tuple[str, dict[str, Any]]]:
 
 
 def _fit(table: Table) -> Fit:
-    """Judge a reading of a table by whether each row has a function and times."""
+    """Rate a way of parsing a table by whether each row then has a function and times."""
     try:
         rows = _read_table(table)
     except InvalidConfig:
@@ -194,7 +196,7 @@ def _fit(table: Table) -> Fit:
 
 
 def _check_spellings(rows: Iterable[Mapping[str, Any]], names: tuple[str, ...]) -> None:
-    """Refuse texts that only look alike. The verdict depends on whether they are equal, and a cell cannot say."""
+    """Reject strings that differ only in whitespace or Unicode form: it is unclear whether they are equal."""
     seen: dict[str, str] = {}
     for fields in rows:
         for name in names:
@@ -273,7 +275,10 @@ def _kind_of(place: str, name: str, value: Any) -> str:
 
 
 def _values_from_text(rows: Collection[dict[str, Any]]) -> None:
-    """Turn texts back into values where a text file has lost the types; all or none, or 1 would differ from '1'."""
+    """Parse strings back into values if a text file has lost the types.
+
+    It is all or none, or 1 would differ from '1'.
+    """
     if any(fields["function"] == "append" for fields in rows):
         return
     cells = [
@@ -313,7 +318,7 @@ Row = dict[str, Any]
 
 
 def completed_rows(rows: Sequence[tuple[str, Row]], caveats: Caveats) -> list[tuple[str, Row]]:
-    """Return the rows with their places, reduced to the fields of an operation, without those that definitely failed.
+    """Reduce labelled rows to the fields of an operation, and drop those that definitely failed.
 
     Raises
     ------
@@ -385,7 +390,7 @@ def _join_cas(row: Row) -> None:
 
 
 def _apply_outcome(place: str, row: Row, name: str) -> bool:
-    """Change a row as a column of outcomes says; return False if its operation definitely did not happen."""
+    """Update a row from its outcome column; return False if the operation definitely did not take effect."""
     cell, result = row.get(name), row.get("result")
     outcome = _outcome_text(place, name, cell)
     if not outcome:
@@ -432,7 +437,7 @@ def _outcome_text(place: str, name: str, cell: Any) -> str:
 
 
 def _object_to_gaps(rows: Sequence[tuple[str, Mapping[str, Any]]], caveats: Caveats) -> None:
-    """Note what a register or a key would misread."""
+    """Record in `caveats` the rows that a register or key-value model would misread."""
     has_appends = any(row["function"] == "append" for _, row in rows)
     read_arguments = {}
     for place, row in rows:
@@ -492,7 +497,7 @@ EVENT_LAYOUT: Final = Layout(
 
 
 def are_event_columns(names: Iterable[Any]) -> bool:
-    """Whether the headings of a table, or the keys of its dicts, are those of events."""
+    """Return whether column names are those of Jepsen's events."""
     # A table that was read with the wrong separator has all its headings in one.
     parts = [
         part for name in names if isinstance(name, str) for part in re.split(f"[{SEPARATORS}]", name[:500])
@@ -503,7 +508,10 @@ def are_event_columns(names: Iterable[Any]) -> bool:
 
 
 def paired(events: Sequence[tuple[str, Mapping[Any, Any]]]) -> list[tuple[str, dict[str, Any]]]:
-    """Return a row for each `invoke`, with its place; times are positions in the order of events.
+    """Pair each Jepsen `invoke` event with its `ok`, `fail` or `info`, and return one labelled row per operation.
+
+    Events are ordered by `index`, else by `time`, else as given, and their positions become the
+    operations' times. An `invoke` without an end stays pending.
 
     Raises
     ------

@@ -1,6 +1,6 @@
-"""The base of all judges of a trace: they are fed one record after another.
+"""The base class of incremental Raft checkers, and the `Panel` that runs several of them in one pass.
 
-Law: a judge never changes what it looks at, and its first violation is final.
+A checker never modifies the records or the view, and its first violation is final.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ VIOLATED = Outcome.VIOLATED
 
 
 class Judge:
-    """One promise of Raft, judged while the trace grows or afterwards.
+    """Checks one property of Raft, during a run or afterwards.
 
     Parameters
     ----------
     view : RaftView, optional
-        A view shared with other judges, which the `Panel` updates; by default the judge keeps its own.
+        A view that is shared with other checkers and updated by a `Panel`. By default the checker has its own.
     """
 
     promise: ClassVar[str]
     facts: ClassVar[frozenset[str]]
-    """The facts it wants to see; see `RaftView`."""
+    """The facts for which `look` is called; see `RaftView`."""
 
     def __init__(self, view: RaftView | None = None) -> None:
         self.view = view if view is not None else RaftView()
         self.verdict = Verdict(self.promise)
 
     def feed(self, record: Record) -> Verdict:
-        """Take the next record of the trace; return the verdict so far."""
+        """Process the next record of the trace, and return the verdict so far."""
         if not self.view.begun:
             self.view.begin(record)
         fact = self.view.update(record)
@@ -44,41 +44,41 @@ class Judge:
         return self.verdict
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Judge one fact; `view` is up to date, but for commits, applications and snapshots."""
+        """Check one fact. `view` already includes the record, unless it is a commit, an apply or a snapshot."""
         raise NotImplementedError
 
     def finish(self, now: float) -> Verdict:
-        """Return the final verdict: the trace ends at `now`.
+        """Return the final verdict for a trace that ends at `now`.
 
-        Where the beginning of the trace is missing, what was not seen broken is not known to be kept.
+        If the start of the trace is missing, a property without a violation is unknown.
         """
         if self.view.begins is None or self.verdict.outcome is not Outcome.OK:
             return self.verdict
-        text = f"the trace begins at {self.view.begins:g} s, its oldest records are missing; nothing breaks it since"
+        text = f"the trace begins at {self.view.begins:g} s, its oldest records are missing; no violation was found since then"
         return Verdict(self.promise, Outcome.UNKNOWN, text)
 
     def blame(self, explanation: str, record: Record, *evidence: Record | None, **facts: Any) -> None:
-        """Note that `record` breaks the promise."""
+        """Record that `record` violates the property."""
         shown = [each for each in evidence if each is not None]
         facts.setdefault("node", record.node)
         self.verdict = violated(self.promise, f"{explanation} (t={record.time:g} s)", record, shown, **facts)
 
     def unknown(self, explanation: str) -> None:
-        """Leave the verdict open, and say why."""
+        """Set the verdict to unknown, with a reason."""
         self.verdict = Verdict(self.promise, Outcome.UNKNOWN, explanation)
 
 
 class Panel:
-    """Several judges over one trace, which is followed once for all of them.
+    """Runs several checkers in a single pass over a trace.
 
     Parameters
     ----------
     judges : iterable of Judge
-        All with the same view.
+        The checkers, which must all use `view`.
     view : RaftView
-        That view.
+        The shared view.
     promise : str
-        What to call all their promises together.
+        The name of the combined verdict.
     """
 
     def __init__(self, judges: Iterable[Judge], view: RaftView, promise: str = "raft") -> None:
@@ -94,7 +94,7 @@ class Panel:
                 self._watch.setdefault(fact, []).append(judge)
 
     def feed(self, record: Record) -> Verdict | None:
-        """Take the next record; return the first violation as soon as there is one."""
+        """Process the next record, and return the first violation so far, if any."""
         if not self.view.begun:
             self.view.begin(record)
         return self._take(record)
@@ -106,7 +106,7 @@ class Panel:
         if fact is not None:
             node = view.nodes.get(record.node)
             for judge in self._watch.get(fact, ()):
-                # Until there is a violation no judge has to be skipped.
+                # Test `first` before the outcome: it is cheaper, and usually None.
                 if self.first is None or judge.verdict.outcome is not VIOLATED:
                     judge.look(fact, record, node)
                     if judge.verdict.outcome is VIOLATED and self.first is None:
@@ -116,13 +116,13 @@ class Panel:
         return self.first
 
     def feed_all(self, records: Iterable[Record]) -> Verdict | None:
-        """Take many records; most of them are messages and say nothing about Raft's promises."""
+        """Process many records, skipping those that are irrelevant to Raft; return the first violation, if any."""
         take, relevant = self._take, self.view.relevant
         rest = iter(records)
         first = next(rest, None)
         if first is None:
             return self.first
-        # What says nothing about Raft still tells whether records are missing before it.
+        # Even an irrelevant first record shows whether earlier ones are missing.
         self.view.begin(first)
         for record in itertools.chain((first,), rest):
             kind = record.kind
@@ -132,9 +132,9 @@ class Panel:
         return self.first
 
     def finish(self, now: float | None = None) -> Verdict:
-        """Return the verdict on everything; the trace ends at `now`, by default with its last record.
+        """Return the combined verdict for a trace that ends at `now`, by default at its last record.
 
-        More records may follow; then what was said here does not count.
+        More records may be fed afterwards; the verdict then has to be requested again.
         """
         now = self.now if now is None else now
         return Verdict.combine([judge.finish(now) for judge in self.judges], self.promise)

@@ -1,11 +1,11 @@
-"""Registers and keys made ready for the search: what was seen says what must have happened.
+"""Prunes the linearizability search for registers and keys, using the values that were observed.
 
-Plain search drowns in appends: ten at once make millions of different strings. But a state matters only if an
-operation reads what comes of it. So a state is named by the values read later that it can still become. All states
-that lead to no value read are one, `DEAD`.
+A plain search explodes on appends: ten concurrent ones can build millions of strings. But a state matters
+only if an operation observes it, or a string that extends it. So states are identified by the observed
+values that they can still become, and all other states collapse into `DEAD`.
 
-Law: two states with one name allow the same orders of the operations that remain. A configuration is given
-up only when some value that was seen can no longer come about.
+Invariant: states with the same id allow the same linearizations of the remaining operations. A
+configuration is pruned only if some observed value has become unreachable.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from agentflow.check.models import KeyValue
 from agentflow.errors import InvalidConfig
 
 DEAD = -1
-"""The state that no operation will see."""
+"""The state that no operation observes."""
 
 READ, WRITE, APPEND, SWAP, MISS = range(5)
-"""What an operation does: look, overwrite, append, swap (a cas that wrote), miss (a cas that did not)."""
+"""The kinds of operation; SWAP is a cas that wrote, and MISS one that did not."""
 
 
 class ObservedValues:
-    """The values that operations saw, and the numbers of the states that lead to them.
+    """The values that operations observed, and the ids of the states that can lead to them.
 
-    Strings are kept sorted if there are appends (`texts`): those that start with a state stand side by
-    side, and its number is made of the first of them and of its length. Other values are `atoms`.
+    If there are appends, strings are kept sorted in `texts`. Those with a given prefix are then adjacent,
+    and the prefix's id combines the index of the first one with its length. All other values are `atoms`.
     """
 
     def __init__(self, values: Sequence[Any], *, appends: bool) -> None:
@@ -43,26 +43,26 @@ class ObservedValues:
         self.atoms: list[Any] = []
         self._numbers: dict[Hashable, int] = {}
         self._is_text = (str,) if appends else ()
-        # With appends, "no value" is a beginning of every string, whether it is seen or not.
+        # With appends, None is a prefix of every string, even if it was never observed.
         for value in [None, *values] if appends else values:
             if not isinstance(value, self._is_text) and self._atom(value) < 0:
                 self._add(value)
 
     def rank(self, value: Any) -> int:
-        """Return the number of a value that was seen."""
+        """Return the index of an observed value."""
         if isinstance(value, self._is_text):
             return bisect_left(self.texts, value)
         return len(self.texts) + self._atom(value)
 
     def exact(self, value: Any) -> int:
-        """Return the state that is this value; `DEAD` if it leads to nothing that was seen."""
+        """Return the state for this value, or `DEAD` if it leads to no observed value."""
         if isinstance(value, self._is_text):
             return self.find(value, 0, 0, len(self.texts))
         atom = self._atom(value)
         return DEAD if atom < 0 else self.first_atom + atom
 
     def find(self, text: str, start: int, low: int, high: int) -> int:
-        """Return the state `start` characters long, shared by values `low` to `high`, with `text` added."""
+        """Return the state after appending `text` to the prefix of length `start` that `texts[low:high]` share."""
         texts, stop = self.texts, start + len(text)
         at = bisect_left(texts, text, low, high, key=lambda value: value[start:stop])
         if at == high or texts[at][start:stop] != text:
@@ -70,14 +70,14 @@ class ObservedValues:
         return at * self.width + stop
 
     def span(self, state: int) -> tuple[int, int]:
-        """Return which texts start with this state."""
+        """Return the range of `texts` that have this state as a prefix."""
         low, length = divmod(state, self.width)
         start = self.texts[low][:length]
         high = bisect_left(self.texts, True, low, key=lambda value: not value.startswith(start))
         return low, high
 
     def is_void(self, state: int) -> bool:
-        """Say whether the state is "no value", to which a text can be appended."""
+        """Return whether the state is None, to which a string can be appended."""
         return state >= self.first_atom and self.atoms[state - self.first_atom] is None
 
     def _atom(self, value: Any) -> int:
@@ -93,10 +93,7 @@ class ObservedValues:
 
 
 class ValueProblem:
-    """The operations on one key, in the terms of `search.Problem`.
-
-    Sets of operations are ints, an operation a bit.
-    """
+    """The `search.Problem` for the operations on one key. Sets of operations are bitsets."""
 
     def __init__(self, operations: Sequence[Operation], model: KeyValue) -> None:
         self._code = codes = [_code(each, model) for each in operations]
@@ -130,10 +127,10 @@ class ValueProblem:
         self.swap_keys: Sequence[Hashable] = self._swap_keys()
         self.contradiction = self._find_contradiction()
 
-    # --- the door -----------------------------------------------------------------------------------------
+    # --- the Problem protocol ---------------------------------------------------------------
 
     def step(self, op: int, state: int) -> int | None:
-        """Return the state after `op`, or None if its answer does not fit."""
+        """Return the state after `op`, or None if its result does not match."""
         code = self._code[op]
         if code == APPEND:
             return self._append(state, self._input[op])
@@ -147,18 +144,18 @@ class ValueProblem:
         return self._target[op] if fits else None
 
     def canonical(self, state: int, taken: int, frontier: float) -> int:
-        """Forget a state that no remaining operation could see before it is overwritten."""
+        """Return `DEAD` for a state that no remaining operation can observe before it is overwritten."""
         watchers = self._watchers(state) & ~taken
         return state if watchers and watchers & self._intervals.near(taken, frontier) else DEAD
 
     def is_dead_end(self, op: int, before: int, after: int, taken: int, frontier: float) -> bool:
-        """Say whether a value that was seen, and is not yet placed, can no longer come about."""
+        """Return whether a value that a remaining operation observed has become unreachable."""
         blind = self._must_match & ~taken & ~self._watchers(after)
         if blind and self._demands[op] & blind:
             return True
         lost = self._watchers(before) & blind
         if lost:
-            # What lay beyond the horizon before `op` was out of reach already.
+            # Operations that could not observe the state before `op` have lost nothing.
             lost &= self._intervals.near(taken & ~(1 << op), frontier)
         if self._target[op] != DEAD:
             low, served = self._serves(op)
@@ -174,7 +171,7 @@ class ValueProblem:
         return False
 
     def is_idle(self, op: int, state: int, taken: int) -> bool:
-        """Say whether `op` makes an unseen value, at a moment when the present value is not seen either."""
+        """Return whether `op` replaces an unobserved value by another unobserved one."""
         if state != DEAD or self._misses & ~taken:
             return False
         code = self._code[op]
@@ -186,7 +183,7 @@ class ValueProblem:
         return not served & ~(taken >> low)
 
     def urgency(self, op: int, taken: int) -> float:
-        """Return the earliest end among the operation and those that could see what it writes."""
+        """Return the earliest return time of the operation and of those that could observe its write."""
         ends = self._intervals.ends
         due = ends[op]
         if self._target[op] != DEAD:
@@ -220,16 +217,16 @@ class ValueProblem:
         return span
 
     def _watchers(self, state: int) -> int:
-        """Return the operations that look for this state, or for one it can become by appending."""
+        """Return the operations that expect this state, or one that appends can turn it into."""
         watchers = self._watch.get(state)
         if watchers is None:
             watchers = self._watch[state] = self._watching_any(self._reachable(state))
         return watchers
 
     def _narrowed(self, state: int, after: int) -> int:
-        """Derive the watchers of a state from those of the one it was appended to.
+        """Derive the watchers of `after` from those of `state`, its prefix.
 
-        Along a chain of appends each value is left behind once, so the whole chain costs one pass.
+        Along a chain of appends each value is excluded once, so the whole chain costs one pass.
         """
         inner = self._reachable(after)
         if state >= self._seen.first_atom:
@@ -248,7 +245,7 @@ class ValueProblem:
         if state < seen.first_atom:
             return range(*self._span_of(state))
         rank = len(seen.texts) + state - seen.first_atom
-        # "No value" is the first atom when there are texts, so they stand side by side.
+        # None is the first atom, so its rank directly follows those of the strings.
         return range(rank + 1) if self._appends and seen.is_void(state) else range(rank, rank + 1)
 
     def _watching_any(self, ranks: range) -> int:
@@ -257,10 +254,10 @@ class ValueProblem:
             watchers |= self._watching[rank]
         return watchers
 
-    # --- what depends on what -----------------------------------------------------------------------------
+    # --- dependencies between operations ----------------------------------------------------
 
     def _find_watchers(self) -> None:
-        """Find out which operations look for which value."""
+        """Index the operations by the value that they expect."""
         seen = self._seen
         self._rank = [-1] * len(self._code)
         self._watching = [0] * (len(seen.texts) + len(seen.atoms))
@@ -276,7 +273,7 @@ class ValueProblem:
                 self._must_match |= 1 << op & ~self._pending
 
     def _find_origins(self) -> None:
-        """Find out which writes each value can begin with."""
+        """Find, for each observed value, the writes that it can start from."""
         made: dict[int, int] = {}
         for op, state in enumerate(self._target):
             if state != DEAD:
@@ -289,14 +286,14 @@ class ValueProblem:
         self._origin: dict[int, tuple[int, int]] = {}
 
     def _serves(self, op: int) -> tuple[int, int]:
-        """Return the operations that could see what `op` writes, as a set and the number of its first bit."""
+        """Return the operations that could observe the write of `op`, as an offset and a bitset from there."""
         served = self._serving.get(op)
         if served is None:
             served = self._serving[op] = self._intervals.within_reach(op, self._watchers(self._target[op]))
         return served
 
     def _origins(self, observer: int) -> tuple[int, int]:
-        """Return whose writes `observer` could have seen, in the same form."""
+        """Return the writes that `observer` could have observed, as an offset and a bitset from there."""
         origins = self._origin.get(observer)
         if origins is None:
             makers = self._makers[self._rank[observer]]
@@ -304,7 +301,7 @@ class ValueProblem:
         return origins
 
     def _analyze_appends(self, initial: Any) -> None:
-        """Find out which values cannot do without which append."""
+        """Find the appends that each observed value requires."""
         self._demands = [0] * len(self._code)
         self._useless: set[int] = set()
         self._impossible = 0
@@ -323,7 +320,7 @@ class ValueProblem:
         self._impossible = demands.impossible
 
     def _swap_keys(self) -> list[Hashable]:
-        """Mark operations that do the same in every state that matters."""
+        """Return equal keys for operations that have the same effect in every relevant state."""
         keys: list[Hashable] = []
         for op, code in enumerate(self._code):
             what = self._input[op] if code == APPEND else self._target[op]
@@ -352,7 +349,7 @@ def _code(operation: Operation, model: KeyValue) -> int:
     if function == "append":
         if not isinstance(operation.argument, str):
             raise InvalidConfig(
-                f"append takes a string, not {brief(operation.argument)}; use a model of your own",
+                f"append takes a string, not {brief(operation.argument)}; use a custom model",
                 field="argument",
             )
         return APPEND
@@ -389,19 +386,21 @@ def _changes_nothing(operation: Operation) -> bool:
 
 
 class Intervals:
-    """The intervals of one key's operations, arranged as `search.arrange` does.
+    """Determines from the operations' time intervals which of them can observe which write.
+
+    An operation can observe a write only if no other write must be linearized between the two.
 
     Parameters
     ----------
     operations : sequence of Operation
-        Pending ones first, then by invocation.
+        The operations on one key, sorted by `search.arrange`.
     overwrites : sequence of bool
-        Which of them replace the value.
+        For each operation, whether it replaces the value.
 
     Attributes
     ----------
     ends : list of float
-        When each returned.
+        The return time of each operation.
     """
 
     def __init__(self, operations: Sequence[Operation], overwrites: Sequence[bool]) -> None:
@@ -412,17 +411,17 @@ class Intervals:
         sure = [op for op in range(self._optional, len(operations)) if overwrites[op]]
         self._by_end = sorted(sure, key=self.ends.__getitem__)
         self._sure_ends = [self.ends[op] for op in self._by_end]
-        # The latest beginning of a sure write among those that end first, and the earliest end among those
-        # that begin last: what lies wholly between two instants is found by bisection.
+        # Running maximum of the starts and minimum of the ends of completed writes. With them, bisection
+        # finds whether a write lies entirely between two times.
         self._latest_start = list(accumulate((self._invoked[op] for op in self._by_end), max))
         by_start = sorted(sure, key=self._invoked.__getitem__)
         self._begins = [self._invoked[op] for op in by_start]
         self._earliest_end = list(accumulate((self.ends[op] for op in reversed(by_start)), min))[::-1]
 
     def near(self, taken: int, frontier: float) -> int:
-        """Return the operations that could still see the present value.
+        """Return the operations that could still observe the current value.
 
-        The others began after the end of a write that is yet to take effect.
+        The others were invoked after the return of a write that is not linearized yet.
         """
         at = bisect_left(self._sure_ends, frontier)
         by_end = self._by_end
@@ -433,7 +432,7 @@ class Intervals:
         return (1 << self._optional + bisect_right(self._starts, self._sure_ends[at])) - 1
 
     def within_reach(self, write: int, watchers: int) -> tuple[int, int]:
-        """Return which of `watchers` could see `write`: the first bit's number, and the set from there."""
+        """Return those of `watchers` that could observe `write`, as an offset and a bitset from there."""
         horizon = self._horizon(write)
         start = self._invoked[write]
         chosen = [
@@ -444,7 +443,7 @@ class Intervals:
         return _window(chosen)
 
     def reach(self, changes: Iterable[int]) -> dict[int, int]:
-        """Return for each change the operations that could see it, and some that see nothing."""
+        """Return for each change a superset of the operations that could observe it."""
         reach = {}
         over, count = 0, 0
         by_end = sorted(range(self._optional, len(self.ends)), key=self.ends.__getitem__)
@@ -457,7 +456,7 @@ class Intervals:
         return reach
 
     def reaching(self, observer: int, makers: int) -> tuple[int, int]:
-        """Return which of `makers` could be seen by `observer`, in the same form."""
+        """Return those of `makers` that `observer` could observe, as an offset and a bitset from there."""
         at = bisect_left(self._sure_ends, self._invoked[observer])
         threshold = self._latest_start[at - 1] if at else float("-inf")
         end = self.ends[observer]
@@ -469,7 +468,7 @@ class Intervals:
         return _window(chosen)
 
     def _horizon(self, change: int) -> float:
-        """Return when a write must have taken effect that came wholly after `change`."""
+        """Return the earliest return time of a write that was invoked after `change` returned."""
         at = bisect_right(self._begins, self.ends[change])
         return self._earliest_end[at] if at < len(self._begins) else float("inf")
 
@@ -478,7 +477,7 @@ class Intervals:
 
 
 def bits(members: int) -> list[int]:
-    """List the members of a set.
+    """Return the indices of the set bits.
 
     Examples
     --------
@@ -504,38 +503,39 @@ def _window(members: list[int]) -> tuple[int, int]:
 
 
 class AppendDependencies:
-    """Which reads need which append.
+    """Determines which appends each read requires.
 
-    Where several appends add the same text, a read needs each of them if it saw the text as often as there
-    are appends it could have seen it from.
+    A value requires an append only if every way to build it from the writes and appends uses that append.
+    If several appends add the same text, a read requires all those that it could have observed if it saw
+    the text that many times.
 
     Parameters
     ----------
     texts : sequence of str
-        The values seen, sorted, each once.
+        The distinct observed values, sorted.
     readers : sequence of int
-        For each value, the set of operations that saw it, as bits.
+        For each value, the bitset of the operations that observed it.
     pieces : mapping
         The text that each append adds.
     reach : mapping
-        For each append, the set of operations that could have seen what it added.
+        For each append, the bitset of the operations that could have observed it.
     roots : collection of str
-        The texts that a value can begin with: what was written, and the initial one.
+        The texts that a value can start from: the written ones and the initial one.
 
     Attributes
     ----------
     of_piece : dict
-        For each append that some value cannot do without, the operations that saw such a value.
+        For each required append, the bitset of the operations that require it.
     useless : set
-        Appends whose text is in no value that was seen.
-    unmade : int
-        The operations that saw a value which nothing can build.
+        The appends whose text occurs in no observed value.
+    impossible : int
+        The bitset of the operations that observed a value which cannot be built at all.
 
     Examples
     --------
-    >>> all_of_them = dict.fromkeys([3, 4], 0b111)
-    >>> demands = AppendDependencies(["a", "ab", "x"], [0b001, 0b010, 0b100], {3: "b", 4: "z"}, all_of_them, ["", "a"])
-    >>> demands.of_piece, demands.useless, demands.impossible
+    >>> reach = dict.fromkeys([3, 4], 0b111)
+    >>> found = AppendDependencies(["a", "ab", "x"], [0b001, 0b010, 0b100], {3: "b", 4: "z"}, reach, ["", "a"])
+    >>> found.of_piece, found.useless, found.impossible
     ({3: 2}, {4}, 4)
     """
 
@@ -554,7 +554,7 @@ class AppendDependencies:
         self._lengths = sorted({len(text) for text in self._pieces})
         self._roots = set(roots)
         self._wanted: dict[str, list[int]] = {}
-        """For each text, the operations that cannot do without one of it, without two, ..."""
+        """For each text, the operations that require it at least once, at least twice, and so on."""
         self.impossible = 0
         longest = []
         for ranks in _families(texts):
@@ -567,7 +567,7 @@ class AppendDependencies:
         self.useless = {op for op, text in pieces.items() if text in unused}
 
     def _follow(self, value: str, ends: dict[int, int]) -> None:
-        """Trace every way to build `value`, whose prefixes of lengths `ends` were seen."""
+        """Trace every way to build `value`; `ends` maps the lengths of its observed prefixes to their readers."""
         queue = sorted({len(root) for root in self._roots if value.startswith(root)})
         reached = set(queue)
         furthest = queue[-1] if queue else 0
@@ -576,7 +576,7 @@ class AppendDependencies:
             at = heapq.heappop(queue)
             found = {value[at : at + length] for length in self._lengths} & self._pieces
             if at >= furthest and len(found) == 1:
-                # No way leads past `at`, and one leads on.
+                # Every way passes through `at`, and only one piece continues from there.
                 sure += ((at + len(piece), piece) for piece in found)
             for to in (at + len(piece) for piece in found):
                 furthest = max(furthest, to)
@@ -589,7 +589,7 @@ class AppendDependencies:
         self._count(sure, ends)
 
     def _count(self, sure: list[tuple[int, str]], ends: dict[int, int]) -> None:
-        """Note how often each text is in the values that end at `ends`, as far as that is sure."""
+        """Record how often each text must occur in the prefixes whose lengths are in `ends`."""
         left = Counter(piece for _, piece in sure)
         rest = sorted(ends)
         readers = 0
@@ -602,7 +602,7 @@ class AppendDependencies:
             wanted[left[piece]] |= readers
 
     def _share_out(self, wanted: list[int], reach: dict[int, int]) -> None:
-        """Compare how often a text is wanted with how often it could be had."""
+        """Compare how often each read requires a text with how many appends of it the read could have observed."""
         had = [0] * (len(wanted) + 1)
         for readers in reach.values():
             for count in range(len(wanted), 0, -1):

@@ -1,10 +1,9 @@
-"""Decide whether one order of all operations explains the result that each client saw.
+"""Checks whether a history is linearizable: whether one sequential order of its operations explains every result.
 
-Law: `ok` comes with such an order, `violated` with a part of the history that has none, and `unknown` when
-the budget is used up first. No history makes it hang.
+An `ok` verdict comes with such an order, and a `violated` one with a part of the history that has none.
+The search is bounded, and the verdict is `unknown` if the budget runs out.
 
-The objects of a history take turns: a search that would run for ever on one key does not keep another key
-from being refuted in a moment.
+The searches for different keys take turns, so that a hard key does not hide an easy violation on another.
 """
 
 from __future__ import annotations
@@ -38,37 +37,39 @@ def check_linearizable(
     enough: Callable[[], bool] | None = None,
     explain: bool = True,
 ) -> Verdict:
-    """Judge whether a history is linearizable (Herlihy and Wing 1990).
+    """Check whether a history is linearizable (Herlihy and Wing 1990).
 
     Parameters
     ----------
     history : History or iterable of Operation
-        What clients saw; operations with different keys are about independent objects. For a history that is not
-        `whole` the verdict is unknown: any value may come from an operation that was not seen.
+        The clients' operations. Different keys are independent objects. If the history is not `whole`,
+        the verdict is unknown, because any value could come from a missing operation.
     model : Model, its class, or str
-        What one object does: `"register"`, `"kv"`, or a model of your own (see `agentflow.check.models`).
+        The specification of one object: `"register"`, `"kv"`, or a custom model (see `agentflow.check.models`).
     steps : int
-        Operations the search may try, over all keys; a million takes about ten seconds.
+        The maximum number of search steps, over all keys. A million take about ten seconds.
     memory_mb : float
-        About how much memory the search may use.
+        The approximate memory limit of the search.
     enough : callable, optional
-        Called from time to time; once it returns True the search stops, and what is undecided stays unknown. Use it
-        for a time limit.
+        Called periodically; when it returns True, the search stops and the verdict is unknown. Use it for
+        a timeout.
     explain : bool
-        Whether to look for a small explanation of a violation.
+        Whether to minimize the evidence of a violation.
 
     Returns
     -------
     Verdict
-        If `ok`, `facts["orders"]` has an order for each key. If `violated`, `first_bad` is the operation
-        that no order can place, `evidence` it and those about it, `facts["core"]` a small part of the
-        history that has no order, and `facts["order"]` an order of all before it.
+        If `ok`, `facts["orders"]` has a linearization for each key. If `violated`, `first_bad` is the
+        first operation that cannot be linearized, `evidence` adds the operations that conflict with it,
+        `facts["core"]` is a small non-linearizable part of the history, and `facts["order"]` is a
+        linearization of the operations before it.
 
     Raises
     ------
     InvalidConfig
-        If the history cannot be read for this model, or the verdict depends on an error that does not say whether its
-        operation may have taken effect. An operation that was answered with an error never counts as done.
+        If the history cannot be read for this model, or the verdict depends on an error that does not say
+        whether its operation may have taken effect. An operation that returned an error never counts as
+        completed.
 
     Examples
     --------
@@ -82,7 +83,7 @@ def check_linearizable(
     if isinstance(model, str):
         if model not in MODELS:
             raise InvalidConfig(
-                f"there is no model {model!r}; take one of {', '.join(MODELS)}, or pass an object",
+                f"there is no model {model!r}; choose one of {', '.join(MODELS)}, or pass an object",
                 field="model",
             )
         model = MODELS[model]
@@ -204,7 +205,7 @@ class _RoundRobin:
 
 
 class LinearizabilityCheck(msgspec.Struct, frozen=True):
-    """The function behind the property: whether some order of the requests explains the answers."""
+    """The function behind the `linearizable` property."""
 
     model: Any
     request: Callable[[Any], Any] | None
@@ -213,7 +214,7 @@ class LinearizabilityCheck(msgspec.Struct, frozen=True):
     __name__ = "linearizable"
 
     def __call__(self, state: State) -> bool:
-        """Judge the requests and answers of a state."""
+        """Assert that the requests and replies of a state are linearizable."""
         verdict = check_linearizable(history_of_asked(state.asked, self.request, self.answer), self.model)
         assert not verdict.is_violated, verdict.explanation
         if not verdict:
@@ -235,7 +236,7 @@ def linearizable(
     Parameters
     ----------
     model : Model, its class, or str
-        The object that the nodes implement together: `"register"`, `"kv"`, or a model of your own.
+        The object that the nodes implement together: `"register"`, `"kv"`, or a custom model.
     request, answer : callable, optional
         Functions that translate requests and answers; see `Simulation.history`.
 

@@ -1,6 +1,6 @@
-"""Judge what the masters' tables hold: that they are alike, and that what they call done was done.
+"""Checks the masters' replicated state: replicas agree, commands take effect once, and completed tasks really ran.
 
-Law: the tables are compared with one another and with the trace, and never believed by themselves.
+The state is never trusted by itself: it is compared between masters and with the trace.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from agentflow.ids import AttemptId, Index, NodeId, RunId
 
 
 class Held(NamedTuple):
-    """What one master held at an instant.
+    """The state of one master at one moment.
 
     Attributes
     ----------
     applied : int
-        The last entry of the log that it had applied.
+        The index of the last entry that it had applied.
     plane : Plane
-        The tables.
+        Its control plane.
     image : bytes
-        The same as bytes; two masters' are compared by them.
+        The serialized plane, by which masters are compared.
     """
 
     applied: Index
@@ -43,16 +43,16 @@ class Held(NamedTuple):
 def judge_tables(
     records: Sequence[Record], masters: Mapping[NodeId, Held], *, whole: bool = True
 ) -> list[Verdict]:
-    """Judge the masters' tables as they were at one instant.
+    """Check the state of the masters at one moment.
 
     Parameters
     ----------
     records : sequence of Record
-        The trace until then; `send` and `deliver` records may be left out.
+        The trace up to that moment; `send` and `deliver` records may be left out.
     masters : mapping
-        The tables of each master that is up.
+        The state of each master that is up.
     whole : bool
-        Whether the trace has its beginning.
+        Whether the trace is complete from its start.
 
     Examples
     --------
@@ -84,20 +84,20 @@ def _judge_replicas(masters: Mapping[NodeId, Held], last: Record | None) -> Verd
 
 
 def judge_tasks(plane: Plane) -> Verdict:
-    """Judge what became of all tasks, as one master's tables tell it."""
+    """Check the history of all tasks, as recorded in one master's control plane."""
     settled = bool(plane.runs) and all(run.done for run in plane.runs.values())
     return judge_scheduling(task_facts(plane), settled=settled)
 
 
 def _judge_executions(plane: Plane, records: Sequence[Record], *, whole: bool) -> Verdict:
-    """Compare what workers did with what the masters say was done."""
+    """Check that each attempt started once, and that a completed one started on its recorded worker."""
     promise = "completed by its worker"
     done: dict[AttemptId, Record] = {}
     for record in records:
         if record.kind == "execute":
             for attempt in record.payload:
                 if (other := done.get(attempt)) is not None:
-                    text = f"attempt {attempt} was begun by {other.node} and again by {record.node}"
+                    text = f"attempt {attempt} was started by {other.node} and again by {record.node}"
                     return violated(promise, text, record, (other,))
                 done[attempt] = record
     for run in plane.runs.values():
@@ -106,7 +106,7 @@ def _judge_executions(plane: Plane, records: Sequence[Record], *, whole: bool) -
             if begun is None and not whole:
                 continue
             if row.state is AttemptState.COMPLETED and (begun is None or begun.node != row.worker):
-                text = f"attempt {row.attempt} is completed by {row.worker}, which never began it"
+                text = f"attempt {row.attempt} is completed by {row.worker}, which never started it"
                 return violated(promise, text, begun or (records[-1] if records else None))
     return kept(promise, whole=whole)
 
@@ -118,12 +118,16 @@ _WRITES: Final = (KeySet, KeyCas)
 
 
 class _ReferenceStore:
-    """Keys as they must be after so many entries."""
+    """A key-value store that deduplicates retries by remembering every command.
+
+    The masters' sessions discard old commands and pass through snapshots, but their keys must still equal
+    these (Raft thesis, section 6.3).
+    """
 
     def __init__(self) -> None:
         self.keys: dict[str, Any] = {}
         self.retried: dict[str, tuple[str, Record]] = {}
-        """For each key the last command that came again, in words, and where it was applied."""
+        """For each key, a description of the last retried command and the record that applied it."""
         self._done: set[tuple[NodeId, int]] = set()
         self._floors: dict[NodeId, int] = {}
 
@@ -151,19 +155,20 @@ class _ReferenceStore:
 def judge_once(
     records: Iterable[Record], tables: Mapping[NodeId, tuple[Index, Mapping[str, Any]]]
 ) -> Verdict:
-    """Compare the keys that masters hold with those that their entries come to.
+    """Check that each command took effect once, by comparing the masters' keys with a replay of the log.
 
     Parameters
     ----------
     records : iterable of Record
-        The trace, complete from its beginning.
+        The complete trace.
     tables : mapping
-        For each master up to where it has applied the log, and the keys it holds.
+        For each master, its applied index and its keys.
 
     Examples
     --------
     >>> judge_once([], {"m1": (0, {})}), judge_once([], {"m1": (0, {"x": 1})})
-    (<Verdict ok: each command takes effect once>, <Verdict violated: each command takes effect once: m1 holds x = 1 after entry 0, and its commands come to nothing there>)
+    (<Verdict ok: each command takes effect once>, <Verdict violated: each command takes effect once: m1
+    holds x = 1 after entry 0, but replaying the log gives nothing>)
     """
     applied: dict[Index, tuple[Entry, Record]] = {}
     for record in records:
@@ -176,20 +181,20 @@ def judge_once(
         while index < upto:
             index += 1
             if index not in applied:
-                return Verdict(PROMISE, Outcome.UNKNOWN, f"the trace does not tell what entry {index} was")
+                return Verdict(PROMISE, Outcome.UNKNOWN, f"the trace does not contain entry {index}")
             store.take(*applied[index])
         for key in _differing(held, store.keys):
             has = f"{node} holds {_describe_key(held, key)} after entry {upto}"
-            text = f"{has}, and its commands come to {_describe_key(store.keys, key)} there"
+            text = f"{has}, but replaying the log gives {_describe_key(store.keys, key)}"
             if key not in store.retried:
                 return violated(PROMISE, text, node=node, key=key)
             command, record = store.retried[key]
-            return violated(PROMISE, f"{text}; {command} came again", record, node=node, key=key)
+            return violated(PROMISE, f"{text}; {command} was retried", record, node=node, key=key)
     return Verdict(PROMISE)
 
 
 def _differing(held: Mapping[str, Any], wanted: Mapping[str, Any]) -> Iterator[str]:
-    pack = msgspec.msgpack.encode  # what is not equal to itself is still written alike
+    pack = msgspec.msgpack.encode  # compares encodings, because NaN is not equal to itself
     for key in sorted({*held, *wanted}):
         if (key in held) != (key in wanted) or pack(held[key]) != pack(wanted[key]):
             yield key
@@ -203,7 +208,7 @@ def _describe_key(keys: Mapping[str, Any], key: str) -> str:
 
 
 def task_facts(plane: Plane) -> Iterable[TaskFact]:
-    """Say what the masters' tables tell of every task, in order."""
+    """Yield the facts about every task in a control plane, in order."""
     started: dict[RunId, list[TaskFact]] = {run: [] for run in plane.runs}
     for attempt, live in plane.live.items():
         fact = TaskFact(
@@ -224,27 +229,27 @@ _END = {StateCode.FAILED: "failed", StateCode.CANCELLED: "cancelled", StateCode.
 
 
 def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
-    """Put the beginnings and ends of a run's attempts into the order in which the masters decided them.
+    """Return the starts and ends of a run's attempts in the order in which the masters decided them.
 
-    Ends are kept in their order, and beginnings by their numbers. Between the two only the masters' time
-    tells, which may stand still; then an end comes as early as it can, for it may be what let others begin.
+    Ends are stored in order, and starts are ordered by attempt id. The two are merged by the masters'
+    time, which can have ties; then the end goes first, because it may have enabled the starts.
     """
     ends: list[TaskFact] = []
     at = run.submitted_at
     for row in run.history:
         name = run.ids[row.task]
         started.append(TaskFact(row.assigned, "started", run.id, name, row.attempt, batch=row.batch))
-        # What returned a workflow is not completed by that, but by the attempt that joins its ends.
+        # A task that returned a workflow is completed by the later attempt that joins its results.
         expanded = row.task in run.grafts and run.grafts[row.task].attempt == row.attempt
         done = row.state is AttemptState.COMPLETED and not expanded
         mine = done and run.value[row.task] == row.attempt
         at = max(at, row.assigned, run.settled_at[row.task] if mine else 0.0)
         ends.append(TaskFact(at, "completed" if done else "lost", run.id, name, row.attempt))
     for time, attempt, task in run.reopened:
-        # What stands for another run's task may have its value back in the same instant.
+        # A task that reuses another run's result may get it back at the same time.
         if task not in run.borrowed or run.settled_at[task] != time:
             started.append(TaskFact(time, "reopened", run.id, run.ids[task], attempt))
-    # What is brought back is begun again by the attempts that follow.
+    # Put each reopening before the attempts that follow it.
     started.sort(key=lambda fact: (fact.attempt, fact.kind != "started"))
     over = [
         TaskFact(run.settled_at[task], _END[StateCode(run.state[task])], run.id, name)
@@ -257,7 +262,7 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
         for task, name in enumerate(run.ids)
         if run.value[task] >= 0 and not run.tries[task]
     ]
-    # What ran again before it had ever run may have had a value that it took; nobody keeps since when.
+    # A task that was reopened before its first attempt had reused a result, at an unrecorded time.
     first = {task: attempt for _, attempt, task in reversed(run.reopened)}
     for row in run.history:
         if row.attempt <= first.get(row.task, -1):

@@ -1,8 +1,8 @@
-"""Judge the messages of agents.
+"""Checks the delivery of messages between agents.
 
-Law: between one sender and one receiver messages are handled in the order in which they were sent, none twice. An agent
-that handles several at once starts on them in that order, and ends when it may.
-An answer reaches the agent that asked, for the question it asked, while it still waits.
+Messages from one sender to one receiver are handled in the order of sending, and at most once. Concurrent
+handlers start in that order but may finish in any. A reply reaches the agent that sent the request, and
+only while it is still waiting.
 """
 
 from __future__ import annotations
@@ -17,19 +17,20 @@ from agentflow.ids import NodeId
 
 
 class MailFact(msgspec.Struct, frozen=True):
-    """One thing that happened to a message.
+    """An event in the life of a message.
 
     Parameters
     ----------
     time : float
-        When; facts are given in order.
+        When it happened. Facts must be given in order.
     kind : str
-        `sent` and `handled`, for any message; `handled aside`, for one that was handled beside others; `asked`, when a
-        request leaves its caller; `answered`, when a caller is given an answer; `gave up`, when it stops waiting.
+        For any message: `sent`, `handled`, or `handled aside` (concurrently with others). For a request:
+        `asked` (it was sent), `answered` (the caller received a reply) or `gave up` (the caller stopped
+        waiting).
     id : hashable
-        The message; for the last three, the request.
+        The id of the message or the request.
     source, destination : str
-        Its sender and its receiver. For `answered`: the agent that answered, and the one that got the answer.
+        The sender and the receiver; for `answered`, those of the reply.
     """
 
     time: float
@@ -40,7 +41,13 @@ class MailFact(msgspec.Struct, frozen=True):
 
 
 class MessagingJudge:
-    """Judges messages while facts come in."""
+    """Checks facts about messages incrementally, and keeps the first violation of each property.
+
+    Parameters
+    ----------
+    whole : bool
+        Whether the facts are complete from the start; see `SchedulingJudge`.
+    """
 
     subject = "messages"
     kinds = frozenset({"sent", "handled", "handled aside", "asked", "answered", "gave up"})
@@ -58,7 +65,7 @@ class MessagingJudge:
         self._closed: dict[Hashable, MailFact] = {}
 
     def feed(self, fact: MailFact) -> None:
-        """Take the next fact."""
+        """Process the next fact."""
         check_kind(fact.kind, self.kinds, self.subject)
         if fact.kind == "sent":
             pair = fact.source, fact.destination
@@ -93,7 +100,7 @@ class MessagingJudge:
             return
         last, overtaken_by = self._last.get(pair, (0, None))
         if number < last and overtaken_by is not None:
-            # A message sent before the facts begin was sent before all the others.
+            # A message sent before the first fact has number 0, so it precedes all known ones.
             text = f"{name} was handled after {overtaken_by.id}, which was sent later"
             record_violation(self.bad, "fifo per pair", fact, text, *seen, overtaken_by)
         else:
@@ -106,13 +113,13 @@ class MessagingJudge:
             return
         if asked is None:
             record_violation(
-                self.bad, promise, fact, f"{fact.destination} was answered {fact.id}, which no agent asked"
+                self.bad, promise, fact, f"{fact.destination} got a reply to {fact.id}, which no agent asked"
             )
         elif asked.source != fact.destination:
-            text = f"{asked.source} asked {fact.id}, and {fact.destination} was given the answer"
+            text = f"{asked.source} asked {fact.id}, but {fact.destination} got the reply"
             record_violation(self.bad, promise, fact, text, asked)
         elif asked.destination not in ("", fact.source):
-            text = f"{fact.destination} asked {asked.destination}, and was given an answer of {fact.source}"
+            text = f"{fact.destination} asked {asked.destination}, but got a reply from {fact.source}"
             record_violation(self.bad, promise, fact, f"{text} to {fact.id}", asked)
         elif closed is not None:
             why = "had given up" if closed.kind == "gave up" else "had an answer already"
@@ -129,7 +136,7 @@ class MessagingJudge:
 
 
 def judge_messaging(facts: Iterable[MailFact], *, whole: bool = True) -> Verdict:
-    """Judge the messages of some agents.
+    """Check the facts about the messages of some agents.
 
     Parameters
     ----------

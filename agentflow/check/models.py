@@ -1,10 +1,10 @@
-"""Sequential specifications: what an object does for one client at a time.
+"""Sequential specifications: how an object behaves when operations run one at a time.
 
-Law: a model is a pure function from a state and a question to an answer and a new state. States are
-values: hashable, never changed in place.
+A model is a pure function from a state and a call to a result and a new state. States must be hashable,
+and are never modified in place.
 
-Your own model is a class with `initial` and `apply`; say in `reads` which functions never change the
-state, and checking gets faster:
+A custom model is a class with `initial` and `apply`. Listing its read-only functions in `reads` speeds up
+the check:
 
 >>> class Counter:
 ...     initial = 0
@@ -33,7 +33,7 @@ class _Any:
 
 
 ANY: Final = _Any()
-"""An answer that equals any other: whatever the client was told is right."""
+"""A result that equals every value, for operations whose result does not matter."""
 
 
 @runtime_checkable
@@ -49,12 +49,12 @@ class Model(Protocol):
         ...
 
     def apply(self, state: Any, function: str, argument: Any) -> tuple[Any, Hashable]:
-        """Return the answer and the new state."""
+        """Return the result and the new state."""
         ...
 
 
 def reads_of(model: Model) -> frozenset[str]:
-    """Return the functions that a model says never change the state.
+    """Return the functions that a model declares as read-only.
 
     Examples
     --------
@@ -65,7 +65,7 @@ def reads_of(model: Model) -> frozenset[str]:
 
 
 def is_key_value(model: Model) -> TypeGuard[KeyValue]:
-    """Whether a model is a register or a key with the built-in functions and no others.
+    """Return whether a model is a `KeyValue` or a `Register` whose `apply` is not overridden.
 
     Examples
     --------
@@ -76,15 +76,15 @@ def is_key_value(model: Model) -> TypeGuard[KeyValue]:
 
 
 class KeyValue:
-    """The value behind one key: `get`, `put` (or `set`), `append`, `cas`.
+    """The value of one key, with `get`, `put` (or `set`), `append` and `cas`.
 
-    `cas` takes a pair (expected, new) and answers whether it wrote. `append` concatenates strings; to a
-    key without a value it writes. `read` and `write` are other words for `get` and `put`.
+    `cas` takes a pair (expected, new) and returns whether it wrote. `append` concatenates strings, and
+    sets a key that has no value. `read` and `write` are aliases of `get` and `put`.
 
     Parameters
     ----------
     initial : Any
-        The value of a key never written: None, or "" for stores that say so.
+        The value of a key that was never written: None, or "" for stores that return an empty string.
 
     Examples
     --------
@@ -101,7 +101,7 @@ class KeyValue:
         self.initial = initial
 
     def apply(self, state: Any, function: str, argument: Any) -> tuple[Any, Any]:
-        """Return the answer and the new value."""
+        """Return the result and the new value."""
         if function in self.reads:
             return state, state
         if function in self.writes:
@@ -121,7 +121,7 @@ class KeyValue:
 
 
 class Register(KeyValue):
-    """One register: `read`, `write`, `cas`. The same as a key without `append`.
+    """A register with `read`, `write` and `cas`.
 
     Examples
     --------

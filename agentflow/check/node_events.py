@@ -1,7 +1,4 @@
-"""What the trace tells of nodes that a user wrote: what their users asked, and what they answered and decided.
-
-Law: it is read from the records alone, so a run that goes on and one that is over are told alike.
-"""
+"""Reads the requests, replies and decisions of custom nodes from a trace, and describes events for verdicts."""
 
 from __future__ import annotations
 
@@ -19,17 +16,18 @@ __all__ = ["NodeEvents", "describe_event", "describe_moment"]
 
 
 class NodeEvents:
-    """Follows the requests, answers and decisions of some nodes.
+    """Collects the requests, replies and decisions of some nodes.
 
     Parameters
     ----------
     nodes : collection of str
-        Their names. It may grow meanwhile.
+        Their names. The collection may grow later.
 
     Attributes
     ----------
     decided : dict
-        What each node has decided, as in `State`. A later decision makes a new dict.
+        The decisions of each node, as in `State`. Each decision creates a new dict, so earlier states
+        stay unchanged.
 
     Examples
     --------
@@ -53,7 +51,7 @@ class NodeEvents:
         return self._asked
 
     def take(self, records: Iterable[Record]) -> None:
-        """Take the next records of the trace."""
+        """Process the next records of the trace."""
         for record in records:
             kind = record.kind
             if kind == "decide":
@@ -71,13 +69,13 @@ class NodeEvents:
 
 _TEMPLATES: Final = {
     "deliver": "when {type!r} from {source} reached {node}",
-    "timer": "when a timer of {node} rang",
+    "timer": "when a timer of {node} fired",
     "ask": "when the user of {node} said {payload}",
     "start": "when {node} started",
     "restart": "when {node} was restarted",
     "crash": "when {node} went down",
     "pause": "when {node} was paused",
-    "resume": "when {node} went on",
+    "resume": "when {node} resumed",
     "persisted": "when {node} had written to its disk",
     "fault": "at the fault {type!r}",
     "healed": "when all faults ended",
@@ -85,7 +83,7 @@ _TEMPLATES: Final = {
 
 
 def describe_event(record: Record) -> str:
-    """Say what a record tells of, as part of a sentence; nothing for kinds that mean little to a reader.
+    """Describe a record as a clause that begins with "when" or "at"; return "" for internal kinds of record.
 
     Examples
     --------
@@ -94,19 +92,19 @@ def describe_event(record: Record) -> str:
     """
     text = _TEMPLATES.get(record.kind, "")
     if record.kind == "timer" and record.type:
-        text = "when timer {type!r} of {node} rang"
+        text = "when timer {type!r} of {node} fired"
     if record.kind == "fault" and record.type == "network":
-        # It tells what the wires are like from then on, so the end of a partition is one too.
+        # The payload is the network's new configuration, so this also covers the end of a partition.
         network = record.payload or {}
         is_healed = network.keys() <= {"latency_ms"}
-        text = f"when the network {'was cut' if 'partition' in network else 'was whole again' if is_healed else 'changed'}"
+        text = f"when the network {'was partitioned' if 'partition' in network else 'was healed' if is_healed else 'changed'}"
     return text.format(
         node=record.node, source=record.source, type=record.type, payload=short_repr(record.payload)
     )
 
 
 def describe_moment(record: Record | None) -> str:
-    """Say at which instant and event something came about.
+    """Describe the time and the event of a record.
 
     Examples
     --------

@@ -1,6 +1,7 @@
-"""Build the history of what the users of nodes asked and were answered, from a trace or from a state.
+"""Builds a history from the requests to custom nodes and their replies, as found in a trace or a `State`.
 
-Law: a request that is not understood is an error, because a history without it could get the wrong verdict.
+A request that is incomplete, ambiguous or not understood is an error, because guessing or skipping it
+could change the verdict.
 """
 
 from __future__ import annotations
@@ -39,14 +40,14 @@ def history_of_trace(
     request: Translation = None,
     answer: Translation = None,
 ) -> History:
-    """Return the operations of the nodes' users and of key-value clients in a trace.
+    """Return the history of the nodes' users and of key-value clients in a trace.
 
     Parameters
     ----------
     records : iterable of Record
         The trace; the history is `whole` if it has its beginning.
     nodes : collection of str
-        The nodes whose users count.
+        The nodes whose requests are included.
     request, answer : callable, optional
         As for `Simulation.history`.
 
@@ -105,7 +106,7 @@ def history_of_asked(asked: Sequence[Asked], request: Translation, answer: Trans
 def _calls(
     messages: Mapping[int, tuple[NodeId, Any]], request: Translation, caveats: Caveats
 ) -> dict[int, Call]:
-    """Read numbered requests, except those that the user's translation leaves out."""
+    """Parse numbered requests, except those that the user's `request` function maps to None."""
     if request is not None:
         translated = {number: (node, request(message)) for number, (node, message) in messages.items()}
         messages = {number: each for number, each in translated.items() if each[1] is not None}
@@ -113,7 +114,7 @@ def _calls(
 
 
 def _result(reply: Any, function: str, answer: Translation) -> Any:
-    """Return the value of an answer, unless that would lose its report of an error or of a successful `cas`."""
+    """Return the value in a reply, or the whole reply if it reports an error or a successful `cas`."""
     if answer is not None:
         value = answer(reply)
         # `lambda reply: reply.get("value")` must not turn an error into a write that succeeded, or a read of None.
@@ -149,7 +150,7 @@ _KNOWN_FIELDS: Final = (*_FUNCTION_FIELDS, *_KEY_FIELDS, *sorted(CAS_FIELDS), *_
 
 _REQUEST_ID: Final = re.compile(r"((msg|message|request|req|client) )?id|client|seq")
 
-_ADVICE: Final = "give history(request) a function that returns such a thing, or None for what is no question"
+_ADVICE: Final = "give history(request) a function that returns such a thing, or None for requests to ignore"
 
 
 class Call(NamedTuple):
@@ -161,7 +162,7 @@ class Call(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """A request taken apart: it has either values by position or fields by name."""
+    """A parsed request, which has either positional values or named fields."""
 
     message: Any
     node: NodeId
@@ -174,9 +175,9 @@ class _Request(NamedTuple):
 
 
 def parse_requests(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> list[Call]:
-    """Read all requests of a history, each given with the node that got it.
+    """Parse all `(node, request)` pairs of a history.
 
-    A request that registers and keys do not know is read for a user's model, and noted in `caveats`.
+    A request that registers and keys do not support is parsed for a custom model, and recorded in `caveats`.
 
     Raises
     ------
@@ -239,7 +240,7 @@ def _function(request: _Request) -> str:
 
 
 def _key_value_call(request: _Request) -> Call | None:
-    """Read a request to a register or a key; None if it is not a complete one."""
+    """Parse a request to a register or a key; return None if it is incomplete or of another kind."""
     function, fields, values = _function(request), request.fields, request.values
     count = _VALUE_COUNTS.get(function)
     if count is None:
@@ -263,7 +264,10 @@ def _key_value_call(request: _Request) -> Call | None:
 
 
 def _custom_call(request: _Request, keys: Sequence[Any]) -> Call:
-    """Read a request to a user's model. Its first value is a key if it is a name, and the others have such keys."""
+    """Parse a request to a custom model.
+
+    Its first value is a key if it is a string and the other requests have string keys.
+    """
     function, values = _function(request), request.values
     if request.fields is None:
         has_key = bool(keys and values) and isinstance(values[0], str) and isinstance(keys[0], str)
@@ -302,7 +306,7 @@ def _check_keys(requests: Sequence[_Request], calls: Sequence[Call]) -> None:
 
 
 def _check_other_fields(requests: Sequence[_Request]) -> None:
-    """Refuse requests without keys if another of their fields could be the key."""
+    """Reject requests without keys if another of their fields could be the key."""
     tables = [each.fields or {} for each in requests]
     for name in dict.fromkeys(name for fields in tables for name in fields if name not in _KNOWN_FIELDS):
         if could_be_key(name, [fields.get(name) for fields in tables]):
@@ -316,7 +320,7 @@ def _check_other_fields(requests: Sequence[_Request]) -> None:
 def _missing_part(request: _Request) -> str:
     count = _VALUE_COUNTS.get(_function(request))
     if count is None:
-        return f": registers and keys have no function {request.name!r}, which needs a model of your own"
+        return f": registers and keys have no function {request.name!r}, which needs a custom model"
     if request.fields is None:
         return (
             f": {request.name} takes {('no value', 'one value', 'two values')[count]}, after an optional key"

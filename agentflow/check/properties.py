@@ -6,7 +6,7 @@
     def one_leader(state):
         return sum(node.leads for node in state.values()) <= 1
 
-Law: `Simulation.check`, `sweep`, `explore` and exercises all evaluate a property through `Property.complaint`, so it
+`Simulation.check`, `sweep`, `explore` and exercises all evaluate a property through `Property.complaint`, so it
 means the same in each.
 """
 
@@ -72,7 +72,7 @@ class Property(msgspec.Struct, frozen=True):
         return self.claim(state)
 
     def holds(self, state: State) -> bool:
-        """Whether a state satisfies the property; for an `eventually`, whether it is the awaited state."""
+        """Return whether a state satisfies the property; for an `eventually`, whether it is a goal state."""
         return not self.complaint(state)
 
     def complaint(self, state: State) -> str:
@@ -116,8 +116,8 @@ class Property(msgspec.Struct, frozen=True):
         return self.kind != "never", ""
 
     def _failed(self) -> str:
-        return {"always": "it does not hold", "never": "it came about"}.get(
-            self.kind, "it did not come about"
+        return {"always": "it does not hold", "never": "it became true"}.get(
+            self.kind, "it did not become true"
         )
 
 
@@ -128,7 +128,7 @@ def always(claim: Callable[[State], Any]) -> Property:
     ----------
     claim : callable
         Takes a `State`. It returns True or False, returns a pair `ok, "reason"`, or asserts the condition; the verdict
-        repeats the reason or the assertion's message. A number or a collection counts by its truth value. A result that
+        quotes the reason or the assertion's message. A number or a collection counts by its truth value. A result that
         is true by accident, such as a generator or `[True, False]`, raises `InvalidConfig`.
 
     Examples
@@ -207,7 +207,7 @@ def checked_properties(given: Any) -> tuple[Property, ...]:
     """
     if callable(given) or not isinstance(given, Iterable):
         raise InvalidConfig(
-            f"properties are several, such as [{_named(given)}], not {given!r}", field="properties"
+            f"properties must be a list, such as [{_named(given)}], not {given!r}", field="properties"
         )
     return tuple(property_of(each) for each in given)
 
@@ -229,7 +229,7 @@ def _callable(claim: Any) -> Callable[[State], Any]:
     return checked
 
 
-# --- what is asked of decisions ---------------------------------------------------------------------------
+# --- properties of decisions ----------------------------------------------------------------
 
 
 def _agreement(state: State) -> bool:
@@ -248,19 +248,19 @@ def _validity(state: State) -> bool:
                 known = _is_outcome(value, state) or any(
                     _within(value, each.message) for each in reversed(state.asked)
                 )
-                assert known, f"{node} decided {value!r}, which nobody proposed"
+                assert known, f"{node} decided {value!r}, which was never proposed"
     return True
 
 
 def _is_outcome(value: Any, state: State) -> bool:
-    """Whether nobody has to propose a value: a node that is elected, or how a vote on a transaction went."""
+    """Return whether a value needs no proposal: the name of an elected node, or the outcome of a transaction."""
     if isinstance(value, str):
         return value in state or value in state.down or value.lower() in _OUTCOMES
     return isinstance(value, bool)
 
 
 def _within(value: Any, message: Any) -> bool:
-    """Whether a value is in a message, however deep."""
+    """Return whether a value occurs in a message, at any depth."""
     if type(value) is type(message) and value == message:
         return True
     if isinstance(message, dict):
@@ -273,10 +273,10 @@ def _within(value: Any, message: Any) -> bool:
 _agreement.__name__, _validity.__name__ = "agreement", "validity"
 
 agreement = always(_agreement)
-"""No two decisions differ."""
+"""All decisions are equal."""
 
 validity = always(_validity)
-"""What is decided was proposed: some node's user said it. Where nobody said anything, nothing is asked.
+"""Every decided value occurs in a request of some node's user. This holds trivially if there are no requests.
 
-The names of nodes need no proposal, for elections; nor do True, False, "commit" and "abort", for transactions.
+Node names (for elections) and True, False, "commit" and "abort" (for transactions) need no proposal.
 """

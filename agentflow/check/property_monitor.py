@@ -1,7 +1,8 @@
-"""Properties of one's own, asked about one state of a run after another.
+"""Evaluates user-defined properties on the successive states of a run.
 
-Law: an `always` and a `never` are broken by the first state that breaks them. An `eventually` begins anew whenever
-something is done to the run from outside, and is judged at the end, for more may be done at any time.
+An `always` or a `never` is violated by the first state that breaks it. The deadline of an `eventually`
+restarts at every external event, and is checked only at the end, because another such event may still
+follow.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.text import short_repr
+from agentflow._util.text import short_repr, shorten
 from agentflow.check.node_events import describe_event, describe_moment
 from agentflow.check.properties import Property
 from agentflow.check.state import State
@@ -25,37 +26,37 @@ __all__ = ["FinalState", "PropertyMonitor", "describe_nodes"]
 EXTERNAL_EVENTS: Final = frozenset(
     {"ask", "start", "restart", "crash", "remove", "stop", "pause", "resume", "fault", "nemesis", "healed"}
 )
-"""Kinds of record that tell of something done from outside: a request, a fault, its end."""
+"""The kinds of record that restart liveness deadlines: requests, faults and the ends of faults."""
 
 _CONTAINERS: Final = frozenset({dict, list, set})
 
 _NOTHING: Final[Mapping[Any, Any]] = {}
 
 NODES_SHOWN: Final = 8
-"""Of so many nodes at most an explanation shows the attributes."""
+"""The maximum number of nodes whose attributes an explanation shows."""
 
 LINE_WIDTH: Final = 160
-"""Letters of the line of each."""
+"""The maximum length of each node's line."""
 
 DIFF_LENGTH_MAX: Final = 100_000
-"""Letters of a value that are looked through for a change."""
+"""How many characters of a value's repr are searched for a change."""
 
 
 class FinalState(msgspec.Struct, frozen=True):
-    """How a run stands at its end, for the properties that wait for something.
+    """The situation at the end of a run, for checking and explaining `eventually` properties.
 
     Parameters
     ----------
     state : State
         The last state.
     broken : str
-        What is still broken, and what mends it; empty if nothing is.
+        A description of the faults that are still active, and of how to end them; empty if there are none.
     waits : mapping
-        What each node waits for, in words.
+        A description of what each node is waiting for.
     wires : sequence of str
-        What is on the wires and what they lost, a line each.
+        Lines that describe the messages in transit and the lost ones.
     last : callable
-        Returns the last record up to an instant.
+        Returns the last record at or before a time.
     """
 
     state: State
@@ -66,12 +67,12 @@ class FinalState(msgspec.Struct, frozen=True):
 
 
 class PropertyMonitor:
-    """Asks some properties about every state of a run.
+    """Evaluates properties on every state of a run.
 
     Parameters
     ----------
     properties : iterable of Property
-        What must hold.
+        The properties to evaluate.
 
     Examples
     --------
@@ -86,7 +87,7 @@ class PropertyMonitor:
     def __init__(self, properties: Iterable[Property]) -> None:
         self.properties = tuple(properties)
         self.broken: dict[int, Verdict] = {}
-        """The verdicts on what is broken, by the property's place."""
+        """The violations so far, by the position of their property."""
         self._safety = [
             position for position, each in enumerate(self.properties) if each.kind != "eventually"
         ]
@@ -101,16 +102,16 @@ class PropertyMonitor:
 
     @property
     def is_settled(self) -> bool:
-        """Whether no later state can change anything."""
+        """Whether no later state can change any verdict."""
         return not self._safety and not self._liveness
 
     def disturb(self, now: float, why: str) -> None:
-        """Say that something was done from outside: what is awaited has its time from here on."""
+        """Restart the deadlines of `eventually` properties because of an external event."""
         self._since, self._why = now, f"t={now:.6g} s{why and ', '}{why}"
         self._reached_at.clear()
 
     def look(self, state: State, records: Sequence[Record]) -> None:
-        """Ask about the state that some records have led to."""
+        """Evaluate the properties on the state that `records` led to."""
         for record in records:
             if record.kind in EXTERNAL_EVENTS and (record.kind != "start" or record.time):
                 self.disturb(record.time, describe_event(record))
@@ -118,7 +119,7 @@ class PropertyMonitor:
         for position in self._safety:
             each = self.properties[position]
             if each.is_ordered and is_unchanged:
-                continue  # it is a search through all requests, and would find what it found before
+                continue  # an expensive search, whose result changes only with a new reply
             if complaint := each.complaint(state):
                 event = records[0] if records else None
                 first_line, *more = complaint.splitlines()
@@ -138,7 +139,7 @@ class PropertyMonitor:
             }
 
     def _has_new_answer(self, state: State) -> bool:
-        """Whether a user was answered since the last look."""
+        """Return whether another request has been answered since the last call."""
         if state.asked is self._requests:
             return False
         before, self._requests = self._answered, state.asked
@@ -146,7 +147,7 @@ class PropertyMonitor:
         return self._answered != before
 
     def finish(self, end: FinalState) -> list[Verdict]:
-        """Return the verdict on each property; the run may go on afterwards."""
+        """Return the verdict on each property. The run may continue afterwards."""
         return [
             self._liveness_verdict(position, each, end)
             if each.kind == "eventually"
@@ -160,12 +161,12 @@ class PropertyMonitor:
             return Verdict(each.name)
         limit = f"within {each.within:g} s of {self._why}"
         if reached_at is not None:
-            return violated(each.name, f"it came about at t={reached_at:.6g} s, not {limit}", end.last(due))
+            return violated(each.name, f"it became true at t={reached_at:.6g} s, not {limit}", end.last(due))
         parts = [*describe_nodes(state, end.waits), *end.wires]
         if end.broken or state.now < due:
             left = each.within if end.broken else due - state.now
-            why = f"{end.broken}. Mend that and" if end.broken else "there is time left:"
-            text = f"it has not come about yet, and {why} run on for {left:.6g} s, then check again"
+            why = f"{end.broken}. Fix that and" if end.broken else "there is time left:"
+            text = f"it has not become true yet, and {why} run for another {left:.6g} s, then check again"
             return Verdict(each.name, Outcome.UNKNOWN, "\n".join([text, *parts]))
         text = f"{each.complaint(state)} {limit}"
         return violated(each.name, "\n".join([text, *parts]), end.last(due))
@@ -177,7 +178,7 @@ def describe_nodes(
     before: Mapping[NodeId, dict[str, Any]] = _NOTHING,
     event: Record | None = None,
 ) -> list[str]:
-    """Show the attributes of the nodes, what they were before an event, and what the nodes wait for; a line each.
+    """Return a line for each node: its attributes, their values before an event, and what it waits for.
 
     Examples
     --------
@@ -198,10 +199,12 @@ def describe_nodes(
             elif name != "stable" or value:
                 parts.append(f"{name}={short_repr(value)}")
         if sum(map(len, parts)) > LINE_WIDTH:
-            parts.sort(key=lambda each: " (was " not in each)  # what has changed must not be cut off
+            parts.sort(
+                key=lambda each: " (was " not in each
+            )  # changed attributes first, to survive truncation
         held = ", ".join(parts)
         wait = f"waits for {waits[node_id]}" if waits.get(node_id) else ""
-        held = held if len(held) <= LINE_WIDTH else f"{held[: LINE_WIDTH - 3]}..."
+        held = shorten(held, LINE_WIDTH, placeholder="...")
         lines.append(f"  {node_id}: {'; '.join(filter(None, (held, wait)))}")
     if len(names) > NODES_SHOWN:
         lines.append(f"  and {len(names) - NODES_SHOWN} more")
@@ -209,7 +212,9 @@ def describe_nodes(
 
 
 def _change(before: Any, after: Any) -> str:
-    """Write a value and what it was; two that are long and begin alike, such as logs, from where they differ.
+    """Format a value and its previous value.
+
+    Long values with a common prefix, such as logs, are shown from the first difference.
 
     Examples
     --------
@@ -223,23 +228,19 @@ def _change(before: Any, after: Any) -> str:
         new, old = short_repr(after, DIFF_LENGTH_MAX), short_repr(before, DIFF_LENGTH_MAX)
         same = next((at for at, (a, b) in enumerate(zip(new, old, strict=False)) if a != b), 0)
         begin = new.rfind(" ", 0, max(0, same - 2)) + 1
-        new, old = (f"...{_cut(text[begin:])}" for text in (new, old))
+        new, old = ("..." + shorten(text[begin:], 40, placeholder="...") for text in (new, old))
     return f"{new} (was {old})"
 
 
-def _cut(text: str, most: int = 40) -> str:
-    return text if len(text) <= most else f"{text[: most - 3]}..."
-
-
 def _attributes(node: Any) -> dict[str, Any]:
-    """Return what an explanation shows of a node; of masters and workers there are tables."""
+    """Return the attributes to show for a node; none for masters and workers, which have their own tables."""
     if type(node).__module__.startswith("agentflow.core."):
         return {}
     return {name: value for name, value in getattr(node, "__dict__", {}).items() if not name.startswith("_")}
 
 
 def _copy_attributes(node: Any) -> dict[str, Any]:
-    """Copy attributes as far as it costs next to nothing, for this is done after every event."""
+    """Return a shallow copy of a node's attributes. It has to be cheap, because it is taken after every event."""
     return {
         name: value.copy() if type(value) in _CONTAINERS else value
         for name, value in _attributes(node).items()

@@ -1,9 +1,8 @@
-"""Interpret what a property returned.
+"""Interprets the return value of a user's property.
 
-Nearly every Python object is true, so `bool(result)` would let a mistake in a property pass for a proof.
-
-Law: a result satisfies `always` or `eventually` only if it is of a kind listed here. One that could have been meant
-either way is refused.
+Nearly every Python object is true, so `bool(result)` would turn a mistake in a property into a false
+proof. Only the kinds of result listed here can satisfy `always` or `eventually`; an ambiguous one is
+rejected.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ def interpret(result: Any, kind: str, state: State) -> tuple[bool, str]:
     if isinstance(result, str | bytes):
         if kind != "never" and not _is_in_state(result, state):
             raise Ambiguous(
-                f"the text {short_repr(result)}, which could be a complaint or a value; {_USE_BOOL}"
+                f"the text {short_repr(result)}, which could be an error message or a value; {_USE_BOOL}"
             )
         return True, result if isinstance(result, str) else ""
     if hasattr(type(result), "__bool__"):
@@ -82,7 +81,7 @@ def _is_bool(value: Any) -> bool:
 
 
 def _check_evaluated(value: Any) -> None:
-    """Refuse an object that stands for a computation which has not run."""
+    """Reject a coroutine, an iterator or a function: its computation has not run."""
     if isinstance(value, Awaitable | AsyncIterator):
         if inspect.iscoroutine(value):
             value.close()  # or Python warns that it was never awaited
@@ -107,7 +106,7 @@ def _pair(value: Any) -> tuple[bool, str] | None:
 
 
 def _check_items(result: Collection[Any], kind: str, state: State) -> None:
-    """Refuse a non-empty collection whose items could be answers, of which one is no."""
+    """Reject a non-empty collection whose items look like individual results, of which one is negative."""
     items = list(_items(result))
     for item in items:
         if not isinstance(item, str | int | tuple):
@@ -134,11 +133,11 @@ def _check_items(result: Collection[Any], kind: str, state: State) -> None:
     if kind != "never" and not isinstance(result, tuple):
         for item in items:
             if isinstance(item, str) and " " in item and not _is_in_state(item, state):
-                raise Ambiguous(f"{short_repr(result)}, which could be complaints or values; {_USE_BOOL}")
+                raise Ambiguous(f"{short_repr(result)}, which could be error messages or values; {_USE_BOOL}")
 
 
 def _is_no(value: Any) -> bool:
-    """Whether a value is a negative answer, and not just an empty one."""
+    """Return whether a value is a negative result, and not merely an empty one."""
     if pair := _pair(value):
         return not pair[0]
     return (_is_bool(value) or isinstance(value, Verdict)) and not value
@@ -149,7 +148,7 @@ def _items(collection: Collection[Any]) -> Iterable[Any]:
 
 
 def _is_in_state(value: Any, state: State) -> bool:
-    """Whether a value is a node, its name or part of its data, as the result of `node.done and node.leader` is."""
+    """Return whether a value is a node, its name or part of its data, as `node.done and node.leader` is."""
     if isinstance(value, str) and (value in state or value in state.down):
         return True
     level = [*state.values(), *state.decided.values()]
@@ -185,14 +184,18 @@ class _Outline(NamedTuple):
     asserts_a_tuple: bool
 
     def ends_in(self, lines: tuple[int, ...]) -> bool:
-        """Whether None can only mean that the assertions in these lines passed."""
+        """Return whether a result of None can only mean that the assertions in these lines passed."""
         return bool(lines) and all(
             line in lines or (line < max(lines) and not may_be_none) for line, may_be_none in self.returns
         )
 
 
 def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
-    """Whether a callable reports failure by an assertion, its own or a helper's, and returns no answer after it.
+    """Return whether a result of None means that a callable's assertions passed, and not a missing `return`.
+
+    That is so if it or a helper asserts, and it returns no result afterwards. Calling it cannot show
+    this, because a loop over no nodes runs no assertion either, so the bytecode is inspected. If unsure,
+    the answer is False: a new Python version can cause a rejected property, but never a false proof.
 
     Examples
     --------
@@ -226,7 +229,7 @@ def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
 
 
 def asserts_a_tuple(claim: Any) -> bool:
-    """Whether a callable has `assert (condition, "message")`, which never fails."""
+    """Return whether a callable has `assert (condition, "message")`, which never fails."""
     function, _ = _function_of(claim)
     return function is not None and _outline(function.__code__).asserts_a_tuple
 

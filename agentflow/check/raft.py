@@ -1,7 +1,6 @@
-"""All that is promised of Raft, judged in one pass over a trace.
+"""Checks all properties of Raft in one pass over a trace.
 
-Law: what is judged here follows from the trace alone; no judge is told what the run was meant to do, but
-for the instants at which faults were healed.
+The checkers need only the trace and, for liveness, the times at which faults were healed.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ SAFETY: tuple[type[Judge], ...] = (
     AcknowledgedKept,
     ReadsFresh,
 )
-"""The judges that need nothing but the trace; `AppliedOnce` and `LivesAfterHealing` can be told more."""
+"""The checkers that take no options, unlike `AppliedOnce` and `LivesAfterHealing`."""
 
 
 def raft_panel(
@@ -52,18 +51,18 @@ def raft_panel(
     within: float = 10.0,
     effects: Callable[[Record], Iterable[Hashable]] | None = None,
 ) -> Panel:
-    """Call all judges of Raft together, to be fed while a run goes on.
+    """Return a `Panel` of all Raft checkers, to be fed records during a run.
 
     Parameters
     ----------
     voters : iterable of str
-        Who votes, where the trace does not tell.
+        The voting members, if the trace does not record them.
     healed : iterable of float
-        Instants from which on nothing is broken; see `LivesAfterHealing`.
+        The times at which all faults were healed; see `LivesAfterHealing`.
     within : float
-        Seconds after such an instant by which the cluster must work again.
+        The seconds that the cluster may take to recover after each of them.
     effects : callable, optional
-        Names the commands that took effect in a record; see `AppliedOnce`.
+        Returns the ids of the commands that took effect in a record; see `AppliedOnce`.
 
     Examples
     --------
@@ -91,17 +90,17 @@ def judge_raft(
     effects: Callable[[Record], Iterable[Hashable]] | None = None,
     now: float | None = None,
 ) -> Verdict:
-    """Judge a whole trace.
+    """Check all properties of Raft on a trace.
 
     Parameters
     ----------
     records : iterable of Record
-        The trace. If its oldest records are missing, as in a bounded trace that has run full, what breaks a
-        promise since is found where it can be seen, and nothing is said to be kept: the verdict is unknown.
+        The trace. If its oldest records are missing, as in a bounded trace that is full, visible
+        violations are still reported, but the verdict is otherwise unknown.
     voters, healed, within, effects
         As for `raft_panel`.
     now : float, optional
-        When the run ended; by default with its last record.
+        When the run ended; by default at its last record.
 
     Examples
     --------

@@ -1,7 +1,7 @@
-"""The safety promises of Raft, one judge each (Raft paper, figure 3; thesis 3.6).
+"""Checkers for the safety properties of Raft (Raft paper, figure 3; thesis, sections 3.6 and 3.8).
 
-Law: no judge raises a false alarm on a correct run, whatever crashes, partitions and disks did in it, as
-long as disks keep what they confirmed; and each costs time linear in the trace.
+No checker reports a violation on a correct run, whatever crashes, partitions and disk faults occur, as
+long as disks keep the writes that they confirmed. Each takes time linear in the length of the trace.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from agentflow.ids import Index, NodeId, Term
 
 
 class ElectionSafety(Judge):
-    """At most one leader in a term."""
+    """At most one leader is elected in a term."""
 
     promise = "election safety"
     facts = frozenset({"role"})
@@ -38,13 +38,13 @@ class ElectionSafety(Judge):
 
 
 class LeaderAppendOnly(Judge):
-    """A leader never overwrites or deletes entries of its own log."""
+    """A leader never overwrites or deletes entries in its log; it only appends."""
 
     promise = "leader append-only"
     facts = frozenset({"persist"})
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare what a leader's write took out of its log with what is there now."""
+        """Check that a leader's write left its existing entries unchanged."""
         assert node is not None
         if node.leading is None:
             return
@@ -67,9 +67,9 @@ class LeaderAppendOnly(Judge):
 
 
 class LogMatching(Judge):
-    """Logs that hold an entry of the same index and term are equal up to it.
+    """If two logs contain an entry with the same index and term, they are identical up to that index.
 
-    By induction it is enough that such entries are equal and follow entries of the same term.
+    By induction, it is enough to check that such entries are equal and follow entries of the same term.
     """
 
     promise = "log matching"
@@ -80,7 +80,7 @@ class LogMatching(Judge):
         self._known: dict[tuple[Index, Term], tuple[Entry, Term | None, Record]] = {}
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare the entries of a write, or of the disk of a node that starts, with those known."""
+        """Compare the entries of a write, or on the disk of a starting node, with those seen before."""
         assert node is not None
         payload = record.payload
         if fact == "persist":
@@ -125,7 +125,7 @@ class LogMatching(Judge):
 
 
 class LeaderCompleteness(Judge):
-    """What was committed in a term is in the logs of the leaders of all later terms."""
+    """An entry that is committed in a term is in the logs of the leaders of all later terms."""
 
     promise = "leader completeness"
     facts = frozenset({"role"})
@@ -153,9 +153,9 @@ class LeaderCompleteness(Judge):
 
 
 class StateMachineSafety(Judge):
-    """No two state machines apply different commands at one index, and each applies them in order.
+    """No two nodes apply different commands at the same index, and each node applies them in order.
 
-    An index is applied after it is committed, none is left out, and none is undone.
+    An entry is applied only after it is committed, and is never skipped or undone.
     """
 
     promise = "state machine safety"
@@ -166,7 +166,7 @@ class StateMachineSafety(Judge):
         self._applied: dict[Index, tuple[Entry, Record]] = {}
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare applied entries with what others applied and with what is committed."""
+        """Compare applied entries with those that other nodes applied, and with the committed ones."""
         assert node is not None
         if fact == "snapshot":
             index = record.payload.index
@@ -175,7 +175,7 @@ class StateMachineSafety(Judge):
                 self.blame(text, record, index=index)
             return
         entries = record.payload.entries
-        # A state machine that keeps its state may go on in its next life where it stopped.
+        # A durable state machine may resume after a restart where it stopped.
         if entries and entries[0].index > (node.highest_applied if node.fresh else node.applied) + 1:
             text = f"{node.id} applied {entries[0].index} after {node.applied}"
             self.blame(text, record, index=entries[0].index)
@@ -188,7 +188,7 @@ class StateMachineSafety(Judge):
                     f"{text}, of terms {known.term} and {entry.term}", record, source, index=entry.index
                 )
             elif entry.index > node.commit:
-                text = f"{node.id} applied {entry.index} and knows of commits up to {node.commit} only"
+                text = f"{node.id} applied {entry.index} but its commit index is only {node.commit}"
                 self.blame(text, record, index=entry.index)
             elif agreed is not None and agreed.term != entry.term:
                 text = f"{node.id} applied an entry of term {entry.term} at {entry.index}, where one of term"
@@ -199,15 +199,15 @@ class StateMachineSafety(Judge):
 
 
 class AppliedOnce(Judge):
-    """No state machine applies a command twice in one life.
+    """No node applies a command twice between two restarts.
 
     Parameters
     ----------
     view : RaftView, optional
         A shared view.
     effects : callable, optional
-        For stores that recognise retried commands: names the commands that took effect in a record, so
-        that one that took effect at two indexes is found.
+        For state machines that deduplicate retries: returns the ids of the commands that took effect in a
+        record, so that a command that takes effect at two indexes is detected.
     """
 
     promise = "no command applied twice"
@@ -223,7 +223,7 @@ class AppliedOnce(Judge):
         self._done: dict[NodeId, dict[Hashable, Record]] = {}
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare what is applied with what this life of the node applied before."""
+        """Compare applied entries with those that the node has applied since its last start."""
         assert node is not None
         if fact == "start":
             self._done.pop(node.id, None)
@@ -251,7 +251,7 @@ class AppliedOnce(Judge):
 
 
 class CommitMonotone(Judge):
-    """A node's commit index never goes back, and never beyond its log."""
+    """A node's commit index never decreases, and never exceeds the end of its log."""
 
     promise = "commit monotone"
     facts = frozenset({"commit", "persist"})
@@ -270,18 +270,18 @@ class CommitMonotone(Judge):
         if index < node.commit:
             self.blame(f"{node.id} went from commit index {node.commit} to {index}", record, index=index)
         elif index > node.log.last and not node.log.open:
-            text = f"{node.id} went to commit index {index}, and its log ends at {node.log.last}"
+            text = f"{node.id} went to commit index {index}, but its log ends at {node.log.last}"
             self.blame(text, record, index=index)
 
 
 class CommitStored(Judge):
-    """What is committed is on the disks of a quorum; of both, while the membership changes."""
+    """A committed entry is on the disks of a majority; during a membership change, of both majorities."""
 
     promise = "commit stored by a quorum"
     facts = frozenset({"commit"})
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Count the disks that hold a newly committed entry; and compare it with what is known."""
+        """Count the disks that hold a newly committed entry, or compare a known one with its first commit."""
         assert node is not None
         view, index = self.view, record.payload.index
         term = node.log.term(index)
@@ -290,7 +290,7 @@ class CommitStored(Judge):
         agreed = view.committed.get(index)
         if agreed is not None:
             if agreed.term != term:
-                text = f"{node.id} takes entry {index} of term {term} for committed, and {agreed.record.node}"
+                text = f"{node.id} committed entry {index} of term {term}, but {agreed.record.node} committed"
                 self.blame(f"{text} one of term {agreed.term}", record, agreed.record, index=index)
             return
         if view.commit is not None and index <= view.commit.index:
@@ -309,7 +309,7 @@ class CommitStored(Judge):
             if 2 * len(having) <= len(voters):
                 self.blame(
                     f"{node.id} committed {index} of term {term}, which is on the disks of "
-                    f"{', '.join(having) or 'nobody'} and not of a majority of {', '.join(voters)}",
+                    f"{', '.join(having) or 'no node'} and not of a majority of {', '.join(voters)}",
                     record,
                     index=index,
                     term=term,
@@ -324,9 +324,9 @@ APP_RESP, VOTE_RESP = RaftMessageType.APP_RESP.value, RaftMessageType.VOTE_RESP.
 
 
 class OneVote(Judge):
-    """A node votes for at most one candidate in a term, also across crashes; its term never goes back.
+    """A node votes for at most one candidate in a term, even across crashes, and its term never decreases.
 
-    A vote that neither reached the disk nor left the node may be forgotten by a crash.
+    A crash may erase a vote that was neither persisted nor sent.
     """
 
     promise = "one vote per term"
@@ -338,7 +338,7 @@ class OneVote(Judge):
         self._tentative: dict[NodeId, dict[Term, tuple[NodeId, Record]]] = {}
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare a vote, meant, stored or sent, with the node's other votes."""
+        """Compare a vote that was granted, persisted or sent with the node's other votes in that term."""
         if node is None:
             return
         payload = record.payload
@@ -365,7 +365,7 @@ class OneVote(Judge):
             self._add_durable(record, node.durable_hard.term, node.durable_hard.vote)
 
     def _add_tentative(self, record: Record, term: Term, candidate: NodeId | None) -> None:
-        """Take a vote that a crash may still undo."""
+        """Record a vote that a crash may still erase."""
         if candidate is None:
             return
         mine = self._tentative.setdefault(record.node, {})
@@ -376,7 +376,7 @@ class OneVote(Judge):
             self._compare(record, term, candidate, other, source)
 
     def _add_durable(self, record: Record, term: Term, candidate: NodeId | None) -> None:
-        """Take a vote that outlives a crash."""
+        """Record a vote that must survive a crash."""
         if candidate is not None:
             other, source = self._durable.setdefault((record.node, term), (candidate, record))
             self._compare(record, term, candidate, other, source)
@@ -388,13 +388,13 @@ class OneVote(Judge):
 
 
 class PersistBeforeSpeaking(Judge):
-    """Votes and acknowledgements leave only when what they promise is on disk (thesis 3.8)."""
+    """A node persists a vote or an entry before it sends the response that confirms it."""
 
     promise = "persist before you speak"
     facts = frozenset({"promise"})
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare a promise with the sender's disk at the moment it leaves."""
+        """Compare a vote or an acknowledgement with the sender's disk at the time of sending."""
         kind, message = record.type, record.payload
         if node is None or not node.vote_told:
             return
@@ -414,13 +414,13 @@ class PersistBeforeSpeaking(Judge):
 
 
 class DiskKeeps(Judge):
-    """A restarted node finds what its disk had confirmed."""
+    """A restarted node finds all writes that its disk had confirmed."""
 
     promise = "disks keep what they confirmed"
     facts = frozenset({"start"})
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare what a node starts from with what was confirmed to it before."""
+        """Check that a starting node has lost no confirmed write."""
         assert node is not None
         if node.lost:
-            self.blame(f"the disk of {node.id} has lost something: {node.lost}", record)
+            self.blame(f"the disk of {node.id} has lost confirmed data: {node.lost}", record)

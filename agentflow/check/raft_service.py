@@ -1,6 +1,6 @@
-"""What Raft owes its users: acknowledged commands stay, reads are fresh, a healed cluster works.
+"""Checkers for Raft's guarantees to clients: durable acknowledgements, fresh reads, and liveness after faults.
 
-Law: a promise that depends on time or on the users is judged only where the trace tells of them; where it
+These properties are checked only if the trace records the clients' operations or lasts long enough. If it
 ends too early, the verdict is unknown.
 """
 
@@ -19,10 +19,10 @@ from agentflow.ids import Index, Term
 
 
 class AcknowledgedKept(Judge):
-    """What was acknowledged as (index, term) is committed there, and stays.
+    """A command that was acknowledged to a client is committed, and is never lost.
 
     Acknowledgements are `return` or `answer` records whose result has an index and a term, such as
-    `Committed`; others can be reported with `acknowledge`.
+    `Committed`. Report others with `acknowledge`.
     """
 
     promise = "no acknowledged command lost"
@@ -34,7 +34,7 @@ class AcknowledgedKept(Judge):
         self._highest: Index = 0
 
     def acknowledge(self, index: Index, term: Term, record: Record) -> None:
-        """Note that a client was told that this entry is committed."""
+        """Record that this entry was reported to a client as committed."""
         agreed = self.view.committed.get(index)
         unseen = agreed is None and self.view.begins is not None
         if not unseen and (agreed is None or agreed.term != term):
@@ -48,7 +48,7 @@ class AcknowledgedKept(Judge):
         self._highest = max(self._highest, index)
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Note an acknowledgement; look for it in the logs of leaders and in what is applied."""
+        """Record an acknowledgement, or check the acknowledged entries against a new leader's log or an apply."""
         if fact == "return":
             result = _result(record)
             index, term = field_of(result, "index"), field_of(result, "term")
@@ -73,12 +73,12 @@ class AcknowledgedKept(Judge):
 
 
 class ReadsFresh(Judge):
-    """A read sees everything that was committed when it was asked.
+    """A read reflects every entry that was committed before the read began.
 
-    This is what ReadIndex and lease reads promise, the latter while clocks drift no more than was stated
-    (thesis 6.4). Reads are `invoke` records of the functions `read` or `get`; their `return` says in `index`
-    up to where the state was applied that was read. Reads without it are passed over: linearizability
-    judges them.
+    ReadIndex guarantees this, and so do lease reads while clock drift stays within its bound (thesis,
+    section 6.4). Reads are `invoke` records of the functions `read` or `get`, and the `index` of their
+    `return` is the applied index at which they were served. Reads without an index are left to the
+    linearizability checker.
     """
 
     promise = "no stale read"
@@ -89,7 +89,7 @@ class ReadsFresh(Judge):
         self._asked: dict[Hashable, tuple[Index, Record]] = {}
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Compare the index a read was served at with what was committed when it was asked."""
+        """Compare the index at which a read was served with the commit index when it began."""
         payload = record.payload
         process = field_of(payload, "process")
         question = (record.node if process is None else process, field_of(payload, "op"))
@@ -102,7 +102,7 @@ class ReadsFresh(Judge):
         index = field_of(payload, "index")
         if asked is not None and isinstance(index, int) and index < asked[0]:
             self.blame(
-                f"a read asked when {asked[0]} was committed was served at {index}",
+                f"a read that began at commit index {asked[0]} was served at index {index}",
                 record,
                 asked[1],
                 self.view.committed[asked[0]].record,
@@ -111,20 +111,20 @@ class ReadsFresh(Judge):
 
 
 class LivesAfterHealing(Judge):
-    """Within a given time after all faults are healed there is a leader, it commits, and all follow.
+    """Soon after all faults are healed, a leader commits an entry of its term and all followers catch up.
 
-    It is so at some instant of the second half of that time: where messages get lost, a leader may be
-    missed for a moment whenever one looks.
+    This must hold at some time in the second half of the allowed period. It need not hold at the very
+    end, because a lossy network can cause a brief election at any time.
 
     Parameters
     ----------
     view : RaftView, optional
         A shared view.
     healed : iterable of float
-        The instants from which on nothing is broken. Until `within` seconds later nothing may be broken
-        again; leave out those that do not last so long.
+        The times at which all faults were healed. Pass only those that are followed by `within` seconds
+        without a fault.
     within : float
-        The time allowed.
+        The allowed period, in seconds.
     """
 
     promise = "liveness after healing"
@@ -137,13 +137,13 @@ class LivesAfterHealing(Judge):
         self._due = sorted((at + within, at) for at in healed)
         self._goals: dict[float, Index] = {}
         self._recovered: set[float] = set()
-        """After which healings all is as it should be, as far as the last fact tells."""
+        """The healing times from which the cluster has recovered, as of the last fact."""
         self._next = -math.inf
-        """Before this instant there is nothing to look for."""
+        """The earliest time at which `look` has work to do."""
         self.within = within
 
     def look(self, fact: str, record: Record, node: NodeView | None) -> None:
-        """Look whether all was well until now, and whether the time is up."""
+        """Update the state of each recovery, and check the deadlines that have passed."""
         if record.time < self._next:
             return
         for end, at in [each for each in self._due if each[1] in self._recovered]:
@@ -160,7 +160,7 @@ class LivesAfterHealing(Judge):
         self._next = record.time if self._goals else min((at for _, at in self._due), default=math.inf)
 
     def finish(self, now: float) -> Any:
-        """Judge what is due by now; what is not due yet cannot be told, unless all is well already."""
+        """Check the deadlines up to `now`. A later one is unknown, unless the cluster has already recovered."""
         last = Record(-1, now, "", "end")
         while self._due and now >= self._due[0][0] and not self.verdict.is_violated:
             self._check_deadline(last)
@@ -179,7 +179,7 @@ class LivesAfterHealing(Judge):
         begins = self.view.begins
         if problem and begins is not None and (at < begins or self.view.blind):
             text = (
-                f"the trace begins at {begins:g} s, its oldest records are missing, and as far as it tells,"
+                f"the trace begins at {begins:g} s, its oldest records are missing, and as far as it shows,"
             )
             self.unknown(f"{text} {self.within:g} s after everything was healed at {at:g} s {problem}")
         elif problem:
@@ -189,7 +189,7 @@ class LivesAfterHealing(Judge):
             self.blame(text, record, *roles, healed=at, nodes=states)
 
     def _problem(self, goal: Index) -> str:
-        """Say what is not as it should be; empty if nothing is."""
+        """Describe why the cluster has not recovered; return "" if it has."""
         up = [node for node in self.view.nodes.values() if node.is_serving]
         leaders = [node for node in up if node.leading is not None]
         if not leaders:
@@ -197,11 +197,11 @@ class LivesAfterHealing(Judge):
         leader = max(leaders, key=lambda node: node.leading or 0)
         last = leader.log.term(leader.commit)
         if last != leader.leading:
-            return f"{leader.id} leads term {leader.leading} and has committed nothing of it"
+            return f"{leader.id} leads term {leader.leading} and has committed no entry of that term"
         members = {member for half in self.view.halves(leader) for member in half}
         for node in up:
             if node.id in members and node.commit < goal:
-                return f"{node.id} knows of commits to {node.commit}, and {goal} was committed before"
+                return f"{node.id} has commit index {node.commit}, but entry {goal} was committed earlier"
         return ""
 
 

@@ -1,8 +1,7 @@
-"""What a trace says of all masters, and what is known to be committed.
+"""Reconstructs the state of all Raft masters from a trace: their logs, disks and roles, and the committed entries.
 
-Law: the view follows the records and judges nothing. `log` and `hard` are what the master has decided to
-store, `durable` and `durable_hard` what its disk has confirmed; a crash takes the former back to the latter.
-If the beginning of the trace is missing, what happened before is unknown, not empty: see `NodeView.partial`.
+The views only follow the records and check nothing. If the start of the trace is missing, the earlier
+state is treated as unknown, not as empty; see `NodeView.partial`.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ from agentflow.ids import Index, NodeId, Term
 __all__ = ["CONCLUDED", "PROMISES", "Commitment", "NodeView", "RaftView"]
 
 PROMISES = frozenset({RaftMessageType.APP_RESP.value, RaftMessageType.VOTE_RESP.value})
-"""Messages whose receiver relies on the sender's disk."""
+"""The types of the messages that must be backed by the sender's disk: votes and acknowledgements."""
 
 CONCLUDED = frozenset({"commit", "apply", "snapshot"})
-"""The facts that `RaftView.conclude` does something for."""
+"""The facts that `RaftView.conclude` handles."""
 
 
 class Commitment:
-    """The first record that tells of an entry's commit."""
+    """A committed entry, with the first record that reported its commit."""
 
     __slots__ = ("index", "record", "term", "told_in")
 
@@ -44,39 +43,39 @@ class Commitment:
         self.index = index
         self.term = term
         self.told_in = told_in
-        """The term of the node that said so: at least the term in which it was committed."""
+        """The term of the reporting node: an upper bound on the term in which the entry was committed."""
         self.record = record
 
 
 class RaftView:
-    """Every master, and what is known to be committed.
+    """The state of every master, and the entries that are known to be committed.
 
-    `update` takes a record and says which fact of Raft it is, or None: `start`, `down`, `persist`,
+    `update` processes a record and classifies it as one of these facts: `start`, `down`, `persist`,
     `persisted`, `role`, `vote`, `commit`, `apply`, `snapshot`, `config`, `promise` (a vote or an
     acknowledgement is sent), `invoke`, `return`.
 
     Parameters
     ----------
     voters : tuple of str, optional
-        Who votes, for traces that do not tell.
+        The voting members, if the trace does not record them.
     """
 
     def __init__(self, voters: tuple[NodeId, ...] = ()) -> None:
         self.voters = voters
         self.begins: float | None = None
-        """When the trace begins, if that is not the beginning: its oldest records are missing."""
+        """The time of the first record if older ones are missing; None for a complete trace."""
         self.begun = False
-        """Whether its first record was seen."""
+        """Whether the first record has been processed."""
         self.nodes: dict[NodeId, NodeView] = {}
         self.committed: dict[Index, Commitment] = {}
         self.commit: Commitment | None = None
-        """The highest."""
+        """The highest committed entry."""
         self.best_by_term: dict[Term, Commitment] = {}
         self.removed: list[Entry] = []
-        """What the write just seen took out of the log."""
+        """The entries that the latest write removed from its node's log."""
         self.last_before: Index = 0
         self.hard_before = HardState()
-        """The end of that log, and the hard state, before it."""
+        """The node's hard state before that write; `last_before` is its last index."""
         self._on: dict[str, Callable[[Record], str | None]] = {
             "start": self._start,
             "restart": self._start,
@@ -103,12 +102,12 @@ class RaftView:
 
     @property
     def relevant(self) -> Container[str]:
-        """The kinds of record that may tell of Raft; of `send`, those of type `PROMISES` do."""
+        """The kinds of record that can concern Raft. A `send` does only if its type is in `PROMISES`."""
         return self._on
 
     @property
     def blind(self) -> bool:
-        """Whether there may be masters of which it is not known how they are."""
+        """Whether the state of some master is unknown, because the start of the trace is missing."""
         if self.begins is None:
             return False
         members = {
@@ -119,25 +118,25 @@ class RaftView:
         return unheard or any(node.partial for node in self.nodes.values())
 
     def begin(self, record: Record) -> None:
-        """Look at the first record of a trace: records are numbered from 0, so it tells whether any are missing."""
+        """Process the first record. Records are numbered from 0, so it shows whether any are missing."""
         if not self.begun:
             self.begun = True
             self.begins = record.time if record.seq > 0 else None
 
     def update(self, record: Record) -> str | None:
-        """Take the next record; return the name of the fact, None if Raft has no part in it."""
+        """Process the next record; return its fact, or None if it does not concern Raft."""
         on = self._on.get(record.kind)
         return on(record) if on is not None else None
 
     def node(self, node_id: NodeId) -> NodeView:
-        """Return a master's view, a new one at the first mention."""
+        """Return the view of a master, creating it on first use."""
         found = self.nodes.get(node_id)
         if found is None:
             found = self.nodes[node_id] = NodeView(node_id, partial=self.begins is not None)
         return found
 
     def halves(self, node: NodeView) -> list[tuple[NodeId, ...]]:
-        """Return the sets of voters of which majorities are needed, as this node knows them."""
+        """Return the voter sets that each need a majority in this node's configuration: two during joint consensus."""
         conf = node.conf
         if conf is not None and conf.voters:
             return [conf.voters, conf.voters_outgoing] if conf.voters_outgoing else [conf.voters]
@@ -151,7 +150,10 @@ class RaftView:
         return max(earlier, key=lambda each: each.index, default=None)
 
     def conclude(self, fact: str | None, record: Record) -> None:
-        """Take into account what the judges had to compare first with what was known before."""
+        """Apply a commit, an apply or a snapshot.
+
+        This runs after the checkers have compared it with the previous state.
+        """
         if fact == "commit":
             self._commit_to(self.node(record.node), record)
         elif fact == "apply":
@@ -188,7 +190,7 @@ class RaftView:
 
     def _start(self, record: Record) -> str | None:
         if record.node in self.nodes and self.nodes[record.node].departed:
-            # The name comes back for another node; the old one's disk counted until now.
+            # A new node reuses the name. The removed node's disk counted towards quorums until here.
             self.nodes[record.node] = NodeView(record.node)
         if isinstance(record.payload, Stored):
             self.node(record.node).restart_from(record.payload)
@@ -230,7 +232,7 @@ class RaftView:
         if write.hard_state is not None:
             node.hard = write.hard_state
             if node.leading is not None and node.leading != node.hard.term:
-                # The turn's writes come before its notes: the role it has lost is noted in a moment.
+                # A turn's writes are recorded before its notes, so the change of role is still to come.
                 node.leading = None
         return "persist"
 
@@ -239,7 +241,7 @@ class RaftView:
         if node is None or not node.writes:
             return None
         if node.partial and all(number != record.type for number, _ in node.writes):
-            # A write that was begun before the trace.
+            # The write was started before the trace begins.
             return None
         while node.writes:
             number, write = node.writes.popleft()
@@ -269,7 +271,7 @@ class RaftView:
         return "role"
 
     def _note(self, fact: str, record: Record) -> str:
-        """Name a fact about a master, of which this may be the first word."""
+        """Return `fact`, after creating the master's view if this is its first record."""
         self.node(record.node)
         return fact
 
@@ -293,7 +295,7 @@ class RaftView:
             return None
         node, entries = self.node(record.node), record.payload.entries
         if entries and not (node.state_told and node.commit_told):
-            # Where its state machine was, and that it knew of the commits, is not known otherwise.
+            # In a partial trace, this is the first evidence of its applied and commit indexes.
             if not node.state_told:
                 node.applied = node.highest_applied = max(node.applied, entries[0].index - 1)
             if not node.commit_told:
@@ -318,7 +320,11 @@ class RaftView:
 
 
 class NodeView:
-    """One master."""
+    """The state of one master.
+
+    `log` and `hard` include pending writes; `durable` and `durable_hard` hold what the disk has
+    confirmed. A crash resets the former to the latter.
+    """
 
     __slots__ = (
         "alive",
@@ -352,41 +358,41 @@ class NodeView:
     def __init__(self, node_id: NodeId, *, partial: bool = False) -> None:
         self.id = node_id
         self.partial = partial
-        """Whether it ran before the trace begins, and has not begun anew since."""
+        """Whether the master ran before the trace begins, and has not restarted since."""
         self.vote_told = not partial
-        """Whether `durable_hard` is what its disk holds, vote and all."""
+        """Whether `durable_hard` is known exactly, including the vote."""
         self.commit_told = not partial
-        """Whether `commit` is what it knows of commits, and not merely no more than that."""
+        """Whether `commit` is known exactly, and is not only a lower bound."""
         self.state_told = not partial
-        """Whether `highest_applied` is where its state machine was."""
+        """Whether `highest_applied` is known exactly."""
         self.alive = True
         self.paused = False
         self.has_run = False
         self.departed = False
-        """Whether it was removed, disk and all."""
+        """Whether the master was removed together with its disk."""
         self.log = LogView(vague=partial, open=partial)
         self.durable = LogView(vague=partial, open=partial)
         self.hard = HardState()
         self.durable_hard = HardState()
         self.writes: deque[tuple[str, Write]] = deque()
-        """Writes under way."""
+        """The pending writes."""
         self.failed: deque[tuple[str, Write]] = deque()
-        """Writes of this life that failed: power may have been lost right after they reached the disk."""
+        """Writes that failed since the last start. They may have reached the disk just before a power loss."""
         self.orphans: deque[tuple[str, Write]] = deque()
-        """Writes under way when it went down: they may have reached the disk."""
+        """Writes that were pending at a crash. They may have reached the disk."""
         self.role = FOLLOWER
         self.role_record: Record | None = None
         self.leading: Term | None = None
-        """The term it leads in."""
+        """The term in which it is leader, or None."""
         self.conf: ConfState | None = None
         self.first_conf: ConfState | None = None
         self.commit: Index = 0
         self.applied: Index = 0
         self.highest_applied: Index = 0
         self.fresh = True
-        """Whether it has applied nothing in this life."""
+        """Whether it has applied nothing since its last start."""
         self.lost: str = ""
-        """What its disk had confirmed and does not hold after the last restart."""
+        """A description of confirmed data that was missing from its disk at the last restart; empty if none was."""
 
     @property
     def is_serving(self) -> bool:
@@ -394,23 +400,23 @@ class NodeView:
         return self.alive and not self.paused
 
     def stores(self, index: Index, term: Term) -> bool:
-        """Whether its disk has confirmed this entry, or a snapshot that covers it; or may have, unseen."""
+        """Return whether its disk has confirmed this entry or a covering snapshot, or may have done so unseen."""
         disk = self.durable
         return index <= disk.base or disk.open or disk.term(index) == term
 
     def restart(self) -> None:
-        """Begin a new life with what the disk confirmed."""
+        """Restart from the state that the disk has confirmed."""
         self.alive, self.paused = True, False
         self.role, self.leading = FOLLOWER, None
         self.conf = self.first_conf
         self.lost = ""
-        # A life that ended before it could say what it found leaves the question open.
+        # Keep the older orphans: the node may have crashed again before it reported its disk.
         self.orphans += self.failed + self.writes
         self.writes, self.failed = deque(), deque()
         self._reload()
 
     def restart_from(self, found: Stored) -> None:
-        """Begin a new life with what the disk is seen to hold."""
+        """Restart from the recorded content of the disk."""
         self.restart()
         self.lost = self._missing(found) if self.has_run else ""
         self.has_run = True
@@ -424,9 +430,9 @@ class NodeView:
         self._reload()
 
     def match_disk(self, told: Started) -> None:
-        """Match what the node says it found on its disk with what was written in its last life.
+        """Reconcile the state that a restarted node reports with the writes that it made before the crash.
 
-        A write may have reached the disk though the node did not learn of it before the crash.
+        A write may have reached the disk without being confirmed.
         """
         found = (told.term, told.last_index, told.last_term)
         disk, hard = self.durable.copy(), self.durable_hard
@@ -446,7 +452,7 @@ class NodeView:
                 self.lost = "it had confirmed term {}, entries to {} of term {}".format(*confirmed)
                 self.lost += ", and holds term {}, entries to {} of term {}".format(*found)
                 return
-            # A disk that the trace has not seen, or a new one: it was changed on purpose.
+            # The disk predates the trace, or was replaced on purpose.
             disk = LogView(told.last_index, told.last_term, vague=told.last_index > 0)
             hard = HardState(told.term, None, told.commit)
             self.vote_told = told.term == 0
@@ -468,10 +474,10 @@ class NodeView:
             self.hard = write.hard_state or self.hard
 
     def _missing(self, found: Stored) -> str:
-        """Say what the disk had confirmed and does not hold any more; empty if it holds everything."""
+        """Describe the confirmed data that the disk has lost; return "" if it lost none."""
         disk, hard = self.durable, self.durable_hard
         if found == Stored():
-            # A new disk, given on purpose.
+            # The disk was wiped on purpose.
             return ""
         if found.hard_state.term < hard.term:
             return f"it had confirmed term {hard.term} and holds term {found.hard_state.term}"
@@ -491,18 +497,21 @@ def _position(hard: HardState, log: LogView) -> tuple[Term, Index, Term | None]:
 
 
 class LogView:
-    """A log as its writes made it: everything after the snapshot at `base`.
+    """A log, rebuilt from its writes: the entries after the snapshot at `base`.
+
+    If the first writes are missing from the trace, the view holds no entry that the disk lacks, and ends
+    no earlier.
 
     Parameters
     ----------
     base, base_term : int
-        Where the snapshot ends; the term may be None where that is not known.
+        The index and term of the snapshot's last entry. The term is None if it is unknown.
     entries : tuple of Entry
-        What follows.
+        The entries after it.
     vague : bool
-        Whether what lies up to `base` was not seen, and may be entries as well as a snapshot.
+        Whether the part up to `base` is unknown, and may consist of entries instead of a snapshot.
     open : bool
-        Whether no write was seen yet: there may be entries after `base` too.
+        Whether no write has been seen, so that there may be unknown entries after `base` too.
     """
 
     __slots__ = ("base", "base_term", "entries", "open", "vague")
@@ -514,7 +523,7 @@ class LogView:
         entries: tuple[Entry, ...] = (),
         *,
         vague: bool = False,
-        open: bool = False,  # noqa: A002 - what it is
+        open: bool = False,  # noqa: A002 - named after the attribute
     ) -> None:
         self.base = base
         self.base_term = base_term
@@ -528,14 +537,14 @@ class LogView:
         return self.base + len(self.entries)
 
     def term(self, index: Index) -> Term | None:
-        """Return the term of an entry; None if it is not there, or lies before the snapshot."""
+        """Return the term of an entry, or None if it is missing or compacted."""
         at = index - self.base
         if at <= 0:
             return self.base_term if at == 0 else None
         return self.entries[at - 1].term if at <= len(self.entries) else None
 
     def write(self, write: Write) -> list[Entry]:
-        """Do what a disk does with a write; return the entries that are gone or were written over."""
+        """Apply a write as the storage does, and return the entries that it removed or overwrote."""
         removed: list[Entry] = []
         if write.snapshot is not None:
             removed = self._install(write.snapshot.index, write.snapshot.term)
@@ -543,7 +552,7 @@ class LogView:
             if self.vague:
                 removed += self._place(write.entries[0].index - 1)
             first = write.entries[0].index - self.base - 1
-            # What a snapshot covers needs no entry any more.
+            # Skip the entries that the snapshot covers.
             entries = write.entries if first >= 0 else write.entries[-first:]
             first = max(first, 0)
             if first < len(self.entries):
@@ -558,7 +567,7 @@ class LogView:
         return removed
 
     def _place(self, before: Index) -> list[Entry]:
-        """Make room for entries where some were not seen: what comes before them is there, whatever it is."""
+        """Move `base` for a write that follows unknown entries, which must exist whatever they are."""
         removed: list[Entry] = []
         if before < self.base:
             removed, self.entries = self.entries, []
@@ -589,6 +598,6 @@ class LogView:
         return removed
 
     def copy(self) -> LogView:
-        """Return an equal log of its own."""
+        """Return an independent copy."""
         entries = tuple(self.entries)
         return LogView(self.base, self.base_term, entries, vague=self.vague, open=self.open)

@@ -1,9 +1,8 @@
-"""Judge runs of tasks.
+"""Checks the execution of task graphs.
 
-Law: a task is completed by exactly one attempt, its newest; it starts only when what it waits for is done;
-and once a run is over, every task has an end.
-
-The facts come from wherever attempts are counted: the trace, the plane's tables, or a worker's own notes.
+A task starts only after its dependencies have completed, and is completed by exactly one attempt, its
+newest. When a run is over, every task has ended. The facts can come from the trace, the control plane's
+tables or a worker's own records.
 """
 
 from __future__ import annotations
@@ -18,25 +17,26 @@ from agentflow.ids import AttemptId, RunId, TaskId
 
 
 class TaskFact(msgspec.Struct, frozen=True):
-    """One thing that happened to a task.
+    """An event in the life of a task.
 
     Parameters
     ----------
     time : float
-        When; facts are given in order.
+        When it happened. Facts must be given in order.
     kind : str
-        `submitted`; `started`; `completed` (applied) or `refused` (not applied), for an attempt that
-        reported success; `lost` for one given up; `failed`, `cancelled` and `skipped` for the task itself.
-        `taken`: it has the value of a task of another run; `reopened`: it is to run again, after its end.
+        For the task: `submitted`, `failed`, `cancelled`, `skipped`, `taken` (it reuses a result of
+        another run) or `reopened` (it has ended and will run again). For an attempt: `started`,
+        `completed` (its result was accepted), `refused` (its result was rejected) or `lost` (it was
+        abandoned).
     run, task : str
-        Which task.
+        The ids of the run and the task.
     attempt : int
-        Which try, for those kinds that have one; -1 for none.
+        The id of the attempt, or -1.
     deps : tuple of str
-        With `submitted`: the tasks whose values it takes, which must be completed before it starts.
+        For `submitted`: the tasks that must complete before this one starts.
     batch : int
-        With `started`: the batch that the attempt is part of, or 0. It may be handed out together with dependencies that
-        come before it in that batch, and is then completed only after them.
+        For `started`: the attempt's batch, or 0. An attempt may start together with dependencies that
+        precede it in its batch, but must complete after them.
     """
 
     time: float
@@ -51,7 +51,7 @@ class TaskFact(msgspec.Struct, frozen=True):
 class _Task:
     def __init__(self, fact: TaskFact) -> None:
         self.submitted = fact
-        """Its submission, or what was first heard of it."""
+        """Its submission, or the first fact about it if the submission is missing."""
         self.attempts: dict[AttemptId, TaskFact] = {}
         self.newest: AttemptId = -1
         self.over: set[AttemptId] = set()
@@ -59,12 +59,18 @@ class _Task:
 
     @property
     def is_submitted(self) -> bool:
-        """Whether its submission was seen, and with it all that followed."""
+        """Whether its submission was seen, and therefore all later facts too."""
         return self.submitted.kind == "submitted"
 
 
 class SchedulingJudge:
-    """Judges runs while facts come in.
+    """Checks facts about tasks incrementally, and keeps the first violation of each property.
+
+    Parameters
+    ----------
+    whole : bool
+        Whether the facts are complete from the start. If not, nothing that a missing fact could explain
+        is a violation, and a property without a violation is unknown.
 
     Examples
     --------
@@ -100,10 +106,10 @@ class SchedulingJudge:
         self._attempts: dict[AttemptId, TaskFact] = {}
         self._completed: set[AttemptId] = set()
         self._follows: dict[AttemptId, list[TaskFact]] = {}
-        """For attempts in batches, the attempts before them in the batch whose values they take."""
+        """For each batched attempt, the attempts earlier in its batch that it depends on."""
 
     def feed(self, fact: TaskFact) -> Verdict | None:
-        """Take the next fact; return the violation if it makes one."""
+        """Process the next fact; return its violation if that is the first of its property."""
         check_kind(fact.kind, self.kinds, self.subject)
         task = self._tasks.get((fact.run, fact.task))
         known = len(self.bad)
@@ -132,7 +138,7 @@ class SchedulingJudge:
         return list(self.bad.values())[-1] if len(self.bad) > known else None
 
     def finish(self, *, settled: bool = True) -> Verdict:
-        """Return the verdict on all facts; if `settled`, every run is over, so every task must have ended."""
+        """Return the verdict on all facts. With `settled`, all runs are over, so every task must have ended."""
         if settled:
             for (run, name), task in self._tasks.items():
                 if task.end is None and task.is_submitted:
@@ -147,7 +153,7 @@ class SchedulingJudge:
     def _start(self, task: _Task, fact: TaskFact) -> None:
         other = self._attempts.setdefault(fact.attempt, fact)
         if other is not fact:
-            text = f"started as attempt {fact.attempt}, which is one of {other.run}/{other.task} already"
+            text = f"started as attempt {fact.attempt}, which already belongs to {other.run}/{other.task}"
             self._blame("attempts fenced", fact, text, other)
         if task.end is not None:
             self._blame("completed once", fact, f"was started after it was {task.end.kind}", task.end)
@@ -167,7 +173,7 @@ class SchedulingJudge:
     def _report(self, task: _Task, fact: TaskFact) -> None:
         started = task.attempts.get(fact.attempt)
         if started is None and not task.is_submitted:
-            # It was started before the facts begin, and so before all the others.
+            # The attempt started before the first fact, so it is older than all known attempts.
             started = task.attempts[fact.attempt] = fact
             task.newest = max(task.newest, fact.attempt)
         if started is None:
@@ -196,7 +202,7 @@ class SchedulingJudge:
 
 
 def judge_scheduling(facts: Iterable[TaskFact], *, settled: bool = True, whole: bool = True) -> Verdict:
-    """Judge all facts of some runs.
+    """Check the facts about the tasks of some runs.
 
     Parameters
     ----------

@@ -1,19 +1,19 @@
-"""The search for an order: depth first over what could have taken effect next.
+"""A depth-first search for a linearization of one object's operations.
 
-Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's memory of configurations already
-seen (Testing for Linearizability, 2017). A configuration is which operations have taken effect, as the bits
-of an int, and the state they led to.
+It is the algorithm of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's cache of
+visited configurations (Testing for Linearizability, 2017). A configuration is the set of linearized
+operations, as a bitset, and the state that they produce.
 
-Law: every shortcut taken here keeps at least one order alive if there is one. The shortcuts:
+Each pruning rule preserves at least one linearization if there is any:
 
-- An operation that only looks takes effect as soon as it may and its answer fits: moving it there from any
-  later place changes nothing for the others.
-- Of operations that are alike, the one that must return first goes first: they can be swapped.
-- An operation without an end is never needed unless it changes the state, and a configuration that spent
-  more of them than another with the same rest and state is not tried.
-- What a problem knows of its own (`canonical`, `is_dead_end`, `is_idle`; see `Problem`).
+- A read-only operation is linearized as soon as it is enabled and its result matches. Moving it there
+  from a later position affects no other operation.
+- Among interchangeable operations, the one that returns first goes first.
+- A pending operation is needed only if it changes the state. A configuration is skipped if an otherwise
+  equal one was visited that used a subset of its pending operations.
+- A `Problem` can add rules through `canonical`, `is_dead_end` and `is_idle`.
 
-Nothing here recurses, and work is done in portions, so that many searches can take turns.
+The search is iterative and can be suspended, so that several searches can take turns.
 """
 
 from __future__ import annotations
@@ -25,47 +25,47 @@ from agentflow.check.history import FOREVER, Operation
 from agentflow.check.models import ANY, Model, reads_of
 
 ENTRY_BYTES = 290
-"""What one remembered configuration costs, apart from the digits of its set of operations."""
+"""The size of a cached configuration, not counting its bitset."""
 
 
 class Problem(Protocol):
-    """One object's operations, made ready for the search; operations are numbered as given.
+    """The operations on one object, prepared for the search and identified by their index.
 
-    `taken` is the set of operations that have taken effect, as bits; everything that returned before the
-    instant `frontier` is in it.
+    `taken` is the bitset of linearized operations. It includes every operation that returned before the
+    time `frontier`.
     """
 
     initial: Any
     read_only: Sequence[bool]
-    """Which operations never change the state."""
+    """For each operation, whether it never changes the state."""
     swap_keys: Sequence[Hashable]
-    """Operations with equal marks can be swapped."""
+    """For each operation a key; operations with equal keys are interchangeable."""
     contradiction: str
-    """Why no order can exist, if that is plain from the outset; else empty."""
+    """Why no linearization can exist, if that is evident without a search; otherwise empty."""
 
     def step(self, op: int, state: Any) -> Any:
         """Return the state after `op`, or None if it cannot take effect in this state."""
         ...
 
     def canonical(self, state: Any, taken: int, frontier: float) -> Any:
-        """Return one name for all states that the remaining operations cannot tell apart."""
+        """Return one representative of all states that the remaining operations cannot distinguish."""
         ...
 
     def is_dead_end(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
-        """Say whether no order of the rest can exist once `op` has led from `before` to `after`."""
+        """Return whether the remaining operations cannot be linearized once `op` has led from `before` to `after`."""
         ...
 
     def is_idle(self, op: int, state: Any, taken: int) -> bool:
-        """Say whether `op` changes nothing that matters, in this state or in any later one."""
+        """Return whether `op` has no observable effect, in this state or any later one."""
         ...
 
     def urgency(self, op: int, taken: int) -> float:
-        """Return by when `op` should take effect: its own end, or that of an operation that waits for it."""
+        """Return the time by which `op` should take effect: its return, or that of an operation which depends on it."""
         ...
 
 
 class ModelProblem:
-    """Any model's operations: no shortcuts beyond those the model declares in `reads`."""
+    """The `Problem` for an arbitrary model, which prunes only by the model's `reads`."""
 
     def __init__(self, operations: Sequence[Operation], model: Model) -> None:
         reads = reads_of(model)
@@ -79,7 +79,7 @@ class ModelProblem:
         self._apply = model.apply
 
     def step(self, op: int, state: Any) -> Any:
-        """Ask the model. States travel in a tuple of one, so that None can be a state."""
+        """Apply the model. States are wrapped in a 1-tuple, so that None can be a state."""
         operation = self._operations[op]
         answer, after = self._apply(state[0], operation.function, operation.argument)
         if operation.returned == FOREVER:
@@ -90,19 +90,19 @@ class ModelProblem:
         return None
 
     def canonical(self, state: Any, taken: int, frontier: float) -> Any:
-        """Nothing is known about a user's states."""
+        """Return the state unchanged."""
         return state
 
     def is_dead_end(self, op: int, before: Any, after: Any, taken: int, frontier: float) -> bool:
-        """Nothing is known about what lies ahead."""
+        """Return False: an arbitrary model allows no lookahead."""
         return False
 
     def is_idle(self, op: int, state: Any, taken: int) -> bool:
-        """Every change may matter."""
+        """Return False: any change may be observable."""
         return False
 
     def urgency(self, op: int, taken: int) -> float:
-        """Return the operation's own end."""
+        """Return the time at which the operation returned."""
         return self._operations[op].returned
 
 
@@ -117,25 +117,25 @@ def _swap_key(operation: Operation, number: int) -> Hashable:
 
 
 class OrderSearch:
-    """The search for one object's order.
+    """A resumable search for a linearization of one object's operations.
 
     Parameters
     ----------
     operations : sequence of Operation
-        Pending ones first, then by invocation. See `arrange`.
+        The operations, sorted by `arrange`.
     problem : Problem
-        The same operations, made ready.
+        The same operations, prepared for the search.
 
     Attributes
     ----------
     verdict : bool or None
-        Whether an order exists; None until that is known.
+        Whether a linearization exists; None while undecided.
     order : list of int
-        The order found, or how far the search stands.
+        The linearization, or the current prefix while undecided.
     steps : int
-        Operations tried.
+        The number of operations tried.
     size_bytes : int
-        About how much is remembered.
+        The approximate size of the cache.
     """
 
     def __init__(self, operations: Sequence[Operation], problem: Problem) -> None:
@@ -151,14 +151,13 @@ class OrderSearch:
         self._swap_keys = problem.swap_keys
         self._link(operations)
         self._seen: dict[Any, list[int]] = {}
-        # A frame is the state, the operations still to try there, how many were taken to get there, and
-        # the frontier.
+        # Each frame holds a state, its untried operations, the length of `order` there, and the frontier.
         self._frames: list[tuple[Any, list[int], int, float]] = []
         self._frontier = self._when[0]
         self._next: Any = problem.initial
 
     def _link(self, operations: Sequence[Operation]) -> None:
-        """String all invocations and returns on one doubly linked list, in order of time."""
+        """Put all invocations and returns on a doubly linked list, in order of time."""
         events = []
         for op, each in enumerate(operations):
             events.append((each.invoked, 0, op))
@@ -182,12 +181,12 @@ class OrderSearch:
                 self._call[op] = at
 
     def forget(self) -> None:
-        """Give back the memory; the search cannot go on."""
+        """Free the search's memory. It cannot be resumed afterwards."""
         self._seen.clear()
         self._frames.clear()
         self.size_bytes = 0
 
-    # --- taking and giving back ---------------------------------------------------------------------------
+    # --- linearizing and backtracking -----------------------------------------------------------
 
     def _take(self, op: int) -> None:
         before, after = self._before, self._after
@@ -215,7 +214,7 @@ class OrderSearch:
     # --- searching ----------------------------------------------------------------------------------------
 
     def advance(self, steps: int) -> None:
-        """Try up to about `steps` more operations; `verdict` says whether that was enough."""
+        """Search for about `steps` more steps, and set `verdict` if that decides it."""
         if self.verdict is not None:
             return
         limit = self.steps + steps
@@ -252,7 +251,10 @@ class OrderSearch:
                 self._backtrack(frames[-1][2])
 
     def _open(self, state: Any) -> tuple[Any, list[int] | None]:
-        """Do what needs no choice; return the state, and the choices, last one best (None: all done)."""
+        """Linearize the operations that need no choice; return the state and the candidates.
+
+        The best candidate is last. The candidates are None if all required operations are linearized.
+        """
         problem = self.problem
         read_only, step, is_idle = problem.read_only, problem.step, problem.is_idle
         what, after = self._what, self._after
@@ -283,7 +285,7 @@ class OrderSearch:
         return state, self._ranked(choices)
 
     def _ranked(self, choices: list[int]) -> list[int]:
-        """Sort by urgency, the most urgent last, and keep one of those that are alike."""
+        """Sort candidates with the most urgent last, and keep one of each interchangeable group."""
         if len(choices) == 1:
             return choices
         rank, swap_keys = self._rank, self._swap_keys
@@ -293,10 +295,10 @@ class OrderSearch:
         return sorted(choices, key=lambda op: (urgency(op, taken), rank[op]), reverse=True)
 
     def _known(self, state: Any) -> bool:
-        """Say whether this configuration, or one that had spent less, was tried; remember it."""
+        """Return whether this configuration, or one with fewer pending operations, was visited; cache it if not."""
         taken, optional = self._taken, self._optional
         required = taken >> optional
-        # Everything before the first operation not taken is taken: only what follows tells sets apart.
+        # The bits below the first zero are all set, so the key needs only those above it.
         low = (~required & (required + 1)).bit_length() - 1
         key = (low, required >> low, state)
         spent = taken & self._optional_bits
@@ -313,9 +315,9 @@ class OrderSearch:
 
 
 def arrange(operations: Sequence[Operation], model: Model) -> list[Operation]:
-    """Put operations in the order `OrderSearch` wants, without those that can say nothing.
+    """Sort operations for `OrderSearch`: pending ones first, then by invocation.
 
-    A read without an answer is one of them.
+    Drop pending reads, which constrain nothing.
     """
     reads = reads_of(model)
     told = [each for each in operations if not (each.is_pending and each.function in reads)]

@@ -1,6 +1,6 @@
-"""Finds state that nodes share because they run in one process: class attributes, defaults, closures and globals.
+"""Detects state that nodes share because they run in one process: class attributes, defaults, closures and globals.
 
-Law: nodes share nothing but messages. Everything that their code can reach without an instance is watched.
+Nodes must communicate only by messages, so everything that their code can reach without an instance is watched.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _WRAPPERS: Final = (
 
 
 class _Watched(NamedTuple):
-    """One mutable object, and what it referred to at first."""
+    """A mutable object and its initial content."""
 
     name: str
     read: Callable[[], list[Any]]
@@ -97,7 +97,7 @@ class SharedState:
                 left.extend(self._watch_variables(value))
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
-        return self  # a copied world has the same classes
+        return self  # a copy of a simulation uses the same classes
 
     @property
     def size(self) -> int:
@@ -105,7 +105,7 @@ class SharedState:
         return sum(len(each.first if each.write else each.first[0]) for each in self._watched)
 
     def changed(self) -> str:
-        """Return the name of something that was changed; an empty string if nothing was."""
+        """Return the name of a shared variable that has changed, or "" if none has."""
         changes = (each for each in self._watched if each.has_changed())
         return next((each.name or _changed_attribute(each) for each in changes), "")
 
@@ -184,7 +184,7 @@ class SharedState:
             yield name, self._add(name, read, write)[0]
 
     def _is_users(self, defined: Any) -> bool:
-        """Whether a class, function or module is the user's, and not a library's."""
+        """Return whether a class, function or module is the user's, and not a library's."""
         if isinstance(defined, types.FunctionType):
             module = defined.__globals__.get("__name__") or ""
         else:
@@ -197,7 +197,7 @@ class SharedState:
 def sharing_message(shared: SharedState, name: str) -> str:
     """Explain that nodes share the variable `name`."""
     kind = shared.make.__name__ if isinstance(shared.make, type) else "a class"
-    return f"all nodes of {kind} share one {name!r}, as they never could on several machines: make it in on_start"
+    return f"all nodes of {kind} share one {name!r}, which is impossible on separate machines: create it in on_start"
 
 
 def judge_sharing(classes: Iterable[SharedState]) -> Verdict:
@@ -211,7 +211,7 @@ def judge_sharing(classes: Iterable[SharedState]) -> Verdict:
     >>> shared = SharedState(Node)
     >>> Node().votes.append("a")
     >>> print(judge_sharing([shared]).explanation)
-    all nodes of Node share one 'votes', as they never could on several machines: make it in on_start
+    all nodes of Node share one 'votes', which is impossible on separate machines: create it in on_start
     """
     for shared in classes:
         if name := shared.changed():
@@ -220,7 +220,7 @@ def judge_sharing(classes: Iterable[SharedState]) -> Verdict:
 
 
 def warn_of_sharing(classes: Iterable[SharedState]) -> None:
-    """Warn about shared state. It is no error, as it may only collect values for the user to look at."""
+    """Warn about shared state. It is not an error, because it may only collect values for debugging."""
     verdict = judge_sharing(classes)
     if verdict.is_violated:
         warnings.warn(verdict.explanation, stacklevel=level_of_caller())

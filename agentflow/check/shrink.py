@@ -1,8 +1,8 @@
-"""Find fewer faults that still fail: delta debugging of a schedule.
+"""Delta debugging: shrinks a failing fault schedule.
 
-Law: what is returned still fails, is a subsequence of what was given, and, unless the limit came first, no
-single element of it can be left out (1-minimal; Zeller and Hildebrandt, Simplifying and Isolating
-Failure-Inducing Input, IEEE TSE 2002).
+The result is a subsequence of the input that still fails. Unless the limit was reached it is 1-minimal:
+no single element can be removed (Zeller and Hildebrandt, Simplifying and Isolating Failure-Inducing
+Input, IEEE TSE 2002).
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ def ddmin(items: Sequence[T], fails: Callable[[Sequence[T]], bool], *, limit: in
     items : sequence
         The schedule that fails.
     fails : callable
-        Says whether a schedule fails; it must give the same answer for the same schedule.
+        Returns whether a schedule fails. It must be deterministic.
     limit : int
-        How often `fails` may be called; the best found so far is returned when it is used up.
+        The maximum number of calls of `fails`. When it is reached, the smallest failing schedule so far is returned.
 
     Returns
     -------
@@ -65,7 +65,7 @@ def ddmin(items: Sequence[T], fails: Callable[[Sequence[T]], bool], *, limit: in
 
 
 class _Search:
-    """The schedules tried so far, by the positions they keep."""
+    """Caches the results of the subsequences tried so far, by their indices."""
 
     def __init__(self, items: Sequence[Any], fails: Callable[[Sequence[Any]], bool], limit: int) -> None:
         self._items = items
@@ -86,9 +86,9 @@ class _Search:
         return self._known[kept]
 
     def smaller(self, left: tuple[int, ...], parts: int) -> tuple[tuple[int, ...], int] | None:
-        """Return a chunk of `left`, or else the rest without a chunk, that still fails.
+        """Return a chunk of `left` that still fails, or else a complement of a chunk, with the next granularity.
 
-        With it comes how finely to cut next: a chunk starts over in halves, a rest keeps its fineness.
+        After a chunk the search restarts with halves; after a complement it keeps the chunk size.
         """
         edges = [len(left) * part // parts for part in range(parts + 1)]
         chunks = [left[a:b] for a, b in pairwise(edges)]

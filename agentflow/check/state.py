@@ -1,6 +1,6 @@
-"""One instant of the nodes that a user wrote: what properties are asked about.
+"""The global state of custom nodes at one moment, on which properties are evaluated.
 
-Law: a state is read, never changed. The nodes in it are the real ones, or copies that others look at too.
+Properties must not modify a state: its nodes are the live objects, or copies that other states share.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _NOTHING: Final[Mapping[Any, Any]] = {}
 
 
 class InFlight(msgspec.Struct, frozen=True):
-    """A message that is under way."""
+    """A message in transit."""
 
     source: NodeId
     destination: NodeId
@@ -27,9 +27,10 @@ class InFlight(msgspec.Struct, frozen=True):
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """What a node's own user told it, and what the node replied so far.
+    """A request of a node's user, with the node's replies so far.
 
-    `began` and `ended` are places in the order of all requests and answers; `ended` is -1 until the first answer.
+    `began` and `ended` are positions in the global order of requests and replies; `ended` is -1 until the
+    first reply.
     """
 
     node: NodeId
@@ -40,19 +41,20 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class State(Mapping[NodeId, Any], Advising):
-    """Nodes by name, and what is between them; a node that is down is not in it.
+    """A mapping from names to the nodes that are up, together with the requests, decisions and messages in transit.
 
     Attributes
     ----------
     down : tuple of str
-        The names of the nodes that are down: `len(state) + len(state.down)` is how many there are.
+        The names of the nodes that are down. The total number of nodes is `len(state) + len(state.down)`.
     decided : mapping
-        What each node has given to `ctx.decide`, in order and over all its lives; a node that decided nothing is not in
-        it.
+        The values that each node has passed to `ctx.decide`, in order and across restarts. Nodes without
+        a decision are absent.
     asked : tuple of Asked
-        What the users of the nodes told them, and were answered.
+        The requests of the nodes' users, with their replies.
     messages : tuple of InFlight
-        The messages under way. Whoever makes a state may give a function that lists them: few properties ask.
+        The messages in transit. The constructor also accepts a function that lists them, because few
+        properties need them.
     now : float
         The time in seconds.
 
@@ -88,7 +90,7 @@ class State(Mapping[NodeId, Any], Advising):
 
     @property
     def messages(self) -> tuple[InFlight, ...]:
-        """The messages under way."""
+        """The messages in transit."""
         if callable(self._messages):
             self._messages = self._messages()
         return self._messages
@@ -116,6 +118,6 @@ class State(Mapping[NodeId, Any], Advising):
 
 
 def is_about_down_node(error: BaseException | None, state: State) -> bool:
-    """Whether an error is that of `state[name]` for a node that is down."""
+    """Return whether an error came from `state[name]` for a node that is down."""
     said = str(error.args[0]) if type(error) is KeyError and error.args else ""
     return any(said.startswith(f"{name} is not up;") for name in state.down)

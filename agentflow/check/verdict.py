@@ -1,7 +1,7 @@
-"""What a judge says: `ok`, `violated` or `unknown`, and what shows it.
+"""The result of a check: `ok`, `violated` or `unknown`, with its evidence.
 
-Law: `violated` names the first bad thing and carries what a reader needs to see that it is bad; `unknown`
-is said instead of guessing, and is not `ok`.
+A `violated` verdict names the first violation and carries the evidence for it. A checker that cannot
+decide returns `unknown`, which does not count as `ok`.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ from enum import StrEnum
 from typing import Any
 
 from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.check.shrink import ddmin
 from agentflow.errors import InvariantViolated, Refused
 
 
 class Outcome(StrEnum):
-    """The three things a judge can say."""
+    """The three possible results of a check."""
 
     OK = "ok"
     VIOLATED = "violated"
@@ -27,22 +28,22 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True)
 class Reproduction:
-    """How to see a violation again, and to try it with fewer faults.
+    """The means to repeat the run behind a verdict, and to retry it with fewer faults.
 
     Parameters
     ----------
     seed : int
         The seed of the run.
     line : str
-        The line of Python or shell that runs it again.
+        A line of Python or shell that repeats it.
     faults : sequence
         The fault schedule of the run.
     fails : callable
-        Runs the same seed under another schedule and says whether it still fails.
+        Runs the same seed with another schedule and returns whether it still fails.
     write : callable
-        `write(promise, said)` gives the source of a test that makes the run.
+        `write(promise, explanation)` returns the source of a test that repeats the run.
     draw : callable
-        `draw(verdict, **look)` gives a diagram of the run.
+        `draw(verdict, **options)` returns a diagram of the run.
     """
 
     seed: int | None = None
@@ -55,26 +56,26 @@ class Reproduction:
 
 @dataclass(frozen=True, repr=False)
 class Verdict(Viewable):
-    """What one judge, or several together, say of a run.
+    """The result of checking one property, or several together. It is true only if the outcome is `ok`.
 
     Parameters
     ----------
     promise : str
-        The promise that was judged: `election safety`, `linearizable`, ...
+        The name of the property: `election safety`, `linearizable`, ...
     outcome : Outcome
         `ok`, `violated` or `unknown`.
     explanation : str
-        What is wrong, or why it is not known.
+        What is wrong, or why the outcome is unknown.
     first_bad : Record or Operation or None
-        The first thing that should not have happened.
+        The first event or operation that violates the property.
     evidence : tuple
-        The records or operations that show it, in order.
+        The records or operations that show the violation, in order.
     facts : dict
-        Numbers and values for programs: terms, nodes, steps taken, ...
+        Machine-readable details, such as terms, nodes and search steps.
     parts : tuple of Verdict
-        The verdicts that this one sums up.
+        The verdicts that this one combines.
     reproduction : Reproduction or None
-        How to run it again; a simulation fills it in.
+        How to repeat the run; set by a simulation.
 
     Examples
     --------
@@ -95,16 +96,16 @@ class Verdict(Viewable):
 
     @classmethod
     def combine(cls, verdicts: Iterable[Verdict], promise: str = "") -> Verdict:
-        """Sum up several verdicts: one violation makes a violation, else one unknown an unknown.
+        """Combine verdicts: the result is violated if any part is, otherwise unknown if any part is, otherwise ok.
 
-        The explanation is that of the worst part; of several violations, that of the earliest.
+        It takes its explanation from the worst part; among violations, from the earliest.
 
         Parameters
         ----------
         verdicts : iterable of Verdict
             The parts.
         promise : str
-            A name for the whole; the names of the parts if empty.
+            The name of the result; by default the names of the parts.
 
         Examples
         --------
@@ -124,23 +125,21 @@ class Verdict(Viewable):
         return self.outcome is Outcome.OK
 
     def __repr__(self) -> str:
-        text = self.explanation.split("\n", 1)[0]
-        if len(text) > 160:
-            text = text[:157] + "..."
+        text = shorten(self.explanation.split("\n", 1)[0], 160, placeholder="...")
         return f"<Verdict {self.outcome}: {self.promise}{': ' if text else ''}{text}>"
 
     @property
     def is_violated(self) -> bool:
-        """Whether the promise was broken."""
+        """Whether the property was violated."""
         return self.outcome is Outcome.VIOLATED
 
     @property
     def worst(self) -> Verdict:
-        """The part that was violated first; itself if there is none."""
+        """The part with the earliest violation, or this verdict if there is none."""
         return min(self.violations(), key=_severity, default=self)
 
     def violations(self) -> list[Verdict]:
-        """Return the violated parts, each by itself; itself if it has no parts.
+        """Return the verdicts of the individual properties that were violated.
 
         Examples
         --------
@@ -151,7 +150,7 @@ class Verdict(Viewable):
         return [each for each in self.promises() if each.is_violated]
 
     def promises(self) -> list[Verdict]:
-        """Return the verdict on each single promise; itself if it sums up no others.
+        """Return the verdicts of the individual properties, flattening combined ones.
 
         Examples
         --------
@@ -163,16 +162,16 @@ class Verdict(Viewable):
 
     @ends_at_caller
     def raise_if_violated(self, *, seed: int | None = None, trace: Any = None, line: str = "") -> Verdict:
-        """Raise if the promise was broken; return the verdict itself if not.
+        """Raise if the property was violated; otherwise return this verdict.
 
         Parameters
         ----------
         seed : int, optional
-            The seed that makes the run happen again.
+            The seed that reproduces the run.
         trace : optional
             The whole trace; the evidence if not given.
         line : str
-            What to run to see it again.
+            The command that reproduces the run.
 
         Raises
         ------
@@ -206,26 +205,26 @@ class Verdict(Viewable):
         )
 
     def reproducible(self, reproduction: Reproduction) -> Verdict:
-        """Return the same verdict, knowing how to run it again."""
+        """Return a copy of this verdict with a `reproduction`."""
         return replace(self, reproduction=reproduction)
 
     def shrink(self, *, limit: int = 1000) -> list[Any]:
-        """Find a smaller fault schedule under which the same seed still fails.
+        """Find a smaller fault schedule with which the same seed still fails.
 
         Parameters
         ----------
         limit : int
-            Runs allowed.
+            The maximum number of runs.
 
         Returns
         -------
         list
-            The faults that are left; no single one of them can be left out, unless the limit came first.
+            The remaining faults. Unless the limit was reached, removing any one of them makes the run pass.
 
         Raises
         ------
         Refused
-            If the verdict does not know how to repeat its run, or there is nothing to shrink.
+            If the verdict is not a violation, or did not come from a simulation.
         """
         if not self.is_violated:
             raise Refused(f"{self.promise} is {self.outcome}; only a violation can be shrunk")
@@ -238,36 +237,37 @@ class Verdict(Viewable):
         return ddmin(known.faults, known.fails, limit=limit)
 
     def diagram(self, **look: Any) -> Any:
-        """Return the space-time diagram of the moment at which the promise was broken; a notebook shows it.
+        """Return a space-time diagram of the run around the violation, for display in a notebook.
 
         Parameters
         ----------
         **look
-            As for `Simulation.diagram`, such as `start` and `end`.
+            Options of `Simulation.diagram`, such as `start` and `end`.
 
         Raises
         ------
         Refused
-            If the verdict is not a simulation's.
+            If the verdict did not come from a simulation.
         """
         if self.reproduction is None or self.reproduction.draw is None:
             raise Refused(
-                f"the verdict on {self.promise} knows of no run; get it from a simulation's check()"
+                f"the verdict on {self.promise} has no run to draw; get it from a simulation's check()"
             )
         return self.reproduction.draw(self, **look)
 
     def to_test(self) -> str:
-        """Write a test for pytest that fails as long as the promise is broken.
+        """Return the source of a pytest test that repeats the run, and fails until the violation is fixed.
 
-        It has the classes and functions that were written in a notebook's cell, and imports those of modules.
+        Classes and functions from notebook cells are copied into the test; those from modules are imported.
 
         Raises
         ------
         Refused
-            If nothing is broken, the verdict is not a simulation's, or something in the run has no source.
+            If the verdict is not a violation or did not come from a simulation, or if the run uses code
+            whose source is unavailable.
         """
         if not self.is_violated:
-            raise Refused(f"{self.promise} is {self.outcome}; a test is made of a violation")
+            raise Refused(f"{self.promise} is {self.outcome}; only a violation can be turned into a test")
         known = self.reproduction
         if known is None or known.write is None:
             raise Refused(
@@ -283,7 +283,7 @@ def violated(
     evidence: Iterable[Any] = (),
     **facts: Any,
 ) -> Verdict:
-    """Make a violated verdict; the first bad thing closes the evidence if it is not in it.
+    """Build a violated verdict. `first_bad` is appended to the evidence unless it is already there.
 
     Examples
     --------
@@ -297,7 +297,7 @@ def violated(
 
 
 def kept(promise: str, *, whole: bool = True) -> Verdict:
-    """Make the verdict on what nothing broke: ok, or unknown where not everything was seen.
+    """Build the verdict for a property without a violation: ok, or unknown if the records are incomplete.
 
     Examples
     --------
@@ -306,11 +306,11 @@ def kept(promise: str, *, whole: bool = True) -> Verdict:
     """
     if whole:
         return Verdict(promise)
-    text = "nothing breaks it in the records there are, but the oldest are missing"
+    text = "no violation was found, but the oldest records are missing"
     return Verdict(promise, Outcome.UNKNOWN, text)
 
 
 def _severity(verdict: Verdict) -> tuple[int, float]:
-    """Order verdicts by how bad they are, then by when it happened."""
+    """Return a sort key that puts the worst outcome first, and then the earliest."""
     rank = {Outcome.VIOLATED: 0, Outcome.UNKNOWN: 1, Outcome.OK: 2}[verdict.outcome]
     return rank, getattr(verdict.first_bad, "seq", 0)

@@ -1,30 +1,35 @@
-"""Everything that decides: pure machines, and the values that go in and come out of them.
+"""The pure state machines that make all decisions, and the events and effects that they exchange with their host.
 
-Nothing here reads a clock, draws a random number of its own, starts a thread or opens a file or socket. So the
-simulator runs exactly the code that runs on a live cluster. Read `machine.py` first: it has the two doors that every
-machine has, and the list of events and effects.
+Nothing here reads a clock, uses unseeded randomness, starts a thread or opens a file or socket, so the
+simulator runs
+exactly the code that runs on a live cluster. Start with `machine.py`: it defines the `Machine` protocol,
+the events and
+the effects.
 
 One turn of a machine:
 
-1. The host (`agentflow.runtime`) calls `handle(event, now)`: a message was `Received`, the `deadline` has come (`Woken`),
-   the node's user asks something (`Local`), a write is durable (`Persisted`), work has `Finished`.
-2. The machine changes its state and collects effects.
-3. The host calls `ready()` and carries the effects out: `Send`, `Persist`, `Execute`, `Answer`, `Note`.
+1. The host (`agentflow.runtime`) calls `handle(event, now)`: a message was `Received`, the `deadline` has
+   passed (`Woken`),
+   the local user made a request (`Local`), a write is durable (`Persisted`), or work has `Finished`.
+2. The machine updates its state and collects effects.
+3. The host calls `ready()` and performs the effects: `Send`, `Persist`, `Execute`, `Answer`, `Note`.
 
 The packages, from the bottom up:
 
-- `raft`: one order of commands, the same on every master.
-- `control`: what the commands do to runs, tasks, workers and keys.
-- `nodes`: the machines of masters, workers and clients, which put both on the network.
+- `raft`: the replicated log, which gives every master the same sequence of commands.
+- `control`: the replicated state machine that applies those commands to runs, tasks, workers and keys.
+- `nodes`: the machines of masters, workers and clients, which connect both to the network.
 - `agents`: the machine of an agent with a mailbox.
-- `scheduling`: workflows, and the public queue and registry of workers, which work without a cluster.
+- `scheduling`: workflows, and the standalone task queue and worker registry.
 
 The modules beside them:
 
-- `callbacks` makes a machine of a user's class with `on_message` and `on_timer`; `context` is the `ctx` that it gets.
-- `stable` finds what changed in a node's `self.stable`, and `value_copies` copies values for that.
-- `snapshots` records a value that may change, and `references` tells whether anybody else could change it.
-- `policy` holds the numbers by which tasks wait and workers are chosen.
-- `callback_errors` reports an exception in a user's callback; `callback_guard` is where a driver can stop one.
-- `record` is one line of the trace.
+- `callbacks` turns a user's class with `on_message` and `on_timer` into a machine; `context` is the `ctx`
+  that it receives.
+- `callback_errors` reports an exception in such a callback, and `callback_guard` lets a driver interrupt one.
+- `stable` computes the changes to a node's `self.stable`, with the copies that `value_copies` makes.
+- `topology` says which custom nodes are neighbours, and `fixed_draws` replays their random draws.
+- `snapshots` records the current value of a mutable object, and `references` detects whether an object is shared.
+- `policy` has the constants for task priorities and worker load.
+- `record` is one entry of the trace, and `origin` the git commit of a workflow.
 """

@@ -1,6 +1,6 @@
-"""What is told of an exception in a node of the user's own: what the node was doing, and the line that raised.
+"""Error reports for exceptions in custom nodes: what the node was handling, the line that raised, and a likely fix.
 
-Law: frames of agentflow's are left out, so what a reader sees is code that can be mended.
+agentflow's own frames are removed from the traceback, so that it shows only code that the user can change.
 """
 
 from __future__ import annotations
@@ -18,29 +18,32 @@ from agentflow.core.context import Context
 __all__ = ["ErrorReport", "report_error"]
 
 ErrorReport: TypeAlias = dict[str, str]
-"""The payload of an `error` record: `error`, type and message in a line; `traceback`; `doing`, when it was raised;
-and `line`, that of the author's own which raised it, where there is one."""
+"""The payload of an `error` record.
+
+Keys: `error` (type and message), `traceback`, `doing` (the event that was being handled) and, if known,
+`line` (the user's line that raised).
+"""
 
 _CORE: Final = __file__.removesuffix("callback_errors.py")
 _INTERNAL: Final = (_CORE, "runtime".join(_CORE.rsplit("core", 1)))
-"""The folders of the machine that calls a callback, and of its guard."""
+"""The directories of the machine that calls a callback and of its guard."""
 
 
 def report_error(
     error: BaseException, doing: str, call: Callable[..., Any] | None = None, signature: str = ""
 ) -> ErrorReport:
-    """Report an exception.
+    """Build the report of an exception.
 
     Parameters
     ----------
     error : BaseException
-        What was raised.
+        The exception.
     doing : str
-        When: `on 'HI' from b`.
+        The event that was being handled, such as `on 'HI' from b`.
     call : callable, optional
-        What of the author's was called.
-    form : str
-        How that has to be written.
+        The user's function or class that was called.
+    signature : str
+        The correct way to declare it, suggested if the call failed because of its arguments.
 
     Examples
     --------
@@ -57,7 +60,7 @@ def report_error(
     summary += f"; {advice}" if (advice := suggest_attribute(error)) else ""
     frames = list(formatted.stack)
     if not frames and call is not None and (place := _definition_frame(call)) is not None:
-        # The call itself failed: what can be mended is how the function is written.
+        # The call failed before the function's body ran, so point at its definition.
         frames = [place]
         formatted.stack = traceback.StackSummary.from_list(frames)
         if isinstance(error, TypeError) and "argument" in summary and signature:
@@ -79,7 +82,7 @@ def _remove_internal_frames(formatted: traceback.TracebackException) -> None:
 def _user_frames(frames: Iterable[traceback.FrameSummary]) -> Iterable[traceback.FrameSummary]:
     within = False
     for frame in frames:
-        # What we call to copy a value is as little the author's as we are.
+        # Frames of the copy module are internal too if agentflow called it.
         within = frame.filename.startswith(_INTERNAL) or (within and frame.filename == copy.__file__)
         if not within:
             yield frame
@@ -117,11 +120,11 @@ _CTX_SYNONYMS: Final = by_other_name(
 _CTX_ATTRIBUTES: Final = frozenset(
     {"broadcast", "cancel_timer", "decide", "id", "now", "peers", "reply", "send", "set_timer"}
 )
-"""What a node has in `ctx`, and its author may look for in `self`. Not `log`: many algorithms have one of their own."""
+"""Attributes of `ctx` that users look for on `self`. `log` is left out, because many algorithms have a `self.log`."""
 
 
 def suggest_attribute(error: BaseException) -> str:
-    """Say what to write in place of an attribute that is not there; nothing if that is not clear.
+    """Suggest a replacement for a missing attribute of `ctx` or of a node; return "" if there is no clear one.
 
     Examples
     --------

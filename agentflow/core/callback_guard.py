@@ -1,7 +1,7 @@
-"""The point at which a node's own code is called, and at which a driver can stop it.
+"""The hook through which user callbacks are called, so that a driver can interrupt one that does not return.
 
-Law: a callback that was interrupted raises `CallbackStopped`, whatever it did with the interrupt, and the interrupt never
-reaches the caller.
+An interrupted callback always ends in `CallbackStopped`, even if it caught the `Interrupt`. The
+`Interrupt` itself never reaches the caller.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class Interrupt(BaseException):
 
 
 class Guard:
-    """Calls the code of nodes, and never stops it; `agentflow.runtime.callback_guard` has the guard that does."""
+    """The default guard, which never interrupts; `agentflow.runtime.callback_guard` has one that does."""
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         """Return `function(*args)`.
@@ -34,4 +34,4 @@ class Guard:
         return function(*args)
 
     def inspect(self, kind: type) -> None:
-        """Look for mistakes in the class of a node that was just made."""
+        """Check the class of a new node for common mistakes. The default does nothing."""

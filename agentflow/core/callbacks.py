@@ -1,26 +1,32 @@
-"""A class with callbacks, as one writes it in a notebook cell, made into a machine.
+"""Runs a plain class with callbacks, as written in a notebook cell, as a node.
 
-Law: a node touches the world only through the `ctx` it is handed, and only `self.stable` survives a
-crash. Whatever it says after it changed `self.stable` leaves when the change is durable. So one class
-runs alike in the simulator, under a model checker and on the live cluster.
+A node affects the world only through `ctx`, and only `self.stable` survives a crash. Messages and replies
+that follow a
+change to `self.stable` are held until the change is durable. The same class therefore behaves the same in
+the simulator,
+in the model checker and on a live cluster.
 
 ::
 
     class Counter:
-        def on_start(self, ctx): ...                 # a life begins
-        def on_recover(self, ctx): ...               # in its place after a crash, where there is one
-        def on_message(self, msg, source, ctx): ...  # or on_ADD(self, msg, source, ctx), chosen by the message's type
+        def on_start(self, ctx): ...                 # the node starts
+        def on_recover(self, ctx): ...               # if defined, replaces on_start after a crash
+        def on_message(self, msg, source, ctx): ...  # or on_ADD(self, msg, source, ctx), by the message's type
         def on_timer(self, name, ctx): ...
-        def on_local(self, msg, ctx): ...            # from the node's own user; ctx.reply(...) answers
-        def on_crash(self): ...                      # too late to say anything
+        def on_local(self, msg, ctx): ...            # a request of the node's user; answer with ctx.reply(...)
+        def on_crash(self): ...                      # the node is crashing and cannot send any more
 
-All are optional, except that what arrives must have a handler. None may block: effects are collected,
-and performed when the handler has returned. An exception in a callback is recorded with its traceback
-and crashes this node, no other.
+All callbacks are optional, but every event that arrives needs a handler. Callbacks must not block: their
+effects are
+collected and performed after they return. An exception in a callback is recorded with its traceback and
+crashes only
+that node.
 
-A life after a crash has a new object, without timers, whose `self.stable` holds what was kept. `on_start` then gives
-first values to what has none: `self.stable = {"promised": 0}` leaves a promise that was kept as it is. What it has
-looked at it may change, so it can count its starts.
+After a crash the node is a new object without timers, and `self.stable` holds the persisted values.
+Assignments in
+`on_start` then only initialize missing keys: `self.stable = {"promised": 0}` keeps a persisted promise. A
+key that
+`on_start` has read can be overwritten, so `self.stable["starts"] += 1` works.
 """
 
 from __future__ import annotations
@@ -181,11 +187,11 @@ class CallbackMachine:
 
     @property
     def waits_for(self) -> str:
-        """The timers that are set, in words."""
+        """A description of the pending timers."""
         return ", ".join(f"timer {name!r}" for name in self._state.timers)
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event and call whatever handles it."""
+        """Dispatch one event to its callback."""
         ctx, state = self.ctx, self._state
         ctx.now = state.now = now
         if self.broken:
@@ -200,7 +206,7 @@ class CallbackMachine:
             else:
                 message = plain_copy(message)
                 handler = self._handler(message)
-            # `_call` without the call: most of what happens in a run is this.
+            # `_call`, inlined: most events of a run are messages.
             self._ran = True
             try:
                 result = self._guard.call(handler, (message, source, ctx))
@@ -221,7 +227,7 @@ class CallbackMachine:
             self._held_answers = [entry for entry in self._held_answers if entry[0] > self._durable]
             self._answers += due
         elif isinstance(event, PersistFailed):
-            self._fail(_storage_error(f"self.stable could not be kept: {event.reason}"))
+            self._fail(_storage_error(f"self.stable could not be persisted: {event.reason}"))
         elif isinstance(event, Stalled):
             state.timers = {name: at + event.seconds for name, at in state.timers.items()}
         state.source = None
@@ -229,7 +235,7 @@ class CallbackMachine:
             self.observer(self)
 
     def ready(self) -> list[Effect]:
-        """Hand out what the handlers did, held back behind what `stable` must keep first."""
+        """Return the callbacks' effects. Messages and replies wait for the pending write of `stable`."""
         persist: Sequence[Effect] = ()
         stable = getattr(self.node, "stable", _NOTHING)
         if self._ran and (stable or self.disk.kept or type(stable) is not dict):
@@ -241,7 +247,7 @@ class CallbackMachine:
         effects = state.effects
         state.effects = []
         if not self._written:
-            return effects  # nothing is held back behind a write, as there was none
+            return effects  # no write so far, so nothing has to wait
         out, self._answers = [*persist, *self._answers], []
         if self._written == self._durable:
             return out + effects
@@ -255,7 +261,10 @@ class CallbackMachine:
         return out
 
     def _persist(self, stable: Any) -> list[Effect]:
-        """Say what of `stable` has changed; what rests on a change that will not be kept is not said either."""
+        """Return the write for the changes to `stable`.
+
+        If they cannot be persisted, drop the messages and replies that depend on them.
+        """
         write: dict[Any, Any] = {}
         refusal = None
         try:
@@ -272,15 +281,15 @@ class CallbackMachine:
         return [Persist(self._written, write)]
 
     def on_crash(self) -> None:
-        """Let the node see its end; the host calls it."""
+        """Call the node's `on_crash`, if it has one."""
         hook = getattr(self.node, "on_crash", None)
         if hook is not None:
             self._guard.call(hook, ())
 
-    # --- calling --------------------------------------------------------------------------------------
+    # --- dispatch ---------------------------------------------------------------------------------
 
     def due(self, now: float) -> list[tuple[float, str]]:
-        """The timers that ring now, in their order, each with the instant for which it was set."""
+        """Return `(due time, name)` for each timer that has expired, in firing order."""
         return sorted(
             ((at, name) for name, at in self._state.timers.items() if at <= now),
             key=lambda each: (each[0], str(each[1])),
@@ -289,7 +298,7 @@ class CallbackMachine:
     def _fire_due_timers(self, now: float) -> None:
         timers = self._state.timers
         for at, name in self.due(now):
-            # A timer that rang before it may have moved or cancelled this one.
+            # The callback of an earlier timer may have reset or cancelled this one.
             if timers.get(name) == at and not self.broken:
                 del timers[name]
                 self.fire(name, now)
@@ -300,7 +309,7 @@ class CallbackMachine:
         self._call("on_timer", self._named_handler("on_timer", f"timer {name!r}"), name)
 
     def _handler(self, message: Any) -> Callable[..., Any]:
-        """Return what handles a message: the handler of its type, or the general one."""
+        """Return the handler for the message's type, or else `on_message`."""
         kind, node = _type_of(message), self.node
         handler: Callable[..., Any] | None = getattr(node, f"on_{kind}", None) if kind else None
         if handler is None:
@@ -314,7 +323,7 @@ class CallbackMachine:
         written = {each.lower(): each for each in dir(self.node) if each.lower().startswith("on_")}
         near = difflib.get_close_matches((f"on_{kind}" if kind else name).lower(), written, 1, 0.75)
         hint = f" (there is {written[near[0]]})" if near else ""
-        other = f", or on_{kind} for those of type {kind!r} alone" if kind else ""
+        other = f", or on_{kind} for messages of type {kind!r}" if kind else ""
 
         def missing(*_: Any) -> None:
             raise NotImplementedError(
@@ -324,7 +333,7 @@ class CallbackMachine:
         return missing
 
     def _call(self, name: str, handler: Callable[..., Any], *args: Any) -> None:
-        """Call one of the node's own functions; `name` says which kind of callback it is."""
+        """Call a handler of the node; `name` is the kind of callback, for error reports."""
         self._ran = True
         try:
             _reject_async_result(handler, self._guard.call(handler, (*args, self.ctx)))
@@ -336,13 +345,14 @@ class CallbackMachine:
     ) -> None:
         form = signature(name, getattr(handler, "__name__", name))
         if isinstance(error, CallbackStopped):
-            # How far the callback got depends on the computer, so none of it may show: a run must be repeatable.
+            # How far the callback got depends on the speed of the computer. Discard all that it did, so that
+            # the run stays deterministic.
             self.node = _Placeholder()
             self._state.effects, self._state.timers = [], {}
         self._fail(report_error(error, _when(name, args), handler, form))
 
     def _fail(self, report: ErrorReport) -> None:
-        """Say a last word; the host takes the node down for it."""
+        """Record an error, which makes the host crash the node."""
         self.broken = True
         self._state.effects.append(Note("error", report))
 
@@ -359,18 +369,18 @@ def signature(callback: str, name: str = "") -> str:
 
 
 def _reject_async_result(handler: Callable[..., Any], result: Any) -> None:
-    """Raise if what a callback returned shows that it has not run yet."""
+    """Raise if a callback returned a coroutine or a generator, which means that its body has not run."""
     if isinstance(result, Coroutine | Generator | AsyncGenerator):
         if isinstance(result, Coroutine):
             result.close()
         raise TypeError(
-            f"{handler.__name__} did not run: a callback cannot wait, so let it be a plain function "
-            "without async and yield, and go on in the callback of a timer or an answer"
+            f"{handler.__name__} did not run: a callback cannot wait, so make it a plain function "
+            "without async and yield, and continue in the callback of a timer or a reply"
         )
 
 
 def _type_of(message: Any) -> str:
-    """Return the type by which a handler is chosen; empty if there is none."""
+    """Return the message type that selects a handler, or "" if there is none."""
     if type(message) is dict:
         kind = message.get("type")
         if type(kind) is str:
@@ -387,7 +397,7 @@ def _type_of(message: Any) -> str:
 
 
 def _when(name: str, args: tuple[Any, ...]) -> str:
-    """Say on what a callback was called."""
+    """Describe the event that a callback was handling."""
     if name == "on_message":
         kind = _type_of(args[0])
         return f"on {repr(kind) if kind else short_repr(args[0])} from {args[1]}"
@@ -409,20 +419,20 @@ def callbacks(
     guard: Guard = _NO_GUARD,
     context: Callable[..., Context] = Context,
 ) -> Callable[[NodeId, Any, int, float], CallbackMachine]:
-    """Return a factory for the host that gives every life of a node a new object.
+    """Return a machine factory for the host, which creates a new node object at every start and restart.
 
     Parameters
     ----------
     make : callable
-        Makes the node: its class, or a function without arguments.
+        The node's class, or a function without arguments that returns a node.
     peers : sequence of str
-        The names of all nodes.
+        The names of the nodes that it can reach.
     seed : int, str or random.Random
-        Fixes the nodes' chance.
+        The seed of `ctx.random`, or the generator itself.
     guard : Guard
-        Calls `make` and the callbacks, and may stop one that does not return.
+        Calls `make` and the callbacks, and may interrupt one that does not return.
     context : callable
-        Makes `ctx` from the arguments of `Context`.
+        Creates `ctx` from the arguments of `Context`.
 
     Examples
     --------
@@ -444,9 +454,9 @@ def callbacks(
                 _Placeholder(),
                 report_error(
                     error,
-                    "when it was made",
+                    "when it was created",
                     make,
-                    f"lambda: {getattr(make, '__name__', 'Node')}(...) in its place, for nodes are made without arguments",
+                    f"lambda: {getattr(make, '__name__', 'Node')}(...) instead, because nodes are created without arguments",
                 ),
             )
         if not hasattr(node, "__dict__") or isinstance(node, type):
@@ -471,4 +481,4 @@ def callbacks(
 
 
 class _Placeholder:
-    """Stands in for a node that could not be made, or that was stopped in the middle of a callback."""
+    """Replaces a node whose constructor raised or whose callback was interrupted."""

@@ -1,6 +1,6 @@
-"""What a node with callbacks may do, and all it may know of the world.
+"""The `ctx` argument of callbacks: a node's only interface to the rest of the system.
 
-Law: nothing happens while a callback runs. What it does is collected here, and performed when it has returned.
+Nothing takes effect while a callback runs. Its effects are collected here and performed after it returns.
 """
 
 from __future__ import annotations
@@ -20,24 +20,39 @@ from agentflow.ids import NodeId
 __all__ = ["ATOMS", "Context", "ContextState", "plain_copy", "state_of"]
 
 ATOMS: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
-"""What has no parts that could change is not copied."""
+"""Immutable types, which need no copy."""
 
 
 class Context:
-    """What a node may do, and all it may know of the world; handed to every callback.
+    """The interface through which a node sends messages, sets timers and reads its clock; passed to every callback.
 
     Attributes
     ----------
     id : str
-        The node's own name.
+        The node's name.
     peers : tuple of str
-        The names of all others.
+        The names of its neighbours; by default, all other nodes.
     now : float
-        The node's own clock, in seconds; it may be wrong.
+        The node's local clock, in seconds. It may be skewed.
     random : random.Random
-        Chance, fixed by the seed of the run.
+        A random generator, seeded by the run.
     request : int or None
-        In `on_local`, what to hand to `reply(..., to=request)` later; else None.
+        In `on_local`, the token of the request, for a later `reply(..., to=request)`. Otherwise None.
+
+    Examples
+    --------
+    >>> from agentflow import Simulation
+    >>> class Greeter:
+    ...     def on_local(self, name, ctx):
+    ...         ctx.set_timer(name, 0.5)
+    ...     def on_timer(self, name, ctx):
+    ...         ctx.broadcast(f"hello, {name}")
+    ...     def on_message(self, msg, source, ctx):
+    ...         ctx.decide(msg)
+    >>> sim = Simulation(seed=1, nodes={"a": Greeter, "b": Greeter})
+    >>> _ = sim.tell("a", "world")
+    >>> sim.run_for(1).state.decided
+    {'b': ('hello, world',)}
     """
 
     def __init__(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> None:
@@ -49,13 +64,13 @@ class Context:
         self.request: int | None = None
 
     def send(self, to: NodeId, msg: Any) -> None:
-        """Send a copy of `msg` to one node, oneself included; it may be lost.
+        """Send a copy of `msg` to a node, which may be this one. The network may lose it.
 
-        What arrives is what was sent: tuples as tuples, your own classes as themselves. Neither side sees what
-        the other does to its copy.
+        The copy keeps its types, including tuples and custom classes. Later changes by the sender or the
+        receiver do not affect the other.
         """
         if type(to) is not str and not isinstance(to, str):
-            raise InvalidConfig(f"a message goes to a node by its name, not to {to!r}", field="to")
+            raise InvalidConfig(f"a message is addressed by the name of a node, not by {to!r}", field="to")
         self._state.effects.append(Send(to, msg if type(msg) in ATOMS else plain_copy(msg)))
 
     def broadcast(self, msg: Any) -> None:
@@ -64,14 +79,14 @@ class Context:
             self.send(peer, msg)
 
     def reply(self, msg: Any, to: int | None = None) -> None:
-        """Answer whoever is asking: the sender of the message, or the node's user.
+        """Reply to the sender of the current message, or to the node's user.
 
         Parameters
         ----------
         msg : Any
-            The answer.
+            The reply.
         to : int, optional
-            The `ctx.request` of an earlier `on_local`, to answer that one now.
+            The `ctx.request` of an earlier `on_local`, to answer that request.
         """
         if to is None and self.request is None and self._state.source is not None:
             self._state.effects.append(
@@ -80,7 +95,7 @@ class Context:
             return
         if isinstance(to, str):
             raise InvalidConfig(
-                f"reply(to=...) takes the ctx.request of an on_local, not {to!r}; send({to!r}, ...) speaks to a node",
+                f"reply(to=...) takes the ctx.request of an on_local, not {to!r}; send({to!r}, ...) sends to a node",
                 field="to",
             )
         token = self.request if to is None else to
@@ -88,37 +103,37 @@ class Context:
             self._state.effects.append(Answer(token, plain_copy(msg)))
         else:
             raise InvalidConfig(
-                "nobody is asking here; keep ctx.request in on_local and reply(..., to=request)"
+                "there is no request to reply to here; save ctx.request in on_local and call reply(..., to=request)"
             )
 
     def set_timer(self, name: str, seconds: float) -> None:
-        """Have `on_timer(name, ctx)` called in so many seconds, in place of the time set before.
+        """Call `on_timer(name, ctx)` after `seconds`. This replaces a pending timer of the same name.
 
-        A crash takes the timers away: `on_recover` sets them again, or `on_start` where there is no `on_recover`.
+        A crash clears all timers: set them again in `on_recover`, or in `on_start` if there is no `on_recover`.
         """
         delay = numeric.seconds(seconds)
         if delay is None or not 0 <= delay < math.inf:
-            raise InvalidConfig(f"timer {name!r} cannot ring in {seconds!r} seconds; give a number from 0 up")
-        # Behind those set before it: in which order timers were set says which of them can ring first.
+            raise InvalidConfig(f"timer {name!r} cannot fire in {seconds!r} seconds; give a number from 0 up")
+        # Move it to the end: the model checker derives from this order which timer can fire first.
         state = self._state
         state.timers.pop(name, None)
         state.timers[name] = state.now + delay
 
     def set_timer_once(self, name: str, seconds: float) -> None:
-        """Set the timer unless it is set already."""
+        """Set the timer unless it is already pending."""
         if name not in self._state.timers:
             self.set_timer(name, seconds)
 
     def cancel_timer(self, name: str) -> None:
-        """Have the timer not ring; nothing happens if it is not set."""
+        """Cancel the timer, if it is pending."""
         self._state.timers.pop(name, None)
 
     def log(self, text: str, **facts: Any) -> None:
-        """Put a line into the trace."""
+        """Add a line to the trace, with optional structured fields."""
         self._state.effects.append(Note("log", {"text": text, **CopyMemo().of(facts)}))
 
     def decide(self, value: Any) -> None:
-        """Put a decision into the trace, where judges look for it."""
+        """Record a decision in the trace. `check()` tests decisions for agreement and validity."""
         self._state.effects.append(Note("decide", CopyMemo().of(value)))
 
 
@@ -163,8 +178,8 @@ def plain_copy(value: Any) -> Any:
     Raises
     ------
     InvalidConfig
-        If a set is in it: its order differs from process to process, and with it the run. Or if it holds what
-        cannot be copied.
+        If it cannot be copied, or contains a set. The iteration order of a set differs between processes,
+        which would make runs irreproducible.
 
     Examples
     --------
@@ -183,7 +198,7 @@ def plain_copy(value: Any) -> Any:
             if type(key) is not str or type(item) not in ATOMS:
                 break
         else:
-            return dict(value)  # as most messages are
+            return dict(value)  # the common case: a flat dict
         return {
             key if type(key) in ATOMS else plain_copy(key): item if type(item) in ATOMS else plain_copy(item)
             for key, item in value.items()

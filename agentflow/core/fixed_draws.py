@@ -1,6 +1,7 @@
-"""Random generators whose results are chosen from outside: for replaying a counterexample, and for finding one.
+"""Random generators with externally chosen results, used to search for a counterexample and to replay it.
 
-Law: every draw is a fraction from 0 up to 1. `random()` returns it, and a choice among `n` takes number `int(fraction * n)`.
+Every draw is a fraction in [0, 1). `random()` returns it, and a choice among `n` items takes index
+`int(fraction * n)`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class ChosenDraws(random.Random):
 
 
 class FixedDraws(ChosenDraws):
-    """A generator that uses up given fractions, and then goes on as another one does.
+    """A generator that returns the given fractions first, and then continues from the state of another generator.
 
     Examples
     --------
@@ -39,7 +40,7 @@ class FixedDraws(ChosenDraws):
     """
 
     def __new__(cls, *_: Any) -> FixedDraws:
-        """Make the generator; the base class would take the arguments for a seed."""
+        """Create the generator without passing on the arguments, which the base class would use as a seed."""
         return super().__new__(cls)
 
     def __init__(self, fractions: deque[float], after: random.Random) -> None:

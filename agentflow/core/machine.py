@@ -1,13 +1,14 @@
-"""One door in, one door out: what a machine is, and the values that pass through its doors.
+"""The `Machine` protocol, the events that go into a machine and the effects that come out.
 
-Law: nothing an effect names may happen before the persist it waits for is durable, and a machine learns
-of durability, of time and of finished work only through `handle`.
+Invariant: an effect is not performed before the write that it waits for is durable, and a machine learns about
+durability, time and finished work only through `handle`.
 
-Events, effects and messages have no subclasses and are told apart by `type(x) is`: `isinstance` takes six times
-as long to say that a `msgspec.Struct` is not of a class, and machines ask that many times a message.
+A machine is plain data. It reads no clock and uses only seeded randomness, so it can be copied, compared
+and stored,
+and the simulator runs exactly the production code.
 
-A machine is plain data. It reads no clock and draws no number that its seed did not fix, so it can be
-copied, compared and stored, and the simulator runs exactly the code that runs for real.
+Events, effects and messages have no subclasses and are dispatched with `type(x) is`: a failing `isinstance` on a
+`msgspec.Struct` is six times slower, and machines make many such tests per message.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 
 
 class Woken(msgspec.Struct, frozen=True):
-    """The machine's `deadline` has come."""
+    """The machine's `deadline` has been reached."""
 
 
 class Local(msgspec.Struct, frozen=True, gc=False):
-    """Something the node's own user asks; answered by an `Answer` with the same token."""
+    """A request of the node's local user. It is answered by an `Answer` with the same token."""
 
     token: int
     request: Any
@@ -47,26 +48,26 @@ class Persisted(msgspec.Struct, frozen=True, gc=False):
 
 
 class PersistFailed(msgspec.Struct, frozen=True):
-    """The write with this id is not durable and will not be; `reason` is the disk's word."""
+    """The write with this id failed; `reason` is the storage's error message."""
 
     id: int
     reason: str
 
 
 class Finished(msgspec.Struct, frozen=True, gc=False):
-    """Work started by an `Execute` ended: each attempt with its outcome, the executor's report."""
+    """Work that an `Execute` started has ended; `ends` pairs each attempt with the executor's report."""
 
     ends: tuple[tuple[AttemptId, Any], ...]
 
 
 class Stalled(msgspec.Struct, frozen=True):
-    """The host itself stood still for `seconds`: silence during that time proves nothing about peers."""
+    """The host itself was suspended for `seconds`, so missing messages during that time say nothing about its peers."""
 
     seconds: float
 
 
 class Unreachable(msgspec.Struct, frozen=True, gc=False):
-    """The transport knows that `message` was never delivered: nobody listens at `peer`."""
+    """The transport knows that `message` was not delivered, because nothing is listening at `peer`."""
 
     peer: NodeId
     message: Any
@@ -78,7 +79,7 @@ Event: TypeAlias = Unreachable | Received | Woken | Local | Persisted | PersistF
 
 
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Send `message` to `to`, once the write `after` is durable (at once if None)."""
+    """Send `message` to `to` once the write `after` is durable, or immediately if `after` is None."""
 
     to: NodeId
     message: Any
@@ -86,16 +87,16 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """Make `write` durable, then say so with `Persisted(id)`. Ids grow; writes keep their order."""
+    """Make `write` durable, and confirm it with `Persisted(id)`. Ids increase, and writes are applied in order."""
 
     id: int
     write: Any
 
 
 class Execute(msgspec.Struct, frozen=True, gc=False):
-    """Start the work of each of these attempts; their ends come back in `Finished`, in any order.
+    """Start these attempts. Their results come back in `Finished`, in any order.
 
-    `along` are further attempts that this work carries out: the rest of a batch.
+    `along` lists the other attempts of a batch, which the same work carries out.
     """
 
     works: tuple[tuple[AttemptId, Any], ...]
@@ -103,15 +104,15 @@ class Execute(msgspec.Struct, frozen=True, gc=False):
 
 
 class Abandon(msgspec.Struct, frozen=True, gc=False):
-    """Stop the attempt's work if the executor can; its result is wanted no more."""
+    """Cancel the attempt if the executor can; its result is not needed."""
 
     attempt: AttemptId
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The answer to a `Local` request: a value, or an exception to raise at the caller's.
+    """The response to a `Local` request: a value, or an exception to raise in the caller.
 
-    A subscription is answered many times; only the last of its answers is `final`.
+    A subscription gets many responses, and only the last one is `final`.
     """
 
     token: int
@@ -120,7 +121,7 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 
 
 class Note(msgspec.Struct, frozen=True, gc=False):
-    """Something worth a line in the trace: `kind` is a short word, `payload` plain data."""
+    """An entry for the trace: `kind` is a short name and `payload` is plain data."""
 
     kind: str
     payload: Any = None
@@ -131,20 +132,21 @@ Effect: TypeAlias = Send | Persist | Execute | Abandon | Answer | Note
 
 @runtime_checkable
 class Machine(Protocol):
-    """What the host can run: masters, workers, clients, agents, and a student's own algorithm."""
+    """A state machine that a host can run: a master, a worker, a client, an agent or a custom node."""
 
     @property
     def deadline(self) -> float:
-        """When to call `handle(Woken(), now)` if nothing else happens; `inf` if never. Ask after `ready`.
+        """The time at which to call `handle(Woken(), now)`, or `inf` for never. Valid after `ready`.
 
-        A machine with a `slack` lets a live host wait so many seconds longer, for the wake-up of another node.
+        If a machine has a `slack` attribute, a live host may wake it that many seconds later, together
+        with another node.
         """
         ...
 
     def handle(self, event: Event, now: float) -> None:
-        """Take one event at one instant."""
+        """Process one event at time `now`."""
         ...
 
     def ready(self) -> Sequence[Effect]:
-        """Hand out, once per turn, everything that must now be done, in order."""
+        """Return the effects to perform, in order. The host calls this once per turn."""
         ...

@@ -1,4 +1,4 @@
-"""Where a workflow comes from, if that is a file in a git repository."""
+"""The source of a workflow that was loaded from a git repository."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     Attributes
     ----------
     url : str
-        Of the repository, without a user or password.
+        The repository's URL, without credentials.
     ref : str
-        The branch, tag or commit that was asked for.
+        The branch, tag or commit that was requested.
     commit : str
-        The hash of the commit that this was.
+        The hash that `ref` resolved to.
     path : str
-        The file, from the repository's root.
+        The file's path, relative to the repository's root.
 
     Examples
     --------

@@ -1,7 +1,7 @@
-"""The numbers by which tasks wait and workers are chosen.
+"""Scheduling constants: the scores that order queued tasks, and the weights of a worker's load.
 
-Two schedulers use them: `control.placement`, which places the tasks of a cluster's runs, and the queue and the registry
-of workers in `scheduling`, which work without a cluster.
+They are shared by `control.placement`, which schedules a cluster's runs, and by the standalone queue and
+registry in `scheduling`.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ BASE_SCORE: Final = (0, 250, 500, 750, 1000)
 """The scores of LOW, MEDIUM, HIGH and URGENT tasks when they enter the queue; position 0 is unused."""
 
 AGEING_PER_SECOND: Final = 10
-"""What a task's score grows by while it waits."""
+"""How much a task's score grows per second of waiting."""
 
 RETRY_PENALTY: Final = 50
-"""What each retry takes off a task's score."""
+"""How much each retry lowers a task's score."""
 
 MEMORY_WEIGHT: Final = 0.6
-"""Weight of the share of memory in use in a worker's load; the least loaded worker gets the next task."""
+"""The weight of memory utilization in a worker's load. The least loaded worker gets the next task."""
 
 TASKS_WEIGHT: Final = 0.4
-"""Weight of the tasks that run per core in a worker's load."""
+"""The weight of running tasks per core in a worker's load."""
 
 
 def entry_score(priority: int, retries: int) -> int:
-    """The score of a task when it enters the queue.
+    """Return a task's score when it enters the queue.
 
     Examples
     --------

@@ -1,6 +1,6 @@
-"""One line of the trace: who did what, when, and what caused it.
+"""The trace record: what happened, on which node, when, and what caused it.
 
-Everything that shows, judges or replays a run reads these and nothing else.
+Views, checkers and replay all work from these records.
 """
 
 from __future__ import annotations
@@ -15,34 +15,40 @@ from agentflow.ids import NodeId
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A fact of a run.
+    """One event of a run.
 
     Parameters
     ----------
     seq : int
-        Position in the trace, from 0.
+        The position in the trace, from 0.
     time : float
-        Seconds since the run began.
+        Seconds since the start of the run.
     node : str
-        Where it happened; empty for the network itself or the person at the keyboard.
+        The node on which it happened; empty for the network and for manual actions.
     kind : str
-        A short word. The host writes `start`, `crash`, `restart`, `stop`, `remove`, `pause`, `resume`;
-        `send`, `deliver`, `drop` (the reason in `payload`), `unreachable`; `timer` (those of a node with callbacks in
-        `type`), `persist`, `persisted`,
-        `persist_failed`; `execute` and `finish` (the attempts in `payload`), `abandon`; `ask`, `answer` (the token in `type`); `fault`,
-        `stall`, `stalled`, `error`. Machines add theirs through `Note` (`role`, `commit`, `apply`, ...).
+        The kind of event. The host records:
+
+        - lifecycle: `start`, `crash`, `restart`, `stop`, `remove`, `pause`, `resume`;
+        - messages: `send`, `deliver`, `drop` (with the reason in `payload`), `unreachable`;
+        - timers and storage: `timer` (with a custom node's timer in `type`), `persist`, `persisted`,
+          `persist_failed`;
+        - work: `execute` and `finish` (with the attempts in `payload`), `abandon`;
+        - local requests: `ask` and `answer` (with the token in `type`);
+        - problems: `fault`, `stall`, `stalled`, `error`.
+
+        Machines add other kinds through `Note`, such as `role`, `commit` and `apply`.
     lamport : int
-        Lamport clock of `node` at this event (Lamport 1978).
+        The Lamport clock of `node` at this event (Lamport 1978).
     cause : int
-        `seq` of the event that led to this one, -1 for none: the happens-before edge.
+        The `seq` of the event that caused this one (the happens-before edge), or -1.
     message : int
-        Number of the message sent, delivered or dropped, -1 for none.
+        The id of the message that was sent, delivered or dropped, or -1.
     source, destination : str
-        Ends of the message; empty for none.
+        The message's sender and receiver; empty for other events.
     type : str
-        Type of the message, or a finer word for the kind.
+        The message's type, or a subtype of `kind`.
     payload : Any
-        The message, write or note itself. By reference: frozen values, never copied.
+        The message, write or note. It is immutable and held by reference.
     """
 
     seq: int
@@ -59,14 +65,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def word_of(member: Enum) -> str:
-    """Return the word that a member of an enumeration stands for, as a type of message does.
+    """Return an enum member's value if that is a string, and otherwise its name.
 
     Examples
     --------
     >>> word_of(Enum("Kind", {"HI": "hello"}).HI), word_of(Enum("Kind", {"HI": 1}).HI)
     ('hello', 'HI')
     """
-    value = member._value_  # asked for every message between masters, and `value` is a property in Python
+    value = member._value_  # `value` is a slow property, and this runs for every Raft message
     return value if isinstance(value, str) else member.name
 
 
@@ -74,9 +80,10 @@ _MESSAGES = frozenset({"send", "deliver"})
 
 
 def without_messages(records: Iterable[Record]) -> list[Record]:
-    """Return what is neither the sending nor the arrival of a message.
+    """Return the records other than `send` and `deliver`.
 
-    That is a third of a run, and all that most judges look at: who reads it several times thins it out first.
+    These are about a third of a trace and all that most checkers need, so filter once before running
+    several checkers.
 
     Examples
     --------

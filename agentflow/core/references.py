@@ -1,6 +1,6 @@
-"""Whether anything else refers to an object, which CPython's reference counts tell.
+"""Uses CPython's reference counts to detect whether an object is referenced from elsewhere.
 
-Law: the answer is never too low. A reference from garbage that was not collected yet counts too.
+The result errs towards "shared": references from uncollected garbage count too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from agentflow.core.value_copies import ATOMS, is_constant
 __all__ = ["SHORT", "is_private", "other_references"]
 
 SHORT: Final = 64
-"""A container of up to so many items costs little to look at again and again."""
+"""The length up to which a container is cheap enough to scan repeatedly."""
 
 _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset, bytearray})
 
@@ -25,7 +25,7 @@ def _count(box: list[Any]) -> int:
 
 
 _OWN: Final = _count([object()])
-"""The references of the list and of the call; their number differs between versions of Python."""
+"""The references held by the list and by the call itself, which vary between Python versions."""
 
 
 def other_references(box: list[Any]) -> int:
@@ -44,7 +44,7 @@ def other_references(box: list[Any]) -> int:
 
 
 def is_private(holder: list[Any], at: int = 0) -> bool:
-    """Whether everything mutable in an item of a list can be reached only through that place; in doubt, False.
+    """Return whether `holder[at]` is the only path to every mutable object inside that item; False if unsure.
 
     Examples
     --------
@@ -68,7 +68,7 @@ def is_private(holder: list[Any], at: int = 0) -> bool:
 
 
 def _add_parts(value: Any, waiting: list[Any]) -> bool:
-    """Add the objects that a value refers to; return False if it may have some that cannot be listed."""
+    """Append the objects that a value refers to; return False if they cannot all be listed."""
     kind: Any = type(value)
     if kind in _CONTAINERS or kind.__new__ is object.__new__ or issubclass(kind, tuple):
         parts = gc.get_referents(value)

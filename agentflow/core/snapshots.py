@@ -1,10 +1,11 @@
 """Snapshots of objects that their owner may change later, such as a buffer that a generator refills.
 
-Law: a snapshot gives the value that the object had when it was taken. If the object still has it, that is the object
-itself. What several snapshots share is stored once, for as long as it does not change.
+Restoring a snapshot returns the value that the object had when it was taken; if the object is unchanged,
+that is the object itself. Data that several snapshots share is stored once for as long as it does not
+change.
 
-A snapshot is a pickle, because pickles can be compared quickly and whatever the class is. The parts near the top of a
-large value have snapshots of their own: the table in `(table, 1)`, `(table, 2)`, ... is stored once.
+A snapshot is a pickle, because pickles of any class can be compared quickly. The top-level parts of a
+large value get separate snapshots, so the table in `(table, 1)`, `(table, 2)`, ... is stored once.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from agentflow.core.value_copies import ATOMS, is_constant
 __all__ = ["SmallSnapshot", "Snapshots", "has_same_items", "is_flat"]
 
 _DEPTH: Final = 3
-"""Down to which level the parts of a value have snapshots of their own."""
+"""The nesting depth down to which the parts of a value get separate snapshots."""
 
 _SMALL_BYTES: Final = 1000
-"""A value whose pickle is no larger is not split, and not compared with earlier snapshots."""
+"""Values with pickles up to this size are neither split nor compared with earlier snapshots."""
 
 _VIEWS: Final = {type({}.keys()): dict.keys, type({}.values()): dict.values, type({}.items()): dict.items}
 
 _SHARED: Final = ("agentflow", "matplotlib")
-"""Packages whose objects tasks get as they are: handles, runs, figures."""
+"""Packages whose objects are passed to tasks by reference: handles, runs and figures."""
 
 _Parts: TypeAlias = tuple[Any, list[Any], list[Any]]
 """The attributes of a `Snapshot`."""
@@ -44,7 +45,7 @@ _Key: TypeAlias = tuple[int, int]
 """The id of an object, and how many levels of it are split."""
 
 _Seen: TypeAlias = dict[_Key, tuple[Any, Any]]
-"""The objects that were looked at since anything could change, with their snapshots."""
+"""The objects already visited in one pass, during which nothing can change, with their snapshots."""
 
 
 class Snapshot:
@@ -75,7 +76,7 @@ class SmallSnapshot(Snapshot):
 
 
 class Snapshots:
-    """Takes snapshots, and gives their values back.
+    """Takes and restores snapshots.
 
     Attributes
     ----------
@@ -95,11 +96,11 @@ class Snapshots:
 
     def __init__(self) -> None:
         self.copied_bytes = 0
-        # An id may have passed to another object, so contents are always compared.
+        # An id can be reused by another object, so contents are always compared.
         self._latest: weakref.WeakValueDictionary[_Key, Snapshot] = weakref.WeakValueDictionary()
 
     def take(self, value: Any) -> Any:
-        """Return a snapshot; a value that cannot change or cannot be copied stands for itself."""
+        """Return a snapshot, or the value itself if it is immutable or cannot be copied."""
         if (small := _small(value)) is None:
             return self._take(value, _DEPTH, {})
         small.buffers = list(map(bytearray, small.buffers))
@@ -133,7 +134,7 @@ class Snapshots:
         return seen[key][1]
 
     def _compare(self, value: Any, key: _Key, children: set[int], take: Callable[[Any], Any]) -> Any:
-        """Return the latest snapshot of an object if it is still right, else a new one."""
+        """Return the object's latest snapshot if it is still current, or else a new one."""
         latest = self._latest.get(key)
         if not children and is_flat(value):
             if latest is not None and has_same_items(value, latest.state):
@@ -195,7 +196,7 @@ def _is_same(old: Snapshot, new: Snapshot) -> bool:
 
 
 def is_flat(value: Any) -> bool:
-    """Whether a value is a list, a dict or a set of nothing but numbers and texts."""
+    """Return whether a value is a list, dict or set that holds only scalars."""
     kind = type(value)
     if kind is dict:
         return ATOMS.issuperset(map(type, value.values())) and ATOMS.issuperset(map(type, value))
@@ -203,7 +204,7 @@ def is_flat(value: Any) -> bool:
 
 
 def has_same_items(value: Any, copy: Any) -> bool:
-    """Whether a list, a dict or a set holds the very objects of a shallow copy; `==` would take 1 for 1.0."""
+    """Return whether a list, dict or set holds the same objects as a shallow copy. `==` would confuse 1 and 1.0."""
     kind = type(value)
     if kind is not type(copy) or len(value) != len(copy):
         return False
@@ -213,7 +214,7 @@ def has_same_items(value: Any, copy: Any) -> bool:
 
 
 def _is_shared(value: Any) -> bool:
-    """Whether tasks get an object itself: it cannot change, or it stands for something outside of memory."""
+    """Return whether an object is passed by reference, because it is immutable or represents an external resource."""
     kind: type = type(value)
     if _is_shared_kind(kind):
         return True
@@ -234,7 +235,7 @@ def _is_shared_kind(kind: type) -> bool:
 
 
 def _children(value: Any) -> set[int]:
-    """Return the ids of the items or attributes of a small object that are worth a snapshot of their own."""
+    """Return the ids of a small object's items or attributes that are worth a separate snapshot."""
     kind = type(value)
     if (kind in (list, tuple, dict, set) and len(value) > SHORT) or hasattr(kind, "__array__"):
         return set()
@@ -255,7 +256,7 @@ def _may_be_large(value: Any) -> bool:
 
 
 class _Pickler(pickle.Pickler):
-    """Makes one snapshot; it refers to shared objects by their number in `parts`."""
+    """Pickles one snapshot, and refers to shared objects by their index in `parts`."""
 
     def __init__(self, file: io.BytesIO | None = None) -> None:
         self._file = file or io.BytesIO()
@@ -296,7 +297,7 @@ class _SmallFile(io.BytesIO):
 
 
 class _SmallPickler(_Pickler):
-    """Gives up at a table or a large array, before it is read."""
+    """Raises on a table or a large array before reading its data."""
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
@@ -308,7 +309,7 @@ class _SmallPickler(_Pickler):
 
 
 class _Splitter(_Pickler):
-    """Also refers to the snapshots of some children; it is slower, because it is asked about every number."""
+    """Replaces some children by their own snapshots. It is slower, because `persistent_id` runs for every object."""
 
     def __init__(self, children: set[int], take: Callable[[Any], Any]) -> None:
         super().__init__()
@@ -322,7 +323,7 @@ class _Splitter(_Pickler):
 
 
 def _part(number: int) -> Any:
-    """Stand in a pickle for `Snapshot.parts`; `_Unpickler` replaces it."""
+    """Mark a reference to `Snapshot.parts` in a pickle; `_Unpickler` resolves it."""
     raise pickle.UnpicklingError(f"part {number} of a snapshot cannot be read without the snapshot")
 
 
@@ -351,7 +352,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def _build(taken: Any, built: dict[int, Any]) -> Any:
-    """Return the value of a snapshot; `built` has those that are known, by the ids of their snapshots."""
+    """Return the value of a snapshot; `built` caches values by the id of their snapshot."""
     if not isinstance(taken, Snapshot):
         return taken
     if id(taken) not in built:
@@ -369,10 +370,11 @@ def _build(taken: Any, built: dict[int, Any]) -> Any:
 
 
 def _table_version(value: Any) -> list[Any] | None:
-    """Return the arrays and axes of a table if copy-on-write protects all its data; else None.
+    """Return the arrays and axes of a table if copy-on-write protects all its data, or else None.
 
-    While a shallow copy exists, a write replaces the arrays. That does not hold for mutable cells, nor for an array of
-    somebody else's, as after `DataFrame(array, copy=False)`; pandas has no public way to tell the latter.
+    While a shallow copy exists, a write replaces the arrays. That does not protect mutable cells, nor an
+    array that is also referenced from outside, as after `DataFrame(array, copy=False)`. pandas has no
+    public API to detect the latter.
     """
     pd = sys.modules.get("pandas")
     if (

@@ -1,10 +1,11 @@
-"""What a node keeps across its crashes: exactly what it put there, at the price of what changed.
+"""Persists a node's `self.stable` incrementally.
 
-`stable` is compared with an image of it, and only what differs is copied, written and told to the trace. An image is
-never changed, so the node's memory, its disk, the trace and every copy of a run share it.
+`stable` is compared with a saved copy, and only the differences are copied, written and traced. Saved
+values are never mutated, so the machine, its disk, the trace and all copies of a run can share them.
 
-Law: what `restored` makes of all that was written is what the node had, type for type. Values of different keys that
-share a list share it again if they were written in one turn.
+Invariant: `restored`, applied to the result of all writes, returns what the node had, with the same
+types. Values under different keys that shared an object share it again if they were written in the same
+turn.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ __all__ = [
 ]
 
 Write: TypeAlias = dict[Any, Any]
-"""The changed values by key: each whole, or as a `Spliced`, `Updated` or `Deleted`."""
+"""The changed values by key: each is a complete value, or a `Spliced`, `Updated` or `Deleted`."""
 
 LONG: Final = 100
-"""From so many items on, of a list, dict or set only that is written which changed in it."""
+"""A list, dict or set with at least this many items is written as a delta."""
 
 
 class Deleted(msgspec.Struct, frozen=True):
@@ -44,7 +45,7 @@ class Deleted(msgspec.Struct, frozen=True):
 
 
 class Spliced(msgspec.Struct, frozen=True):
-    """The list has `items` in place of those from `start` to `stop`."""
+    """A delta of a list: `items` replaces the slice from `start` to `stop`."""
 
     start: int
     stop: int
@@ -52,7 +53,7 @@ class Spliced(msgspec.Struct, frozen=True):
 
 
 class Updated(msgspec.Struct, frozen=True):
-    """The dict or set lacks `gone`, and has `items` besides, or in place of those of the same keys."""
+    """A delta of a dict or set: `gone` is removed, and `items` is added or overwritten."""
 
     items: Any
     gone: Any
@@ -63,13 +64,13 @@ class _Kind(msgspec.Struct, frozen=True):
 
 
 _KIND: Final = _Kind()
-"""The key of an empty `stable`, where that is no plain dict but a `defaultdict`, say."""
+"""The key under which an empty `stable` is saved if it is a subclass of dict, such as a `defaultdict`."""
 
 _NONE: Final = object()
 
 
 def written(values: dict[Any, Any], write: Mapping[Any, Any]) -> None:
-    """Bring images up to date.
+    """Apply a write to the saved values.
 
     Examples
     --------
@@ -95,7 +96,7 @@ def written(values: dict[Any, Any], write: Mapping[Any, Any]) -> None:
 
 
 def restored(values: Mapping[Any, Any]) -> dict[Any, Any]:
-    """Make a node's `stable` of images.
+    """Build a node's `stable` from copies of the saved values.
 
     Examples
     --------
@@ -112,12 +113,12 @@ def restored(values: Mapping[Any, Any]) -> dict[Any, Any]:
 
 
 class Stable:
-    """What a node's disk holds of its `stable`, or will hold when all writes under way are done.
+    """The saved copy of a node's `stable`: the content of its disk once all pending writes have finished.
 
     Parameters
     ----------
     kept : mapping
-        The images that it held when the node began.
+        The content of the disk when the node started.
 
     Examples
     --------
@@ -135,7 +136,7 @@ class Stable:
         for key, saved in kept.items():
             memo.of(saved, key)
         self.kept = dict(kept)
-        """What the disk holds, or will when what was said to be written is."""
+        """The saved values by key."""
         self._needs_deep_compare = memo.needs_deep_compare
         self._sharing = memo.sharing()
 
@@ -149,7 +150,7 @@ class Stable:
         return twin
 
     def changes(self, stable: Any) -> Write:
-        """Return what has to be written for the disk to hold `stable`; nothing if it does.
+        """Return the write that brings the disk up to date with `stable`, and apply it to `kept`.
 
         Raises
         ------
@@ -158,7 +159,7 @@ class Stable:
         """
         if not isinstance(stable, dict):
             raise InvalidConfig(
-                f"self.stable is a dict of what is to survive a crash, not {short_repr(stable)}",
+                f"self.stable must be a dict of the values that survive a crash, not {short_repr(stable)}",
                 field="stable",
             )
         kept = self.kept
@@ -183,11 +184,11 @@ class Stable:
     def _equals(self, key: Any, value: Any, saved: Any) -> bool:
         try:
             return alike(value, saved) if key in self._needs_deep_compare else bool(value == saved)
-        except Exception:  # in doubt it has changed
+        except Exception:  # values that cannot be compared count as changed
             return False
 
     def _copied(self, stable: dict[Any, Any], changed: dict[Any, Any]) -> Write:
-        """Copy what changed, and with it what shares something with it."""
+        """Copy the changed values, and the values that share an object with them."""
         for key in list(changed):
             changed |= {other: stable[other] for other in self._sharing.get(key, ()) if other in stable}
         memo = CopyMemo()
@@ -206,7 +207,7 @@ class Stable:
                     write[key] = msgspec.structs.replace(part, items=memo.of(part.items, key))
             except Exception as error:
                 raise InvalidConfig(
-                    f"self.stable[{key!r}] cannot be kept: {error}. Keep data there: numbers, text, dates, lists, "
+                    f"self.stable[{key!r}] cannot be persisted: {error}. Store only data: numbers, text, dates, lists, "
                     "tuples, dicts, sets, dataclasses",
                     field=str(key),
                 ) from error
@@ -221,7 +222,7 @@ class Stable:
 
 
 def _part(value: Any, saved: Any) -> Spliced | Updated | None:
-    """Return what changed in a long value; None if it is to be written whole."""
+    """Return the delta of a long value, or None if it should be written in full."""
     kind = type(value)
     if kind is not type(saved) or kind not in (list, dict, set) or len(saved) < LONG:
         return None
@@ -243,7 +244,7 @@ def _equal(one: Any, other: Any) -> bool:
 
 
 def _common(one: list[Any], other: list[Any]) -> int:
-    """Return how many items two lists have in common from their beginning on.
+    """Return the length of the common prefix of two lists.
 
     Examples
     --------
@@ -262,12 +263,12 @@ def _common(one: list[Any], other: list[Any]) -> int:
     return low
 
 
-# --- the beginning of a later life ------------------------------------------------------------------------
+# --- restarting with on_start -------------------------------------------------------------
 
 
 @contextlib.contextmanager
 def remembering(node: Any) -> Iterator[None]:
-    """Let what a node does meanwhile to its `stable` not wipe what was kept: see `Remembered`.
+    """Protect the recovered values in `node.stable` from being overwritten by initial values; see `Remembered`.
 
     Examples
     --------
@@ -293,10 +294,10 @@ def remembering(node: Any) -> Iterator[None]:
         else:
             vars(node)["stable"] = values
 
-    # `self.stable = {...}` can be noticed by a property alone, and that belongs to a class.
+    # Only a property can intercept `self.stable = {...}`, and that needs a temporary subclass.
     own = {"__slots__": (), "__module__": kind.__module__, "__qualname__": kind.__qualname__}
     stable = property(lambda node: vars(node)["stable"], assign)
-    # Some classes have no heirs, or none that an object can change to; there it is noticed in the end.
+    # If the class cannot be subclassed or swapped, the assignment is handled afterwards, below.
     with contextlib.suppress(TypeError):
         node.__class__ = type(kind)(kind.__name__, (kind,), {**own, "stable": stable})
     try:
@@ -311,7 +312,7 @@ def remembering(node: Any) -> Iterator[None]:
 
 
 def _reading_method(name: str) -> Callable[..., Any]:
-    """Return a method of dict that looks at everything."""
+    """Wrap a method of dict so that it marks all keys as read."""
     method = getattr(dict, name)
 
     def mark_read(self: Remembered, *args: Any) -> Any:
@@ -322,9 +323,10 @@ def _reading_method(name: str) -> Callable[..., Any]:
 
 
 class Remembered(dict[Any, Any]):
-    """`stable` where a later life begins: what was kept is not overwritten by who has not looked at it.
+    """The `stable` of a restarted node: assignments to a recovered key are ignored until that key has been read.
 
-    So an `on_start` that gives first values does not wipe what was kept, and one that counts starts counts them.
+    An `on_start` that sets initial values thus keeps the recovered ones, and one that increments a
+    counter still works.
 
     Examples
     --------
@@ -343,7 +345,7 @@ class Remembered(dict[Any, Any]):
         self._unread = frozenset(kept)
 
     def mark_read(self, *keys: Any) -> None:
-        """Take note that somebody has seen these, or all."""
+        """Allow these keys, or all keys if none is given, to be overwritten."""
         if self._unread:
             self._unread = self._unread.difference(keys) if keys else frozenset()
 
@@ -364,7 +366,7 @@ class Remembered(dict[Any, Any]):
         return super().__contains__(key)
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """Return a value."""
+        """Return a value, and mark its key as read."""
         self.mark_read(key)
         return super().get(key, default)
 
@@ -374,7 +376,7 @@ class Remembered(dict[Any, Any]):
         return super().pop(key, *default)
 
     def update(self, *values: Any, **more: Any) -> None:
-        """Set several values."""
+        """Set several values, except those of unread recovered keys."""
         for key, value in dict(*values, **more).items():
             self[key] = value
 
@@ -383,7 +385,7 @@ class Remembered(dict[Any, Any]):
         return self
 
     def replace(self, values: Mapping[Any, Any]) -> None:
-        """Hold these values, as if `stable` were assigned: what nobody has looked at stays."""
+        """Handle an assignment to `stable`: replace the content, but keep the unread recovered keys."""
         for key in set(self._unread.symmetric_difference(dict.keys(self))) - set(values):
             super().__delitem__(key)
         self.update(values)

@@ -1,8 +1,7 @@
-"""Who can send to whom among nodes of one's own, and where they stand on a plane.
+"""Network topologies of custom nodes: each node's neighbours, and its position in a drawing.
 
-Law: neighbours and places follow from the topology and the order of the names alone, so they are the same in every run.
-
-A topology is the name of a shape, or says for each node to whom it can send, as a graph of networkx does.
+A topology is the name of a shape, or an adjacency mapping as in networkx. Neighbours and positions depend
+only on the topology and the order of the names, so they are the same in every run.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ from agentflow.ids import NodeId
 __all__ = ["SHAPES", "Topology", "checked_topology", "named_nodes", "neighbours", "places"]
 
 Topology: TypeAlias = str | Mapping[NodeId, tuple[NodeId, ...]]
-"""A shape, or for each node those to whom it can send."""
+"""The name of a shape, or the nodes to which each node can send."""
 
 Point: TypeAlias = tuple[float, float]
 
 SHAPES: Final = ("complete", "ring", "line", "star", "tree", "grid")
 
 _PAIR_BUDGET: Final = 100_000
-"""How many pairs of nodes are looked at while the places of a graph are found."""
+"""The number of node pairs that the layout of a graph may visit."""
 
 
 def checked_topology(given: Any) -> Topology:
-    """Read a topology as people write it: a shape, a graph of networkx, or a mapping from nodes to their neighbours.
+    """Validate and normalize a topology: a shape's name, a networkx graph, or a mapping from nodes to neighbours.
 
     Raises
     ------
@@ -56,7 +55,7 @@ def checked_topology(given: Any) -> Topology:
     for node, others in adjacency.items():
         if isinstance(others, str) or not isinstance(others, Iterable):
             raise InvalidConfig(
-                f"topology says for each node to whom it can send, as in {{'a': ['b', 'c']}}, not {node!r}: {others!r}",
+                f"topology must map each node to its neighbours, as in {{'a': ['b', 'c']}}, not {node!r}: {others!r}",
                 field="topology",
             )
         found.setdefault(_name(node), {}).update(dict.fromkeys(map(_name, others)))
@@ -66,19 +65,19 @@ def checked_topology(given: Any) -> Topology:
 
 
 def _name(node: Any) -> NodeId:
-    """A node of a grid is a pair, and its name has no brackets."""
+    """Return a node's name. networkx labels the nodes of a grid with pairs, which become `0,1`."""
     return ",".join(map(str, node)) if isinstance(node, tuple) else str(node)
 
 
 def named_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, Callable[[], Any]]:
-    """Give each node a name: its own, that of its place in a graph, or `n1`, `n2` and so on.
+    """Return the node classes by name. The names come from the mapping or the graph, or are `n1`, `n2` and so on.
 
     Parameters
     ----------
     nodes : mapping, sequence or class
         Classes by name; a list of classes, as in `5 * [Flood]`; or one class for all nodes of a graph.
     topology : str or mapping
-        What `checked_topology` gave.
+        The result of `checked_topology`.
 
     Examples
     --------
@@ -92,7 +91,7 @@ def named_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, Cal
         names = [f"n{number}" for number in range(1, len(nodes) + 1)] if known is None else known
         if len(names) != len(nodes):
             raise InvalidConfig(
-                f"the topology has {len(names)} nodes, and nodes= has {len(nodes)}; give as many of one as of the other",
+                f"the topology has {len(names)} nodes, and nodes= has {len(nodes)}; the numbers must be equal",
                 field="nodes",
             )
         found = dict(zip(names, nodes, strict=True))
@@ -114,7 +113,7 @@ def named_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, Cal
 
 
 def neighbours(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
-    """Say to whom each node can send.
+    """Return the nodes to which each node can send.
 
     Examples
     --------
@@ -134,7 +133,7 @@ def neighbours(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, tupl
 
 
 def _edges(shape: str, count: int) -> list[tuple[int, int]]:
-    """The pairs of a shape; the first node is the middle of a star and the root of a tree."""
+    """Return the edges of a shape. The first node is the centre of a star and the root of a tree."""
     numbers = range(count)
     if shape == "star":
         return [(0, at) for at in numbers[1:]]
@@ -155,7 +154,7 @@ def _columns(count: int) -> int:
 
 
 def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Point]:
-    """Say where each node stands: x to the right and y down, both from 0 to 1.
+    """Return each node's position in the unit square, with x to the right and y downwards.
 
     Examples
     --------
@@ -181,13 +180,13 @@ def places(topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, Point]:
 
 
 def _circle(count: int) -> list[Point]:
-    """Around the middle, the first on top."""
+    """Return evenly spaced points on the unit circle, starting at the top."""
     angles = [2 * math.pi * at / max(1, count) for at in range(count)]
     return [(math.sin(angle), -math.cos(angle)) for angle in angles]
 
 
 def _fit_square(found: Sequence[Point]) -> list[Point]:
-    """As large as the square allows, and in its middle."""
+    """Scale and centre points to fit the unit square."""
     if not found:
         return []
     left, top = (min(place[axis] for place in found) for axis in (0, 1))
@@ -198,11 +197,11 @@ def _fit_square(found: Sequence[Point]) -> list[Point]:
 
 
 def _stress_layout(links: Mapping[NodeId, Sequence[NodeId]]) -> list[Point]:
-    """Place the nodes of a graph so that those far apart in it are far apart (Gansner, Koren, North 2004)."""
+    """Lay out a graph by stress majorization (Gansner, Koren and North 2004)."""
     names = list(links)
     count = len(names)
     apart = _distances(links)
-    # Off the circle, or the nodes of a path would stay on it.
+    # Start slightly off the circle, or the nodes of a path would never leave it.
     found = [(x * (1 + 0.1 * at / count), y) for at, (x, y) in enumerate(_circle(count))]
     for _ in range(max(4, min(300, _PAIR_BUDGET // max(1, count * count)))):
         for i, (x, y) in enumerate(found):
@@ -222,7 +221,7 @@ def _stress_layout(links: Mapping[NodeId, Sequence[NodeId]]) -> list[Point]:
 
 
 def _rotate_flat(found: Sequence[Point]) -> list[Point]:
-    """Turn all of it so that its longest side lies flat."""
+    """Rotate points so that their principal axis is horizontal."""
     count = len(found) or 1
     middle = [sum(place[axis] for place in found) / count for axis in (0, 1)]
     away = [(x - middle[0], y - middle[1]) for x, y in found]
@@ -232,7 +231,7 @@ def _rotate_flat(found: Sequence[Point]) -> list[Point]:
 
 
 def _distances(links: Mapping[NodeId, Sequence[NodeId]]) -> list[list[float]]:
-    """How many hops lie between any two nodes, in whichever direction they can send."""
+    """Return the number of hops between all pairs of nodes, ignoring the direction of links."""
     names = list(links)
     around: dict[NodeId, dict[NodeId, None]] = {name: {} for name in names}
     for name, others in links.items():

@@ -1,7 +1,7 @@
-"""Copies of users' values that are the same in everything, and what tells whether a value still is its copy.
+"""Exact copies of user values, and a comparison that detects whether a value still matches its copy.
 
-Law: a copy is what its original was, type for type, and shares with it only what nobody can change. What several
-originals share, their copies share.
+A copy has the same types as its original and shares only immutable objects with it. Objects that several
+originals share are shared by their copies too.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _VALUES: Final = (
     *(datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo),
     *(decimal.Decimal, fractions.Fraction, Enum, type),
 )
-"""What nobody can change, and is equal only to what is the same."""
+"""Immutable types whose `==` compares the whole value."""
 
 _NO_DATA: Final = (
     *(types.FunctionType, types.BuiltinFunctionType, types.MethodType),
@@ -40,7 +40,7 @@ _NO_DATA: Final = (
 
 @functools.lru_cache(256)
 def is_constant(kind: type) -> bool:
-    """Whether the objects of a class are immutable, or are code: nobody needs a copy of them.
+    """Return whether the instances of a class are immutable or are code, and so need no copy.
 
     Examples
     --------
@@ -56,12 +56,15 @@ def is_constant(kind: type) -> bool:
 
 
 class CopyMemo(dict[int, Any]):
-    """Copies made together; as `copy.deepcopy` wants it, a dict from the number of an object to its copy.
+    """Copies several values together.
+
+    It is also the memo for `copy.deepcopy`: a dict from an object's id to its copy.
 
     Attributes
     ----------
-    odd : set
-        Names of the values that hold something which `==` does not compare in full; `alike` does.
+    needs_deep_compare : set
+        The names of the values that contain an object which `==` does not compare completely; use `alike`
+        for them.
     """
 
     def __init__(self) -> None:
@@ -71,10 +74,10 @@ class CopyMemo(dict[int, Any]):
         self._owners: dict[int, Hashable] = {}
         self._shared_pairs: list[tuple[Hashable, Hashable]] = []
         self._originals: list[Any] = []
-        """Kept, for the number of an object that is gone may become another's."""
+        """Keeps the originals alive, so that their ids are not reused."""
 
     def of(self, value: Any, name: Hashable = None) -> Any:
-        """Copy a value that goes by a name.
+        """Copy a value. `name` identifies it in `sharing` and `needs_deep_compare`.
 
         Raises
         ------
@@ -95,7 +98,7 @@ class CopyMemo(dict[int, Any]):
         return self._copy(value)
 
     def sharing(self) -> dict[Hashable, frozenset[Hashable]]:
-        """Say which values share something with which others, by name."""
+        """Return, for each name, the group of names whose values share an object."""
         groups: dict[Hashable, frozenset[Hashable]] = {}
         for one, other in self._shared_pairs:
             group = groups.get(one, frozenset({one})) | groups.get(other, frozenset({other}))
@@ -107,7 +110,7 @@ class CopyMemo(dict[int, Any]):
         super().__setitem__(number, made)
 
     def get(self, number: int, default: Any = None) -> Any:
-        """Return the copy of an object that was met before."""
+        """Return the existing copy of an object, and record if it belongs to another value."""
         made = super().get(number, default)
         if made is not default and (owner := self._owners[number]) != self._name:
             self._shared_pairs.append((owner, self._name))
@@ -142,7 +145,7 @@ class CopyMemo(dict[int, Any]):
         return made
 
     def _unchanged(self, items: Iterable[Any]) -> bool:
-        """Whether copies of these are what they are copies of: nobody can change them."""
+        """Return whether all items are immutable, and so are their own copies."""
         return all(self._copy(item) is item for item in items)
 
     def _object(self, value: Any, kind: type) -> Any:
@@ -166,7 +169,7 @@ def _fields(kind: type) -> tuple[str, ...] | None:
         return kind.__struct_fields__ if whole else None
     if dataclasses.is_dataclass(kind):
         fields = dataclasses.fields(kind)
-        # A comparison that dataclasses wrote is in no file; one of the author's may leave something out.
+        # A generated `__eq__` has no source file. A handwritten one may ignore fields.
         code = getattr(kind.__eq__, "__code__", None)
         whole = code is not None and code.co_filename == "<string>" and all(field.compare for field in fields)
         return tuple([field.name for field in fields]) if whole else None
@@ -174,7 +177,7 @@ def _fields(kind: type) -> tuple[str, ...] | None:
 
 
 def _is_plain(kind: Any) -> bool:
-    """Whether an object of the class is its attributes, and nothing says otherwise: `deepcopy` takes ten times as long."""
+    """Return whether an instance can be copied through its `__dict__`, which is ten times faster than `deepcopy`."""
     return (
         kind.__new__ is object.__new__
         and kind.__reduce_ex__ is object.__reduce_ex__
@@ -192,7 +195,7 @@ def _is_frozen(kind: Any) -> bool:
 
 
 def alike(one: Any, other: Any) -> bool:
-    """Say whether two values are alike in everything that a copy takes over, whatever their `==` says.
+    """Return whether two values have the same types and the same copyable state, regardless of their `__eq__`.
 
     Examples
     --------
@@ -212,13 +215,13 @@ def alike(one: Any, other: Any) -> bool:
         return len(one) == len(other) and all(map(alike, one.items(), other.items()))
     try:
         states = _state(one), _state(other)
-    except TypeError:  # a function or a lock is alike only to itself
+    except TypeError:  # a function or a lock matches only itself
         return False
     return alike(*states)
 
 
 def _state(value: Any) -> Any:
-    """Return what a copy is made of, as `copy` and `pickle` ask for it."""
+    """Return the state that `copy` and `pickle` would use."""
     reduced: Any = value.__reduce_ex__(4)
     if isinstance(reduced, str):
         return reduced

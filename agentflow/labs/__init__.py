@@ -1,1 +1,1 @@
-"""Work to try a cluster on: real jobs on data that every machine has."""
+"""Course material and demos: textbook algorithms, exercises, Raft scenarios, a fuzzer and a sample workload."""

@@ -1,6 +1,6 @@
-"""Clusters that a seed draws: how many masters, with what settings, under what work, and what breaks.
+"""Fuzzing: a seed determines a cluster's size, settings, workload and faults.
 
-Law: `fuzzed(seed)` with the same arguments is the same run, event for event.
+`fuzzed(seed)` with the same arguments always produces the same run, event for event.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from agentflow.transport.network import Network
 __all__ = ["ENOUGH_SECONDS", "Fuzz", "Totals", "check_seconds", "fuzzed", "quiet_seconds"]
 
 ENOUGH_SECONDS = 600.0
-"""Virtual seconds under faults after which every kind of fault must have landed at least once."""
+"""The virtual seconds after which every kind of fault should have taken effect at least once."""
 
 HEALTH = HealthCheckConfig(heartbeat_interval_secs=0.3, suspect_after_secs=0.8, offline_after_secs=1.5)
 
 
 def check_seconds(seconds: float) -> None:
-    """Refuse a length that a run cannot have."""
+    """Raise `InvalidConfig` unless `seconds` is a valid length for a run."""
     if not 0 < seconds < math.inf:
         raise InvalidConfig(f"seconds must be a number > 0, not {seconds!r}", field="seconds")
 
 
 def quiet_seconds(seconds: float) -> float:
-    """Return how long the end of a run is without faults and work, so that its recovery can be judged."""
+    """Return the length of the final period without faults or load, in which recovery is checked."""
     return min(7.0, seconds / 3)
 
 
@@ -51,22 +51,23 @@ def fuzzed(
     workers: int | None = None,
     judged: bool = False,
 ) -> Simulation:
-    """Make the cluster that a seed draws, run it under faults and work, and give it as it is at the end.
+    """Simulate a random cluster under random load and faults, and return the finished simulation.
 
     Parameters
     ----------
     seed : int
-        Fixes everything.
+        Determines the whole run.
     masters : int, optional
-        How many; by default 3 or 5, as the seed draws.
+        The number of masters; by default 3 or 5, at random.
     seconds : float
-        Virtual length of the run. The last third of it, but no more than 7 s, is without faults.
+        The virtual length of the run. Its last third, but at most 7 s, has no faults.
     nemesis : str
-        What breaks: kinds of fault with commas between them, `all`, or `none`.
+        The kinds of fault, separated by commas; or `all`, or `none`.
     workers : int, optional
-        How many; by default 0 to 3, as the seed draws. If there are any, it may add up to 3 that run graphs on data.
+        The number of workers; by default 0 to 3, at random. If there are any, a data workload may add up
+        to 3 more.
     judged : bool
-        Raise where a promise is broken, and do not go on from there.
+        Whether to check properties during the run, and raise at the first violation.
 
     Examples
     --------
@@ -77,7 +78,7 @@ def fuzzed(
     rng = random.Random(f"{seed}/fuzz")
     until = seconds - quiet_seconds(seconds)
     drawn = _settings(rng)
-    # Drawn even where they are given, so that everything else stays as it was.
+    # Drawn even if they are given, so that all later draws stay the same.
     chosen = rng.choice((3, 5)), rng.choice((0, 1, 2, 3))
     count = chosen[0] if masters is None else masters
     worker_count = chosen[1] if workers is None else workers
@@ -98,7 +99,7 @@ def fuzzed(
         pace = rng.choice((0.5, 1.0, 2.0))
         kinds = Nemesis(*(kind.strip() for kind in nemesis.split(",") if kind.strip())).kinds
         if drawn["config"].lease_reads:
-            # A lease is promised for clocks that differ by no more than the stated drift.
+            # Lease reads are safe only while clock drift stays within its bound.
             kinds = tuple(kind for kind in kinds if kind != "skew") or ("crash",)
         sim.nemesis(Nemesis(*kinds, every=(0.3 * pace, 1.6 * pace), seconds=(0.2, 4.0)), until=until)
     if rng.random() < 0.3:
@@ -111,7 +112,7 @@ def fuzzed(
 
 
 def _settings(rng: random.Random) -> dict[str, Any]:
-    """Draw what a cluster is like."""
+    """Draw the settings of the network, of Raft and of the disks."""
     latency = rng.choice(((1.0, 10.0), (0.0, 2.0), (5.0, 40.0), (1.0, 1.0)))
     network = Network(
         latency_ms=latency,
@@ -149,7 +150,7 @@ def _keys(rng: random.Random, until: float) -> KeyValueLoad:
 
 
 class Fuzz(msgspec.Struct, frozen=True):
-    """What all seeds of a fuzz have in common.
+    """The options that all seeds of a fuzzing session share.
 
     Parameters
     ----------
@@ -168,13 +169,13 @@ class Fuzz(msgspec.Struct, frozen=True):
 
     @property
     def kinds(self) -> tuple[str, ...]:
-        """The kinds of fault it chooses from."""
+        """The kinds of fault to inject."""
         if self.nemesis == "none":
             return ()
         return Nemesis(*(kind.strip() for kind in self.nemesis.split(",") if kind.strip())).kinds
 
     def replay(self, seed: int) -> str:
-        """Give the command that runs one seed again.
+        """Return the command that reruns one seed.
 
         Examples
         --------
@@ -182,14 +183,14 @@ class Fuzz(msgspec.Struct, frozen=True):
         'agentflow fuzz --seeds 7:8 --seconds 12.3456789 --nemesis crash,pause'
         """
         masters = f" --masters {self.masters}" if self.masters else ""
-        # To the last digit: another length is another run.
+        # Keep every digit: a different length gives a different run.
         seconds = str(self.seconds).removesuffix(".0")
         nemesis = "".join(self.nemesis.split())
         return f"agentflow fuzz --seeds {seed}:{seed + 1}{masters} --seconds {seconds} --nemesis {nemesis}"
 
 
 class Totals(msgspec.Struct):
-    """What came of all seeds together."""
+    """Statistics over all seeds."""
 
     seeds: int = 0
     virtual_s: float = 0.0
@@ -205,7 +206,7 @@ class Totals(msgspec.Struct):
     violations: list[Trial] = msgspec.field(default_factory=list)
 
     def add(self, trial: Trial) -> None:
-        """Count one more seed.
+        """Add the result of one seed.
 
         Examples
         --------
@@ -226,9 +227,9 @@ class Totals(msgspec.Struct):
             self.unknown.append(trial.seed)
 
     def missed(self, kinds: Iterable[str]) -> list[str]:
-        """Say which kinds of fault should have had an effect by now and had none.
+        """Return the kinds of fault that should have taken effect by now but never did.
 
-        Where there was too little time for each, one fault of any kind is enough.
+        In a session shorter than `ENOUGH_SECONDS`, one fault of any kind is enough.
 
         Examples
         --------

@@ -1,8 +1,8 @@
-"""Situations that everybody who learns Raft should have seen, each a simulation that stands where it shows.
+"""Classic situations in Raft, each returned as a simulation that is paused at the interesting point.
 
-What is done by hand in them is a script: `split_vote().script()` says how it is made. They can be rewound,
-branched, drawn and judged like any other simulation, and they end the same for every seed that they work
-with; the seed decides the latencies. In a notebook the player tells them from the beginning, step by step.
+`split_vote().script()` shows the steps that set a scenario up. Scenarios can be rewound, branched, drawn
+and checked like any other simulation. The seed only determines the latencies: every seed that works leads
+to the same outcome. In a notebook, the player narrates a scenario step by step.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ __all__ = [
 ]
 
 WAIT_LIMIT = 10.0
-"""Virtual seconds within which what a scenario waits for has come."""
+"""The virtual seconds that a scenario waits for each of its conditions."""
 
 
 def scenario(name: str, seed: int = 7, **options: Any) -> Simulation:
-    """Give a scenario by its name.
+    """Return a scenario by name.
 
     Parameters
     ----------
     name : str
         One of `SCENARIOS`; hyphens and underscores count as spaces.
     seed : int
-        Decides the latencies.
+        Determines the latencies.
     **options
-        What that scenario takes besides.
+        The keyword arguments of that scenario's function.
 
     Examples
     --------
@@ -58,10 +58,10 @@ def scenario(name: str, seed: int = 7, **options: Any) -> Simulation:
 
 
 def split_vote(seed: int = 7, *, masters: int = 3) -> Simulation:
-    """Everybody's patience ends at once, and everybody votes for himself: nobody has a majority.
+    """Return a split vote: all masters time out at once and vote for themselves, so none gets a majority.
 
-    It stands where the votes of the first term are counted. Let it run on, and random time-outs will have
-    one master ask before the others.
+    The simulation is paused after the votes of the first term. If you run it further, randomized election
+    timeouts let one master start before the others and win.
 
     Examples
     --------
@@ -74,12 +74,12 @@ def split_vote(seed: int = 7, *, masters: int = 3) -> Simulation:
     sim = _cluster(masters, seed, pre_vote=False)
     for master in sim.masters:
         sim.timeout(master)
-    # Every request for a vote is answered within two ways, and no time-out is that short.
+    # Long enough for one round trip, and shorter than any election timeout.
     return _narrated(sim.run_for(0.02), SPLIT_VOTE)
 
 
 def avoided_split_vote(seed: int = 7, *, masters: int = 3) -> Simulation:
-    """One master's patience ends well before the others': it has all votes before they ask for any.
+    """Return an election in which one master times out well before the others, and wins at once.
 
     Examples
     --------
@@ -94,18 +94,18 @@ def avoided_split_vote(seed: int = 7, *, masters: int = 3) -> Simulation:
 
 
 def log_catch_up(seed: int = 7, *, entries: int = 12) -> Simulation:
-    """A follower comes back that missed much and holds what nobody else does; the leader finds where they agree.
+    """Return a run in which a leader repairs the log of a follower that has missing and conflicting entries.
 
-    The first leader was cut off with entries that it could not commit. The second has committed others in
-    their place, and the third, who assumes that everybody's log is like its own, is told where that is not
-    so. It stands where all logs are the same again.
+    The first leader is partitioned with entries that it cannot commit, and the second commits others at
+    the same indexes. The third starts by assuming that all logs match its own, and backtracks when the
+    old leader rejects its entries. The simulation is paused when all logs are identical again.
 
     Parameters
     ----------
     seed : int
-        Decides the latencies.
+        Determines the latencies.
     entries : int
-        How many entries the one that comes back has missed.
+        The number of entries that the partitioned master misses.
 
     Examples
     --------
@@ -133,11 +133,11 @@ def log_catch_up(seed: int = 7, *, entries: int = 12) -> Simulation:
 
 
 def figure_8(seed: int = 7) -> Simulation:
-    """Figure 8 of the Raft paper: an entry of an earlier term is on a majority and yet not committed.
+    """Return figure 8 of the Raft paper: an entry of an earlier term is on a majority, but is not committed.
 
-    It stands at the end: `master-5` has put its own entry in the place of the one that a majority held. No
-    promise is broken, for the leader of the third term did not count copies of an entry of the first. The
-    stages b, c and d of the figure begin with the three crashes of its trace.
+    The simulation is paused at the end, when `master-5` has overwritten that entry. No property is
+    violated, because the leader of the third term did not commit an entry of the first by counting its
+    replicas. Stages (b), (c) and (d) of the figure begin with the three crashes in the trace.
 
     Examples
     --------
@@ -180,10 +180,11 @@ def figure_8(seed: int = 7) -> Simulation:
 
 
 def partitioned_leader(seed: int = 7) -> Simulation:
-    """The leader is cut off with a minority: it can commit nothing, and another leads the majority.
+    """Return a run in which the leader is partitioned with a minority, and the majority elects another.
 
-    Whoever asks the old leader gets no answer; it steps down when it has heard from no majority for an
-    election time-out. It stands after healing, when what the minority took is undone everywhere.
+    The old leader cannot commit, so its clients get no reply. It steps down after an election timeout
+    without contact with a majority. The simulation is paused after the partition has healed and the
+    minority's entries have been overwritten.
 
     Examples
     --------
@@ -208,17 +209,18 @@ def partitioned_leader(seed: int = 7) -> Simulation:
 
 
 def disruptive_server(seed: int = 7, *, pre_vote: bool = True) -> Simulation:
-    """A master is alone for twenty time-outs and comes back.
+    """Return a run in which a master is isolated for twenty election timeouts and then rejoins.
 
-    With pre-vote it has asked whether it could win, and its term has not moved: the leader stays. Without,
-    it comes back with a term far above all others', and the leader must give way.
+    With pre-vote, its term does not grow while it is isolated, and the leader stays in place. Without, it
+    returns with a much higher term and forces the leader to step down.
 
     Parameters
     ----------
     seed : int
-        Decides the latencies.
+        Determines the latencies.
     pre_vote : bool
-        Whether candidates ask first (thesis 9.6). Without it nobody sticks to his leader either.
+        Whether to use pre-vote (Raft thesis, section 9.6). False also turns off `check_quorum`, which
+        makes followers ignore candidates while they hear from a leader.
 
     Examples
     --------
@@ -250,7 +252,7 @@ SCENARIOS: dict[str, Callable[..., Simulation]] = {
 """The scenarios by name."""
 
 
-# --- how they are made ------------------------------------------------------------------------------------
+# --- helpers ----------------------------------------------------------------------------------
 
 
 def _cluster(masters: int, seed: int, **config: Any) -> Simulation:
@@ -278,7 +280,7 @@ def _await(sim: Simulation, condition: Callable[[], bool]) -> None:
 
 
 def _elect(sim: Simulation, master: NodeId) -> NodeId:
-    """Have a master elected, and everybody know it."""
+    """Elect a master, and wait until all others have committed its first entry."""
     sim.timeout(master)
     _await(sim, lambda: sim.leader == master)
     _await(sim, lambda: all(_status(sim, other).commit_index >= 1 for other in sim.masters))
@@ -286,7 +288,7 @@ def _elect(sim: Simulation, master: NodeId) -> NodeId:
 
 
 def _campaign(sim: Simulation, master: NodeId) -> None:
-    """Let a master stand until it is elected: the others may be ahead of its term."""
+    """Start elections on a master until it wins; the others may have a higher term at first."""
     for _ in range(20):
         sim.timeout(master)
         if sim.run_until(lambda _: _status(sim, master).role == "leader", limit=0.05):
@@ -295,13 +297,15 @@ def _campaign(sim: Simulation, master: NodeId) -> None:
 
 
 def _lose_held(sim: Simulation) -> None:
-    """Lose what is held on its wires, and hold no more."""
+    """Drop all held messages, and stop holding new ones."""
     for number in sim.pending().query("held").message:
         sim.drop(int(number))
     sim.release()
 
 
 # --- narration ----------------------------------------------------------------------------------------------
+
+# Each step is located by an event, never by a time or a term, so the narration works for any seed.
 
 Trigger: TypeAlias = Callable[[Record], bool]
 
@@ -339,41 +343,41 @@ def _network(*, cut: bool) -> Trigger:
 SPLIT_VOTE: Final = (
     Told(
         _begins,
-        "All masters lose patience at once: each stands for leader and votes for itself.",
-        "A master has one vote in a term, and theirs are gone.",
-        "their requests cross on the wires.",
+        "All masters time out at once: each becomes a candidate and votes for itself.",
+        "A master has one vote per term, and each has used its own.",
+        "their vote requests cross in the network.",
     ),
     Told(
         _votes(granted=False),
         "{node} refuses its vote: it has voted for itself.",
-        "All the others will do the same, so nobody can get a majority.",
+        "All the others will do the same, so no candidate can get a majority.",
         "the candidates count their votes.",
     ),
     Told(
         None,
         "The votes are split: the term ends without a leader.",
         "Each master waits for a random time before it tries again, so that a second tie is unlikely.",
-        "press play, and see who is first.",
+        "press play, and see which master times out first.",
     ),
 )
 
 AVOIDED_SPLIT_VOTE: Final = (
     Told(
         _begins,
-        "master-1 loses patience first, and asks for votes.",
-        "Time-outs are random, so that usually one master is well before the others.",
+        "master-1 times out first, and requests votes.",
+        "Election timeouts are randomized, so one master usually starts well before the others.",
         "the others answer.",
     ),
     Told(
         _votes(granted=True),
         "{node} votes for master-1.",
-        "It has not stood itself, so its vote in this term was free.",
+        "It is not a candidate itself, so it had not voted in this term.",
         "master-1 counts a majority.",
     ),
     Told(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "It sends an empty entry at once: the others hear that there is a leader, and stop waiting.",
+        "It sends an empty entry at once: the others learn of the leader and reset their election timers.",
         "the entry reaches a majority.",
     ),
     Told(None, "The entry is committed.", "From here on master-1 can serve clients."),
@@ -383,7 +387,7 @@ LOG_CATCH_UP: Final = (
     Told(
         _begins,
         "Three masters start, and none of them leads.",
-        "One of them will miss a lot, and has to catch up.",
+        "One of them will miss many entries, and will have to catch up.",
         "master-1 is elected.",
     ),
     Told(
@@ -394,32 +398,32 @@ LOG_CATCH_UP: Final = (
     ),
     Told(
         _writes("master-1", 3),
-        "master-1 is cut off. It has written entries 2 and 3, and nobody else gets them.",
+        "master-1 is cut off. It has written entries 2 and 3, which reach no other master.",
         "Without a majority it can commit nothing.",
         "the two others elect a leader.",
     ),
     Told(
         _leads(),
         "{node} leads term {term}.",
-        "It writes other entries in the places where master-1 has its own.",
+        "It writes different entries at the indexes that master-1 has used.",
         "clients write, and master-1 misses all of it.",
     ),
     Told(
         _leads(),
         "{node} takes over, in term {term}.",
         "A new leader does not know the others' logs. It assumes that they are like its own.",
-        "the network is mended, and master-1 hears of it.",
+        "the partition heals, and the new leader contacts master-1.",
     ),
     Told(
         _is("reject", "master-1"),
-        "master-1 refuses what the leader sends: the entry before it is missing in its log.",
-        "Its answer tells where their logs may agree, so the leader need not go back one entry at a time.",
+        "master-1 rejects the leader's entries: the preceding entry is not in its log.",
+        "Its reply has a hint where their logs may match, so the leader need not go back one entry at a time.",
         "the leader sends everything from there on.",
     ),
     Told(
         None,
-        "master-1 has replaced the entries that only it had, and got the rest: all logs are the same again.",
-        "Its own entries were never committed, so nobody was told that they are safe.",
+        "master-1 has replaced its conflicting entries and received the rest: all logs are the same again.",
+        "Its old entries were never committed, so they were never acknowledged to a client.",
     ),
 )
 
@@ -434,45 +438,49 @@ FIGURE_8: Final = (
         _leads("master-1"),
         "master-1 leads term {term}.",
         "All logs get its first entry. It is the last thing that all five agree on for a while.",
-        "a client writes while the network is cut.",
+        "a client writes while the network is partitioned.",
     ),
     Told(
         _writes("master-2", 2),
         "The client's write is entry 2 on master-1 and master-2.",
         "Two of five are not a majority, so it is not committed.",
-        "master-1 crashes, and master-5 stands.",
+        "master-1 crashes, and master-5 starts an election.",
     ),
     Told(
         _leads("master-5"),
         "master-5 leads term {term}, with the votes of master-3 and master-4.",
-        "None of the three has the client's write. master-5 puts an entry of its own in the same place.",
-        "it crashes before anybody gets that entry, and master-1 comes back.",
+        "None of the three has the client's write. master-5 appends a different entry at the same index.",
+        "it crashes before it replicates that entry, and master-1 comes back.",
     ),
     Told(
         _leads("master-1"),
         "master-1 leads again, in term {term}.",
-        "It goes on where it was, and sends the client's write to master-3.",
+        "It resumes replication, and sends the client's write to master-3.",
         "master-3 stores it.",
     ),
     Told(
         _writes("master-3", 2),
         "The client's write is on master-1, master-2 and master-3: a majority.",
-        "And yet master-1 does not commit it, for it is of an earlier term. What comes next is the reason for this rule.",
+        "But master-1 does not commit it, because it is from an earlier term. The next steps show why.",
         "master-1 crashes again, and master-5 comes back.",
     ),
     Told(
         _leads("master-5"),
         "master-5 leads term {term}.",
-        "master-3 could vote for it, because the last entry of master-5 is of a higher term than its own.",
-        "master-5 makes all logs like its own.",
+        "master-3 could vote for it, because the last entry of master-5 has a higher term than its own last entry.",
+        "master-5 replicates its log to the others.",
     ),
     Told(
         _is("replace"),
-        "{node} replaces the client's write by the entry of master-5.",
-        "If master-1 had called it committed, a client would have been promised what is lost here.",
+        "{node} overwrites the client's write with the entry of master-5.",
+        "If master-1 had committed it, an acknowledged write would be lost here.",
         "the others follow.",
     ),
-    Told(None, "All five logs are the same again.", "The client's write is gone, and no promise was broken."),
+    Told(
+        None,
+        "All five logs are the same again.",
+        "The client's write is gone, but it was never acknowledged.",
+    ),
 )
 
 PARTITIONED_LEADER: Final = (
@@ -485,32 +493,32 @@ PARTITIONED_LEADER: Final = (
     Told(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "It commits a client's first write with the whole network behind it.",
-        "the network is cut.",
+        "It commits a client's first write on all five masters.",
+        "the network is partitioned.",
     ),
     Told(
         _writes("master-2", 3),
-        "The network is cut. master-1 has another write, and only master-2 gets it.",
+        "The network is partitioned. master-1 has another write, and only master-2 gets it.",
         "Two of five are not a majority: the client waits for an answer.",
-        "the three others miss their leader.",
+        "the three others time out.",
     ),
     Told(
         _leads(),
         "{node} leads term {term} on the other side.",
-        "Whatever master-1 still believes: its term is lower, and only the new leader has a majority.",
-        "master-1 notices that it hears too few.",
+        "master-1 may still act as leader, but its term is lower and only the new leader has a majority.",
+        "master-1 notices that it has lost its majority.",
     ),
     Told(
         _is("quorum-lost", "master-1"),
         "master-1 steps down.",
-        "It has heard from no majority for an election time-out, so another may lead.",
+        "It has not heard from a majority for an election timeout, so there may be a newer leader.",
         "a client on the other side writes.",
     ),
     Told(
         _is("info", "c"),
         "The client of the minority gives up.",
-        "It was told neither yes nor no. Its write may have taken effect, and it must not assume either.",
-        "the network is mended.",
+        "It got no reply, so it cannot know whether its write took effect.",
+        "the partition heals.",
     ),
     Told(
         _is("replace", "master-1", "master-2"),
@@ -518,31 +526,36 @@ PARTITIONED_LEADER: Final = (
         "It was never committed. What the majority committed stays.",
         "all logs become the same.",
     ),
-    Told(None, "All five logs are the same again.", "Everybody reads what the majority wrote."),
+    Told(None, "All five logs are the same again.", "All clients read what the majority wrote."),
 )
 
 _ISOLATION: Final = (
     Told(
         _begins,
         "Three masters start, and none of them leads.",
-        "One of them will be alone for a long time, and come back.",
+        "One of them will be isolated for a long time, and then rejoin.",
         "master-1 is elected.",
     ),
-    Told(_leads("master-1"), "master-1 leads term {term}.", "All is well.", "the network cuts master-3 off."),
+    Told(
+        _leads("master-1"),
+        "master-1 leads term {term}.",
+        "All masters are connected.",
+        "the network cuts master-3 off.",
+    ),
 )
 
 DISRUPTIVE_WITH_PRE_VOTE: Final = (
     *_ISOLATION,
     Told(
         _is("election", "master-3"),
-        "master-3 hears no leader, and asks whether it could win an election.",
-        "This is the pre-vote. It gets no answer, so its term stays {term}, however often it asks.",
-        "it asks again and again, until the network is mended.",
+        "master-3 hears from no leader, and asks whether it could win an election.",
+        "This is the pre-vote. It gets no answer, so its term stays {term}, however often it retries.",
+        "it keeps retrying until the partition heals.",
     ),
     Told(
         _network(cut=False),
-        "The network is mended, and master-3 hears its leader again.",
-        "Its term is the leader's, so nothing has to change.",
+        "The partition heals, and master-3 hears from the leader again.",
+        "It has the same term as the leader, so nothing changes.",
         "a second passes.",
     ),
     Told(None, "master-1 still leads.", "Without the pre-vote, master-3 would have deposed it."),
@@ -552,15 +565,15 @@ DISRUPTIVE_WITHOUT_PRE_VOTE: Final = (
     *_ISOLATION,
     Told(
         _is("election", "master-3"),
-        "master-3 hears no leader, and stands for the next term.",
-        "Nobody answers, so it tries again, and each time its term grows.",
-        "this goes on until the network is mended.",
+        "master-3 hears from no leader, and starts an election for the next term.",
+        "It gets no replies, so it tries again, and each time its term grows.",
+        "this continues until the partition heals.",
     ),
     Told(
         _steps_down("master-1"),
-        "master-1 hears of term {term}, and steps down.",
-        "A higher term always wins. A working leader is deposed by a master that nobody missed.",
-        "somebody has to be elected.",
+        "master-1 learns of term {term}, and steps down.",
+        "A higher term always wins. A healthy leader is deposed by a master that was merely isolated.",
+        "a new leader has to be elected.",
     ),
-    Told(_leads(), "{node} leads term {term}.", "The pre-vote is there to avoid this election."),
+    Told(_leads(), "{node} leads term {term}.", "Pre-vote avoids this election."),
 )

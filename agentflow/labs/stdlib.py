@@ -1,10 +1,9 @@
-"""The demonstration's job: what the Python standard library leans on.
+"""A sample workload: the import graph of Python's standard library.
 
-A task a module parses its source and says what it imports; reducers join these into the import graph, and
-from the graph come the circles of mutual imports and how far every module reaches.
+One task per module parses its source and lists its imports. Reducers join these into a graph, from which
+later tasks find the import cycles and each module's transitive dependencies.
 
-Only imports that run when a module is imported count: those inside functions and under
-`if TYPE_CHECKING:` do not.
+Only imports that run at import time count; those inside functions or under `if TYPE_CHECKING:` do not.
 """
 
 from __future__ import annotations
@@ -45,12 +44,15 @@ BRANCHES = (
 
 
 ONE_PARSES = threading.Lock()
-"""CPython 3.11 counts the depth of syntax trees for all threads together, and gives up when two of them
-build one at a time ("AST constructor recursion depth mismatch", gh-106905)."""
+"""Serializes `ast.parse`.
+
+CPython 3.11 shares its recursion counter between threads, and fails if two of them parse at once ("AST
+constructor recursion depth mismatch", gh-106905).
+"""
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What one module's source says of it."""
+    """The imports and size metrics of one module."""
 
     module: str
     imports: tuple[str, ...]
@@ -95,7 +97,7 @@ def _walk(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:
 
 
 def parse(module: str, path: Path) -> Facts:
-    """Read one module's source and say what it imports, how long it is and how complex.
+    """Parse a module, and return its imports, length and cyclomatic complexity.
 
     Examples
     --------
@@ -119,7 +121,7 @@ def parse(module: str, path: Path) -> Facts:
 
 
 def _imports(body: Iterable[ast.AST], package: str) -> Iterator[str]:
-    """Every name imported when the module runs; `from a import b` gives `a.b`, which may be a module."""
+    """Yield the names imported at import time; `from a import b` yields `a.b`, which may be a module."""
     for node in body:
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -142,7 +144,7 @@ def _absolute(node: ast.ImportFrom, package: str) -> str:
 
 
 def edges(facts: Sequence[Facts], known: frozenset[str]) -> list[tuple[str, str]]:
-    """Say which known modules each of these imports.
+    """Return an `(importer, imported)` pair for each import of a known module.
 
     Examples
     --------
@@ -161,7 +163,7 @@ def edges(facts: Sequence[Facts], known: frozenset[str]) -> list[tuple[str, str]
 
 
 def join(names: Iterable[str], parts: Iterable[list[tuple[str, str]]]) -> nx.DiGraph[str]:
-    """Join the reducers' edges into the import graph: an arrow from each module to what it imports."""
+    """Join the reducers' edges into the import graph, with an edge from each module to those that it imports."""
     import networkx as nx
 
     graph: nx.DiGraph[str] = nx.DiGraph()
@@ -172,7 +174,7 @@ def join(names: Iterable[str], parts: Iterable[list[tuple[str, str]]]) -> nx.DiG
 
 
 def circles(graph: nx.DiGraph[str]) -> list[list[str]]:
-    """Find the groups of modules that import one another, the largest first."""
+    """Return the import cycles (strongly connected components), largest first."""
     import networkx as nx
 
     groups = [sorted(group) for group in nx.strongly_connected_components(graph) if len(group) > 1]
@@ -180,9 +182,9 @@ def circles(graph: nx.DiGraph[str]) -> list[list[str]]:
 
 
 def reach(graph: nx.DiGraph[str]) -> dict[str, tuple[int, int]]:
-    """Count, for every module, how many lean on it and on how many it leans, however indirectly.
+    """Return for each module the numbers of its transitive dependents and of its transitive dependencies.
 
-    Sets of modules are bits of one integer each, joined from the leaves of the condensed graph upwards.
+    Sets of modules are bitsets, merged in topological order over the graph's condensation.
     """
     import networkx as nx
 
@@ -209,13 +211,13 @@ def reach(graph: nx.DiGraph[str]) -> dict[str, tuple[int, int]]:
 def ranking(
     facts: Sequence[Facts], graph: nx.DiGraph[str], reached: dict[str, tuple[int, int]], top: int = 20
 ) -> pd.DataFrame:
-    """Table of the modules that most of the library leans on.
+    """Return a table of the modules with the most transitive dependents.
 
     Returns
     -------
     pandas.DataFrame
-        `module`, `leaned_on_by` (modules that need it, however indirectly), `imported_by` (directly),
-        `leans_on`, `imports`, `lines`, `complexity`.
+        `module`, `leaned_on_by` (transitive dependents), `imported_by` (direct ones), `leans_on`
+        (transitive dependencies), `imports` (direct ones), `lines`, `complexity`.
     """
     import pandas as pd
 
@@ -237,14 +239,14 @@ def ranking(
 
 
 def workflow(sources: dict[str, Path], chunk: int = 40) -> Workflow:
-    """Build the job as a graph of tasks.
+    """Build the workload as a task graph.
 
     Parameters
     ----------
     sources : dict
-        What `modules` found, or a part of it.
+        The result of `modules`, or a part of it.
     chunk : int
-        Modules a reducer joins.
+        The number of modules per reducer.
     """
     flow = Workflow("stdlib-imports")
     known = frozenset(sources)
@@ -262,7 +264,7 @@ def workflow(sources: dict[str, Path], chunk: int = 40) -> Workflow:
 
 
 def serially(sources: dict[str, Path], chunk: int = 40) -> dict[str, Any]:
-    """Do the same job without a cluster, one step after the other.
+    """Run the same workload sequentially, without a cluster.
 
     Returns
     -------

@@ -114,7 +114,7 @@ def explore(
     ...     return sum(node.holds for node in state.values()) > 1
     >>> found = explore({"a": Lock, "b": Lock}, do=[("a", "take"), ("b", "take")], never=two_hold_it)
     >>> print(found)
-    two hold it: it came about, after 2 steps:
+    two hold it: it became true, after 2 steps:
     1. a is told 'take'
     2. b is told 'take'
     >>> found.sim.node("b").holds

@@ -46,5 +46,5 @@ def test_who_has_several_decisions_on_purpose_learns_how_to_say_so():
 
 @pytest.mark.parametrize("names", ["agreements", ["agreement", 7], 7, None])
 def test_what_cannot_be_asked_of_decisions_is_refused(names):
-    with pytest.raises(InvalidConfig, match="decisions can be judged by agreement and validity"):
+    with pytest.raises(InvalidConfig, match="decisions can be checked for agreement and validity"):
         checked_decisions(names)

@@ -356,7 +356,7 @@ def test_a_translation_of_answers_can_classify_an_error_but_does_not_hide_it():
         ([{"type": "read", "key": "x", "Key": "y"}], "'Key' twice"),
         ([("write", "x", 1), "read"], "has a key and 'read' to a has none"),
         ([("get", 0), ("push", 3)], "has a key and .*push.* has none"),
-        ([("add", 1)], "no function 'add', which needs a model of your own"),
+        ([("add", 1)], "no function 'add', which needs a custom model"),
     ],
 )
 def test_a_request_that_could_be_misread_is_refused_by_name(requests, words):

@@ -38,7 +38,7 @@ def test_a_command_that_came_again_changes_nothing(applied):
     verdict = judge_once(records, {"m2": (2, {"x": "b"}), "m1": (3, {"x": "a"})})
     assert verdict.is_violated
     assert verdict.explanation == (
-        "m1 holds x = 'a' after entry 3, and its commands come to x = 'b' there; command 1 of c came again"
+        "m1 holds x = 'a' after entry 3, but replaying the log gives x = 'b'; command 1 of c was retried"
     )
     assert verdict.first_bad is records[2]
     assert verdict.facts == {"node": "m1", "key": "x"}
@@ -59,7 +59,7 @@ def test_what_its_client_gave_up_does_nothing_when_it_comes_late(applied):
 
 def test_keys_from_nowhere_and_keys_that_are_gone_are_found(applied):
     records = applied(set_(1, "a"))
-    assert "come to nothing there" in judge_once(records, {"m1": (1, {"x": "a", "z": 1})}).explanation
+    assert "replaying the log gives nothing" in judge_once(records, {"m1": (1, {"x": "a", "z": 1})}).explanation
     assert "m1 holds nothing" in judge_once(records, {"m1": (1, {})}).explanation
 
 
@@ -77,4 +77,4 @@ def test_no_ops_and_changes_of_the_membership_are_no_commands(tape):
 def test_a_trace_that_does_not_tell_all_leaves_the_question_open(applied):
     verdict = judge_once(applied(set_(1, "a")), {"m1": (2, {"x": "a"})})
     assert verdict.outcome == "unknown"
-    assert "what entry 2 was" in verdict.explanation
+    assert "does not contain entry 2" in verdict.explanation

@@ -75,8 +75,8 @@ def test_an_answer_reaches_its_caller_once():
     ("answered", "words"),
     [
         (("answered", 8, "b", "a"), "which no agent asked"),
-        (("answered", 7, "b", "c"), "a asked 7, and c was given the answer"),
-        (("answered", 7, "c", "a"), "was given an answer of c"),
+        (("answered", 7, "b", "c"), "a asked 7, but c got the reply"),
+        (("answered", 7, "c", "a"), "got a reply from c"),
     ],
 )
 def test_an_answer_to_another_question_is_found(answered, words):

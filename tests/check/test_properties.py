@@ -18,8 +18,8 @@ def decided(*told, **values):
 
 def test_what_a_function_returns_or_asserts_is_the_complaint():
     assert af.always(lambda state: False).complaint(decided()) == "it does not hold"
-    assert af.never(lambda state: True).complaint(decided()) == "it came about"
-    assert af.eventually(lambda state: 0).complaint(decided()) == "it did not come about"
+    assert af.never(lambda state: True).complaint(decided()) == "it became true"
+    assert af.eventually(lambda state: 0).complaint(decided()) == "it did not become true"
     assert af.never(lambda state: []).holds(decided())
 
 
@@ -55,7 +55,7 @@ def test_a_decision_that_nobody_proposed_breaks_validity():
     assert validity.holds(decided(Propose("x"), a=("x",)))
     assert validity.holds(decided("start", a=("c",))), "a node can be elected"
     assert validity.holds(decided(a=("x",))), "nobody was asked to propose"
-    assert validity.complaint(decided("x", a=("x",), b=(None,))) == "b decided None, which nobody proposed"
+    assert validity.complaint(decided("x", a=("x",), b=(None,))) == "b decided None, which was never proposed"
 
 
 def test_a_node_that_is_down_by_now_could_be_elected_and_a_transaction_can_end():
@@ -198,7 +198,7 @@ def test_counts_collections_and_values_of_the_state_keep_their_truth(result):
 def test_data_may_contain_false_values():
     assert af.eventually(lambda state: state.decided).holds(VOTERS)
     assert af.eventually(lambda state: state["a"].seen).holds(VOTERS)
-    assert returning([0, None], "never").complaint(VOTERS) == "it came about"
+    assert returning([0, None], "never").complaint(VOTERS) == "it became true"
     assert returning("a and b lead", "never").complaint(VOTERS) == "a and b lead"
 
 

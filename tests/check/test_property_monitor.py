@@ -44,8 +44,8 @@ def test_the_end_of_a_partition_is_not_told_as_a_fault():
     sim.partition({"a"}, {"b"})
     sim.run_for(1)
     cut = af.always(lambda state: state.now < 1)
-    assert sim.check(cut).explanation.splitlines()[0].endswith("at t=1 s, when the network was cut")
+    assert sim.check(cut).explanation.splitlines()[0].endswith("at t=1 s, when the network was partitioned")
     sim.heal()
     sim.run_for(9)
     moves = af.eventually(within=2)(lambda state: False)
-    assert "within 2 s of t=2 s, when the network was whole again" in sim.check(moves).explanation
+    assert "within 2 s of t=2 s, when the network was healed" in sim.check(moves).explanation

@@ -214,7 +214,7 @@ def test_different_commands_at_one_index_break_state_machine_safety(elected, ent
 def test_applying_what_is_not_committed_breaks_state_machine_safety(elected, entry):
     elected.write("b", entry(2, 1))
     elected.apply("b", entry(2, 1))
-    broken(elected, StateMachineSafety, "b applied 2", "commits up to 1 only")
+    broken(elected, StateMachineSafety, "b applied 2", "commit index is only 1")
 
 
 def test_leaving_out_an_index_breaks_state_machine_safety(elected, entry):
@@ -327,7 +327,7 @@ def test_while_the_membership_changes_both_majorities_are_needed(elected, entry)
 def test_two_nodes_that_commit_different_entries_are_found(elected, entry):
     elected.write("c", entry(1, 2, b"other"), term=2)
     elected.commit("c", 1, term=2)
-    broken(elected, CommitStored, "c takes entry 1 of term 2 for committed, and a one of term 1")
+    broken(elected, CommitStored, "c committed entry 1 of term 2, but a committed one of term 1")
 
 
 # --- votes and disks ----------------------------------------------------------------------------------

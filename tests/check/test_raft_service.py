@@ -165,7 +165,7 @@ def test_a_leader_that_commits_nothing_of_its_term_does_not_live(working, entry)
     working.role("a", "follower", 2)
     working.lead("b", 2)
     verdict = liveness(working, healed=[5.0], within=3.0, now=9.0)
-    assert "b leads term 2 and has committed nothing of it" in verdict.explanation
+    assert "b leads term 2 and has committed no entry of that term" in verdict.explanation
 
 
 def test_a_follower_that_stays_behind_does_not_live(working, entry):
@@ -173,7 +173,7 @@ def test_a_follower_that_stays_behind_does_not_live(working, entry):
         working.write(node, entry(2, 1))
         working.commit(node, 2)
     verdict = liveness(working, healed=[5.5], within=3.0, now=9.0)
-    assert "c knows of commits to 1, and 2 was committed before" in verdict.explanation
+    assert "c has commit index 1, but entry 2 was committed earlier" in verdict.explanation
 
 
 def test_the_judge_speaks_when_the_time_is_up_and_names_that_record(working, entry):

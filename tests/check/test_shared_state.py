@@ -6,7 +6,7 @@ import pytest
 
 import agentflow as af
 
-TOLD = "share one 'seen', as they never could on several machines: make it in on_start"
+TOLD = "share one 'seen', which is impossible on separate machines: create it in on_start"
 
 
 class Gossip:

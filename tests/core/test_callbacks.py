@@ -130,7 +130,7 @@ def test_a_timer_that_another_one_cancels_at_its_own_instant_stays_silent():
 def test_a_timer_rings_in_a_number_of_seconds(seconds):
     class Node:
         def on_start(self, ctx):
-            with pytest.raises(InvalidConfig, match="cannot ring in"):
+            with pytest.raises(InvalidConfig, match="cannot fire in"):
                 ctx.set_timer("t", seconds)
 
     assert not CallbackMachine.start(Node(), "a").broken

@@ -203,7 +203,7 @@ def test_a_node_and_its_disk_share_nothing_that_can_change():
 
 @pytest.mark.parametrize("value", [threading.Lock(), print, lambda: 1, (each for each in "ab")])
 def test_what_is_no_data_is_refused_by_its_name(value):
-    with pytest.raises(InvalidConfig, match=r"self\.stable\['lock'\] cannot be kept") as refusal:
+    with pytest.raises(InvalidConfig, match=r"self\.stable\['lock'\] cannot be persisted") as refusal:
         Stable({}).changes({"fine": 1, "lock": [value]})
     assert refusal.value.field == "lock"
 

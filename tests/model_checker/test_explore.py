@@ -73,7 +73,7 @@ def test_what_was_found_becomes_a_test_that_fails_until_the_nodes_are_mended(mon
     found = af.explore(dict.fromkeys("ab", Lock), [("a", 1), ("b", 1)], never=two_hold_it)
     source = found.to_test()
     assert "never(two_hold_it)" in source
-    assert "# two hold it: it came about\n" in source
+    assert "# two hold it: it became true\n" in source
     namespace = {}
     exec(source, namespace)
     with pytest.raises(af.InvariantViolated, match="two hold it"):
@@ -194,7 +194,7 @@ def all_know_all(state):
 def test_what_a_lost_message_prevents_for_ever_is_found_with_the_state_that_stays(fault):
     asked = {"do": [("a", 1), ("b", 2)], "properties": [all_know_all]}
     found = af.explore(dict.fromkeys("abc", Spreads), **asked, **{fault: 1}, seconds=60)
-    assert "all know all: it did not come about within 5 s" in found.explanation
+    assert "all know all: it did not become true within 5 s" in found.explanation
     assert "nothing more will happen" in found.explanation
     assert "lose" in [step.kind for step in found.steps]
     assert not all_know_all.holds(found.sim.state)
@@ -286,7 +286,7 @@ def test_what_is_wrong_at_a_later_time_is_not_blamed_on_the_beginning():
     found = af.explore({"server": LockServer}, never=lambda state: state.now >= 2)
     assert [step.kind for step in found.steps] == ["wait"]
     assert found.sim.now >= 2
-    assert "it came about at t=" in found.sim.check().explanation
+    assert "it became true at t=" in found.sim.check().explanation
 
 
 class Impatient:
@@ -541,7 +541,7 @@ def test_every_state_that_the_simulator_can_reach_is_asked_about():
         ({"processes": 0}, "processes must be a whole number ≥ 1"),
         ({"latency": 0}, "latency must be a number of seconds > 0"),
         ({"seconds": 0}, "seconds must be a number of seconds > 0"),
-        ({"decisions": "harmony"}, "decisions can be judged by agreement and validity"),
+        ({"decisions": "harmony"}, "decisions can be checked for agreement and validity"),
         ({"always": 7}, "a property is a function of a state"),
     ],
 )

@@ -48,4 +48,4 @@ def test_a_notebook_shows_what_was_broken_first_and_says_what_the_others_mean():
     rows = re.findall("<tr><td>(.*?)</td><td>(.*?)</td><td>(.*?)</td></tr>", shown)
     assert rows[0][:2] == ("agreement", "broken")
     assert "&lt;blue&gt;" in rows[0][2]
-    assert ("election safety", "kept", "At most one leader in a term.") in rows
+    assert ("election safety", "kept", "At most one leader is elected in a term.") in rows

@@ -84,7 +84,7 @@ def test_the_line_of_a_long_run_makes_it_again_in_another_process():
         sim.restart(master)
     sim.step(3)
     assert len(sim.script()) > 2000
-    with pytest.raises(af.InvariantViolated, match="has lost something") as caught:
+    with pytest.raises(af.InvariantViolated, match="has lost confirmed data") as caught:
         sim.check().raise_if_violated()
     said, line = str(caught.value).split("\nreproduce with: ")
     assert len(line) < len(sim.script()) / 2
@@ -279,7 +279,7 @@ def test_a_command_that_takes_effect_twice_is_found(elected, monkeypatch):
         part for part in sim.check().violations() if part.promise == "each command takes effect once"
     )
     assert "x = 'first'" in verdict.explanation
-    assert "of c came again" in verdict.explanation
+    assert "of c was retried" in verdict.explanation
     assert verdict.first_bad.kind == "apply"
 
 

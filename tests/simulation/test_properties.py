@@ -166,7 +166,7 @@ def test_an_eventually_is_open_until_its_time_is_over():
     sim = three(Pinging).run_for(3)
     verdict = sim.check(heard(10, within=7))
     assert str(verdict.outcome) == "unknown"
-    assert "run on for 4 s" in verdict.explanation
+    assert "run for another 4 s" in verdict.explanation
     assert sim.run_for(4).check(heard(10, within=7))
     assert sim.check(heard(30, within=7)).is_violated
 
@@ -174,7 +174,7 @@ def test_an_eventually_is_open_until_its_time_is_over():
 def test_a_failed_eventually_shows_what_each_node_waits_for():
     sim = three(Candidate, network=af.Network(loss=1.0)).run_for(10)
     told = sim.check(somebody_leads).explanation
-    assert "somebody leads: it did not come about within 5 s of the beginning" in told
+    assert "somebody leads: it did not become true within 5 s of the beginning" in told
     assert "a: votes=0, leads=False" in told
     assert "no timer is set, so nothing more will happen" in told
     assert "lost: 'ASK' from" in told
@@ -209,7 +209,7 @@ def test_time_counts_from_the_last_fault_and_from_the_last_request():
     assert str(verdict.outcome) == "unknown", "it may come about when the network is whole"
     assert "the network is cut: sim.heal()" in verdict.explanation
     sim.heal()
-    assert "run on for 5 s" in sim.check(all_equal).explanation
+    assert "run for another 5 s" in sim.check(all_equal).explanation
     verdict = sim.run_for(6).check(all_equal)
     assert verdict.is_violated
     assert "b: value=None" in verdict.explanation

@@ -51,5 +51,5 @@ def test_a_verdict_without_a_run_is_shown_in_words():
     assert verdict._repr_mimebundle_()["text/html"] == (
         "<pre>&lt;Verdict violated: election safety: two leaders&gt;</pre>"
     )
-    with pytest.raises(af.Refused, match="knows of no run"):
+    with pytest.raises(af.Refused, match="has no run to draw"):
         verdict.diagram()

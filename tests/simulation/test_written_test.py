@@ -136,7 +136,7 @@ def test_what_has_no_text_is_refused_by_name(cell):
 
 
 def test_only_a_violation_of_a_run_makes_a_test(cell):
-    with pytest.raises(af.Refused, match="a test is made of a violation"):
+    with pytest.raises(af.Refused, match="only a violation can be turned into a test"):
         Simulation(seed=1, nodes={"a": cell.Candidate}).check().to_test()
     history = af.check.History()
     history.invoke("c", "read")

@@ -1,6 +1,6 @@
-"""A textbook algorithm: its source, what it assumes, and its rules, each of which can be taken away.
+"""The classes that describe a textbook algorithm: its source, its assumptions, its rules, and how to run it.
 
-Law: the algorithm's class knows nothing of what is taken away. A missing rule is a small subclass beside it.
+An algorithm's node class contains no switches for lessons. Each omitted rule is a small subclass beside it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ __all__ = ["Algorithm", "Lesson"]
 
 
 class Source(msgspec.Struct, frozen=True):
-    """Where an algorithm was published.
+    """The publication of an algorithm.
 
     Examples
     --------
@@ -43,16 +43,16 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Assumption(msgspec.Struct, frozen=True):
-    """What must be so for an algorithm to keep its promises.
+    """A condition on the environment that an algorithm's properties depend on.
 
     Attributes
     ----------
     name : str
-        What to call it, in `without(name)` too.
+        Its name, which `Algorithm.without` accepts.
     meaning : str
-        What it says.
+        A one-sentence definition.
     broken : mapping
-        What takes it away: arguments of `Experiment`.
+        The arguments of `Experiment` that violate it.
     """
 
     name: str
@@ -64,52 +64,54 @@ NO_LOSS: Final = Assumption("no loss", "Every message arrives.", {"faults": {"lo
 NO_DUPLICATES: Final = Assumption("no duplicates", "No message arrives twice.", {"faults": {"duplicate": 1}})
 NO_CRASH: Final = Assumption("no crash", "Nodes do not fail.", {"faults": {"crash": 1}})
 FIFO: Final = Assumption(
-    "fifo channels", "Messages from one node to another arrive in their order.", {"ordered": False}
+    "fifo channels", "Messages from one node to another arrive in the order of sending.", {"ordered": False}
 )
 MAJORITY: Final = Assumption(
     "a majority lives", "More than half of the nodes are up and can reach each other."
 )
 ACCURATE_TIMEOUTS: Final = Assumption(
-    "accurate time-outs", "Who is up answers before a time-out ends.", {"latency": 1.0}
+    "accurate time-outs", "A node that is up always replies before the timeout.", {"latency": 1.0}
 )
 
 FAULTS: Final = ("lose", "duplicate", "crash", "partition")
-"""What can go wrong, in the words of `explore`."""
+"""The kinds of fault, named as in `explore`."""
 
 ACTIVE_SECS: Final = 0.02
-"""Within this time users speak and faults strike; a message takes up to 10 ms."""
+"""The initial period in which requests and faults occur. A message takes up to 10 ms."""
 
 PARTITION_SECS: Final = 0.05
 
 DEFAULT_LATENCY_MS: Final = (1.0, 10.0)
 
 FAULT_PROBABILITY: Final = 0.15
-"""The chance of each message to be lost, or to arrive twice, where that happens at all."""
+"""The probability that a message is lost, duplicated or reordered, if that fault is enabled."""
 
 
 class Experiment(Viewable):
-    """A node class, how many nodes there are, what their users tell them, and what must hold.
+    """A set of nodes with their requests, faults and properties, which can be simulated or model checked.
+
+    `simulation` and `explore` use the same setup and the same names for faults.
 
     Attributes
     ----------
     name : str
-        What it is called.
+        The display name.
     node : type
-        The class with callbacks.
+        The node class.
     names : tuple of str
         The names of the nodes.
     do : tuple of (str, Any)
-        What users tell the nodes, in this order.
+        The users' requests, in order, as pairs of a node and a message.
     properties : tuple of Property
-        What must hold.
+        The properties to check.
     faults : dict
-        What goes wrong, in the words of `explore`: `lose`, `duplicate`, `crash`, `partition`.
+        The number of faults of each kind: `lose`, `duplicate`, `crash`, `partition`.
     ordered : bool
-        Whether the messages from one node to another keep their order.
+        Whether channels are FIFO.
     latency : float or None
-        How many seconds a message takes at most, where the nodes count on it.
+        The maximum delay of a message in seconds, for algorithms that rely on one.
     seconds : float
-        How long a run is.
+        The length of a simulated run.
     """
 
     def __init__(
@@ -137,24 +139,24 @@ class Experiment(Viewable):
 
     @property
     def nodes(self) -> dict[str, type]:
-        """The nodes by name, as `Simulation` and `explore` take them."""
+        """The node classes by name, as `Simulation` and `explore` take them."""
         return dict.fromkeys(self.names, self.node)
 
     @property
     def code(self) -> str:
-        """The class as text. That of an algorithm runs in a cell as it stands."""
+        """The source of the node class. For an algorithm, it runs unchanged in a notebook cell."""
         return textwrap.dedent(inspect.getsource(self.node))
 
     def simulation(self, seed: int = 0, **faults: int) -> Simulation:
-        """Run it in virtual time, and return the run.
+        """Simulate one run in virtual time, and return the simulation.
 
         Parameters
         ----------
         seed : int
-            Decides how long messages take, when users speak and where faults strike.
+            Determines the latencies, and the timing of requests and faults.
         **faults : int
-            How often something goes wrong, in the words of `explore`; by default as in `faults`. With `lose` or
-            `duplicate`, every message is at risk.
+            The number of faults of each kind, overriding `faults`. A nonzero `lose` or `duplicate`
+            applies to every message with a fixed probability.
         """
         from agentflow.simulation.simulation import Simulation
         from agentflow.transport.network import Network
@@ -181,12 +183,12 @@ class Experiment(Viewable):
         return sim.run_to(self.seconds)
 
     def explore(self, **options: Any) -> Exploration:
-        """Try every order of messages, timers and faults; see `agentflow.explore`.
+        """Model check every order of messages, timers and faults; see `agentflow.explore`.
 
         Parameters
         ----------
         **options
-            What to do otherwise than usual, such as `crash=2` or `seconds=60`.
+            Arguments of `explore` to override, such as `crash=2` or `seconds=60`.
         """
         from agentflow.model_checker.explore import explore
 
@@ -197,7 +199,7 @@ class Experiment(Viewable):
         return explore(self.nodes, **options)
 
     def asked(self, faults: Mapping[str, Any]) -> tuple[Property, ...]:
-        """Return the properties that must hold where there are such faults."""
+        """Return the properties to check under these faults."""
         return self.properties
 
 
@@ -210,17 +212,17 @@ class Algorithm(Experiment):
     Parameters
     ----------
     name : str
-        What it is called.
+        The display name.
     node : type
-        The class with callbacks.
+        The node class.
     source : Source
         Where it was published.
     do, properties, names, latency, seconds
         See `Experiment`.
     assumes : sequence of Assumption
-        What must be so for the properties to hold.
+        The conditions that its properties depend on.
     survives : mapping
-        Faults that break none of its promises; `explore` tries them.
+        The faults that it tolerates, with their numbers; `explore` injects them.
 
     Examples
     --------
@@ -229,7 +231,7 @@ class Algorithm(Experiment):
     >>> paxos.simulation(seed=7).check()
     <Verdict ok: simulation>
     >>> paxos.rules["accepted values first"]
-    'What a majority may have accepted already is proposed again, for it may be chosen.'
+    'A value that an acceptor reports may already be chosen, so it must be proposed again.'
     >>> paxos.without("accepted values first").explore().steps[-1].kind
     'deliver'
     """
@@ -266,15 +268,18 @@ class Algorithm(Experiment):
 
     @property
     def rules(self) -> dict[str, str]:
-        """The names of its rules, each with what it is for."""
+        """The purpose of each rule, by name."""
         return {name: lesson.why for name, lesson in self._lessons.items()}
 
     def explore(self, **options: Any) -> Exploration:
-        """Try every order of messages and timers, with the faults that it survives; see `agentflow.explore`."""
+        """Model check the algorithm under the faults that it tolerates; see `agentflow.explore`."""
         return super().explore(**{**self.survives, **options})
 
     def asked(self, faults: Mapping[str, Any]) -> tuple[Property, ...]:
-        """Return what must hold under faults: they may keep the algorithm from its goal, and never break a promise."""
+        """Return the properties to check under these faults.
+
+        Faults may prevent progress, so only safety is checked.
+        """
         return (
             safety_properties(self.properties)
             if any(faults.get(kind) for kind in FAULTS)
@@ -282,16 +287,16 @@ class Algorithm(Experiment):
         )
 
     def rule(self, name: str, why: str, **setting: Any) -> Callable[[_Node], _Node]:
-        """Say that the class below is the algorithm without one of its rules.
+        """Return a decorator that registers a node class as the algorithm without one of its rules.
 
         Parameters
         ----------
         name : str
-            The rule.
+            The rule's name.
         why : str
-            What it is for.
+            Its purpose.
         **setting
-            Arguments of `Experiment` that show what the rule is for, where the algorithm's own do not.
+            Arguments of `Experiment` to override, if the algorithm's own do not expose the bug.
         """
         if "faults" in setting:
             setting = {"properties": safety_properties(self.properties), **setting}
@@ -303,7 +308,7 @@ class Algorithm(Experiment):
         return register
 
     def without(self, name: str) -> Lesson:
-        """Take away a rule, or something that is assumed.
+        """Return a lesson in which one rule or assumption is removed.
 
         Parameters
         ----------
@@ -314,6 +319,12 @@ class Algorithm(Experiment):
         ------
         InvalidConfig
             If there is no such rule.
+
+        Examples
+        --------
+        >>> from agentflow.labs import algorithms
+        >>> algorithms.lamport_clock.without("catch up with the sender").simulation().check().is_violated
+        True
         """
         assumed = {
             each.name: Lesson(self, each.name, each.meaning, self.node, each.broken)
@@ -323,7 +334,7 @@ class Algorithm(Experiment):
         lessons = {**self._lessons, **assumed}
         if name not in lessons:
             raise InvalidConfig(
-                f"{self.name} has no rule {name!r}; take away one of: {', '.join(lessons)}", field="name"
+                f"{self.name} has no rule {name!r}; choose one of: {', '.join(lessons)}", field="name"
             )
         return lessons[name]
 
@@ -332,14 +343,14 @@ class Algorithm(Experiment):
 
 
 class Lesson(Experiment):
-    """An algorithm without one of its rules, or with a fault that it does not expect.
+    """An algorithm without one of its rules, or under a fault that it does not tolerate.
 
     Attributes
     ----------
     rule : str
-        What was taken away.
+        The name of the removed rule or assumption.
     why : str
-        What that was for.
+        Its purpose.
     """
 
     def __init__(
@@ -358,5 +369,5 @@ _SETTING = ("names", "do", "properties", "faults", "ordered", "latency", "second
 
 
 def safety_properties(properties: Sequence[Property]) -> tuple[Property, ...]:
-    """Leave out what need only come about some day."""
+    """Return the properties other than `eventually`."""
     return tuple(each for each in properties if each.kind != "eventually")

@@ -1,8 +1,8 @@
-"""Schedules of competing ballots, each of which breaks Paxos without one of its rules.
+"""Adversarial schedules of competing Paxos ballots; each breaks a solution that omits one of the rules.
 
-Law: a schedule only delays, repeats and loses messages, lets timers expire and restarts nodes, so a correct solution
-passes all of them. Phases are told apart by causality: what a proposer sends first asks for promises, and what it sends in
-response to the answers is its proposal.
+A schedule only delays, duplicates and drops messages, fires timers and restarts nodes, so a correct
+solution passes them all. It recognizes phases by causality: a proposer's first messages are its prepare
+request, and those that it sends in response to the replies are its proposal.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from agentflow.labs.exercises.schedules import Counterexample, Schedule
 __all__ = ["CHOICES", "PROMISES", "QUORUMS", "play"]
 
 TRIES: Final = 6
-"""How often a proposer may try again until its number is the highest."""
+"""How often a proposer may retry to get the highest ballot number."""
 
 ALL: Final = slice(None)
 
 
 class Ballots:
-    """Runs the phases of ballots one by one, and notes the steps for a hint.
+    """Runs the phases of ballots one at a time, and records the steps for a hint.
 
     Schedules name nodes by the roles `a` to `e`. The seed says which node has which role. Seeds `2n` and `2n + 1` mirror
     each other: the order of the names, of the values and of the answers is reversed.
@@ -55,10 +55,10 @@ class Ballots:
         self.has_several = False
         """Whether an event has sent several messages to the same node."""
         self.request: list[Record] = []
-        """The latest request for promises."""
+        """The latest prepare request."""
 
     def propose(self, role: str, *, anew: bool = False) -> list[Record]:
-        """Start a ballot, by the user's request or by a timeout; return the request for promises."""
+        """Start a ballot through a user's request or a timeout, and return the prepare request."""
         name, sent = self._names[role], []
         if anew or name not in self._proposers:
             self._proposers.add(name)
@@ -88,7 +88,7 @@ class Ballots:
         return answers
 
     def prepare(self, roles: str, *, anew: bool = False) -> list[Record]:
-        """Let the first of these nodes ask them all for promises until it has enough; return its proposal."""
+        """Run phase 1 from the first of these nodes to all of them, with retries; return the proposal."""
         request = self.propose(roles[0], anew=anew)
         for _ in range(TRIES):
             sent = self.send(self.send(request, roles), roles[0])
@@ -120,7 +120,7 @@ class Ballots:
         self.accept(self.prepare(roles), roles)
 
     def outbid(self, role: str) -> list[Record]:
-        """Let a proposer that hears only itself raise its number; return what it sends in response to its last own answer."""
+        """Make an isolated proposer raise its ballot number; return what it sends after its last reply to itself."""
         sent = []
         for _ in range(TRIES):
             sent = self.send(self.send(self.propose(role), role), role)
@@ -145,18 +145,19 @@ class Ballots:
 
 
 def _form(messages: Sequence[Record]) -> set[str]:
-    """Describe messages without their numbers, which is all that changes when a proposer tries again."""
+    """Return the messages' reprs without digits, because a retry changes only numbers."""
     return {re.sub(r"[\d.]+", "", repr(each.payload)) for each in messages}
 
 
 Script = tuple[int, Callable[[Ballots], None]]
-"""The number of nodes, and what happens to them."""
+"""The number of nodes, and the function that runs the schedule."""
 
 
 def play(scripts: Iterable[Script], node: Any, seed: int, *, restarts: bool = False) -> None:
-    """Play schedules; raise `Counterexample` for the first one that ends in different decisions."""
+    """Run schedules, and raise `Counterexample` for the first that leads to a violation."""
     for size, script in scripts:
-        # An acceptor that also tells everybody what it accepts could hide a mistake by spreading the outcome early.
+        # An acceptor that broadcasts its acceptances could hide a bug by spreading the outcome early, so also
+        # try with only one of those messages delivered.
         for part in (ALL, slice(1), slice(-1, None)):
             ballots = Ballots(node, seed, size, restarts=restarts, part=part)
             sim = ballots.schedule.sim

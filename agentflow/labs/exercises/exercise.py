@@ -1,7 +1,7 @@
-"""What an exercise is: a statement, a skeleton with gaps, and tests that say what went wrong.
+"""The `Exercise` class: a statement, a skeleton class with gaps, and tests with hints.
 
-Law: a test runs in the grader's process. The student's class is in another one, and so cannot know which seeds it is tried
-with, nor what is asked.
+Tests run in the grader's process and the student's class in another, so the class cannot see the tests or
+their seeds.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ NAMES: Final = (
 """The exercises in `course`, in teaching order."""
 
 Part: TypeAlias = tuple[str, Test, Sequence[int]]
-"""A row of the table: its name, the test and the seeds."""
+"""A row of the report: its name, the test and the seeds."""
 
 
 class Exercise:
@@ -50,15 +50,15 @@ class Exercise:
     Parameters
     ----------
     name : str
-        What it is called in commands and files: letters, digits, `-` and `_`.
+        Its name in commands and files, made of letters, digits, `-` and `_`.
     statement : str
-        What to do, in Markdown.
+        The task, in Markdown.
     skeleton : str or class
-        The class to complete, as its source or itself.
+        The class to complete, or its source.
     tests : sequence of Test
-        What is asked of it.
+        The tests, with unique names.
     limits : Limits, optional
-        What a student's program may use.
+        The resource limits of a student's code.
 
     Examples
     --------
@@ -86,7 +86,7 @@ class Exercise:
     ) -> None:
         if not re.fullmatch(r"[\w-]+", name):
             raise InvalidConfig(
-                f"an exercise is called by letters, digits, - and _, not {name!r}", field="name"
+                f"an exercise's name may contain only letters, digits, - and _, not {name!r}", field="name"
             )
         source = skeleton if isinstance(skeleton, str) else _source_of(skeleton)
         found = re.search(r"^class (\w+)", source, re.MULTILINE)
@@ -94,38 +94,38 @@ class Exercise:
             raise InvalidConfig("the skeleton has no class; write it as students get it", field="skeleton")
         names = [test.name for test in tests]
         if not tests or len(set(names)) < len(names):
-            raise InvalidConfig(f"tests need names of their own, not {names}", field="tests")
+            raise InvalidConfig(f"tests need unique names, not {names}", field="tests")
         self.name = name
         self.statement = textwrap.dedent(statement).strip()
         self.skeleton = textwrap.dedent(source).strip() + "\n"
         self.class_name = found[1]
-        """What the student's class has to be called in a notebook."""
+        """The name that the student's class must have in a notebook."""
         self.tests = tuple(tests)
         self.limits = limits or Limits()
 
     def check(self, node: Any, *, test: str = "", seeds: Iterable[int] | None = None) -> Report:
-        """Try a class; return a table with a row for each test.
+        """Run the tests on a class, and return a table with a row for each test.
 
         Parameters
         ----------
         node : class
-            The student's.
+            The student's solution.
         test : str
-            Only the test of this name.
+            The name of a single test to run.
         seeds : iterable of int, optional
-            Other seeds than the test's own.
+            Seeds to use instead of each test's own.
 
         Returns
         -------
         Report
-            A DataFrame with the columns test, points, passed, seed and hint. `points` are those earned, `seed` is the
-            one under which a test failed. In a notebook, pictures of what failed follow the table.
+            A DataFrame with the columns test, points (earned), passed, seed (of the failure) and hint. In
+            a notebook, it also shows diagrams of the failed runs.
         """
         from agentflow.labs.exercises.report import Report
 
         if not isinstance(node, type) and not inspect.isfunction(node):
             raise InvalidConfig(
-                f"check() takes the class itself, not {node!r}: each life of a node is a new object",
+                f"check() takes the class itself, not {node!r}: every start of a node creates a new object",
                 field="node",
             )
         chosen = self._chosen(test)
@@ -133,13 +133,13 @@ class Exercise:
             return Report.of(self.outcomes(grader, self.parts(chosen, seeds=seeds, hidden=seeds_in(None))))
 
     def outcomes(self, grader: Grader, parts: Iterable[Part]) -> list[Outcome]:
-        """Try the class that a grader has; return what came of each part."""
+        """Run each part on the grader's class, and return the outcomes."""
         return [grader.outcome(test, seeds, name) for name, test, seeds in parts]
 
     def parts(
         self, tests: Sequence[Test] = (), *, seeds: Iterable[int] | None = None, hidden: Sequence[int] = ()
     ) -> list[Part]:
-        """List what is tried: each test with its seeds, and again with the hidden ones."""
+        """List the runs to grade: each test with its own seeds, and again with the hidden ones."""
         made: list[Part] = []
         for test in tests or self.tests:
             known = list(test.seeds if seeds is None else seeds)
@@ -156,9 +156,9 @@ class Exercise:
         return chosen
 
     def replay(self, node: Any, test: str, seed: int) -> Any:
-        """Run a test's scenario here, with the class itself; return what it returns.
+        """Run a test's scenario in this process, without limits, and return its result.
 
-        That is a `Simulation` to rewind and to look into. Nothing limits the class here.
+        That is usually a `Simulation`, which you can rewind and inspect.
         """
         try:
             return self._chosen(test)[0].scenario(node, seed)
@@ -166,28 +166,27 @@ class Exercise:
             return found.sim
 
     def notebook(self, path: Any, *, name: str = "", seeds: Any = None) -> Path:
-        """Write a notebook that nbgrader makes an assignment of; give its path.
+        """Write the exercise as the source notebook of an nbgrader assignment, and return its path.
 
         Parameters
         ----------
         path : path
-            In nbgrader's folder of sources: `source/week6/paxos.ipynb`.
+            A file in nbgrader's source folder, such as `source/week6/paxos.ipynb`.
         name : str
-            Of an exercise of your own, what students' notebooks find it by: `module:name`.
+            For a custom exercise, the `module:name` under which students' notebooks import it.
         seeds : path, optional
-            A file of hidden seeds; by default the one that the environment variable AGENTFLOW_SEEDS names. Each test of
-            several seeds is then tried with these too, in a cell that students do not get.
+            A file of hidden seeds; by default the one named by the environment variable AGENTFLOW_SEEDS.
+            Each test with several seeds gets an additional, hidden cell that uses them.
 
         Raises
         ------
         InvalidConfig
-            If there is a file already: a teacher may have worked in it. If students' notebooks could not find an exercise of your
-            own, because it has no `name`.
+            If the file exists, because a teacher may have edited it; or if a custom exercise has no `name`.
         """
         if not name and self.name not in NAMES:
             raise InvalidConfig(
-                f"students' notebooks could not find {self.name!r}; put it into a module, say week3.py, and give "
-                "name='week3:EXERCISE', as it is called there",
+                f"students' notebooks could not find {self.name!r}; put it into a module, say week3.py, and pass "
+                "name='week3:EXERCISE', with the name of its variable",
                 field="name",
             )
 
@@ -202,7 +201,7 @@ class Exercise:
             seeds=seeds_in(seeds),
         )
         if target.exists():
-            raise InvalidConfig(f"{target} is there already; delete it, or choose another name", field="path")
+            raise InvalidConfig(f"{target} already exists; delete it, or choose another name", field="path")
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text, encoding="utf-8")
         return target

@@ -1,10 +1,8 @@
-"""The grader's side of a student's process: starts it, asks it, and ends it when it takes too long.
+"""The grader's end of a student process: starts it, sends it events, and kills it on a timeout.
 
-Law: the student's process is told of one event at a time. What comes back is data (see `values`), and everything is
-judged here.
-
-`StudentProcess.node` makes what a `Simulation` or `explore` takes for a class: its objects are nodes like any other, whose
-callbacks run over there.
+The process receives one event at a time and returns only data (see `pickling`); all checking happens in
+the grader. `StudentProcess.node` takes the place of the student's class in a `Simulation` or `explore`:
+it creates proxy nodes whose callbacks run in the student process.
 """
 
 from __future__ import annotations
@@ -38,10 +36,10 @@ SEEDS: Final = "AGENTFLOW_SEEDS"
 """The environment variable that names a teacher's file of seeds."""
 
 FORGET_BATCH: Final = 200
-"""Nodes that nobody needs any more are let go of by so many at once."""
+"""How many unreferenced nodes are freed with one request."""
 
 WALL_TIME_FACTOR: Final = 5
-"""How many times as long as it may compute a callback may take: other programs want the processor too."""
+"""A callback's wall-clock limit as a multiple of its CPU limit, which allows for a busy machine."""
 
 _BOOTSTRAP: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); "
@@ -50,19 +48,19 @@ _BOOTSTRAP: Final = (
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """What a student's program may use; what needs more is a failed test.
+    """The resource limits of a student's code. Exceeding one fails the test.
 
     Parameters
     ----------
     callback_seconds : float
-        How long one callback may compute. One that waits is ended after five times as long, and a cell of a notebook may
-        compute for so long. Windows cannot tell computing from waiting: there both are ended after five times as long.
+        The CPU time of one callback. A callback that blocks is stopped after five times as long, and that
+        is also the CPU limit of a notebook cell. On Windows only the longer limit applies.
     seconds : float
-        How long one test may take, and the cells of a notebook.
+        The wall-clock time of one test, and of running all cells of a notebook.
     megabytes : int
-        How much memory, where the system can see to that: on Linux.
+        The memory; enforced only on Linux.
     kilobytes : int
-        How much its nodes may print in a test.
+        The output that the nodes may print in one test.
     """
 
     callback_seconds: float = 2.0
@@ -71,23 +69,23 @@ class Limits(msgspec.Struct, frozen=True):
     kilobytes: int = 1000
 
 
-class Stopped(NodesGone):  # no node and no judge may catch it
-    """The student's process has ended, or was ended, in the middle of a test."""
+class Stopped(NodesGone):  # must not be caught by nodes or checkers
+    """The student process exited or was killed during a test."""
 
 
 class MissingAttribute(AttributeError):
-    """A test looks at an attribute that the student's node does not have."""
+    """A test read an attribute that the student's node does not have."""
 
 
 class StudentProcess:
-    """A process with one student's class in it.
+    """A subprocess that runs one student's class.
 
     Parameters
     ----------
     limits : Limits
-        What it may use.
+        Its resource limits.
     folder : path, optional
-        Where it runs; modules beside a notebook are found there.
+        A folder from which it can import modules, such as those beside a notebook.
     """
 
     def __init__(self, limits: Limits, folder: Path | None = None) -> None:
@@ -95,7 +93,7 @@ class StudentProcess:
         self.printed: list[str] = []
         """What the nodes have printed."""
         self.until = time.monotonic() + limits.seconds
-        """When the test has taken too long."""
+        """The deadline of the current test, in `time.monotonic` seconds."""
         self._last = 0
         self._forgotten: list[int] = []
         self._due = float("inf")
@@ -121,8 +119,8 @@ class StudentProcess:
     # --- the class ----------------------------------------------------------------------------------------
 
     def take(self, make: Any) -> None:
-        """Send a class there."""
-        # By value: to import its module there might bring along what the student is not to see.
+        """Send a class to the process."""
+        # Pickle by value: importing the class's module could load tests or solutions into that process.
         module = sys.modules.get(getattr(make, "__module__", None) or "__main__")
         own = module is not None and module.__name__ != "__main__"
         if own:
@@ -135,24 +133,24 @@ class StudentProcess:
         self._request("take", pickled, timeout=self.limits.seconds)
 
     def look(self, cells: Sequence[str], name: str, file: Path) -> str:
-        """Run the cells of a file there, in its folder, and load a class; return the reason if there is none."""
+        """Run a file's cells in the process and load the class `name`; return an error message, or "" on success."""
         each = WALL_TIME_FACTOR * self.limits.callback_seconds
         wrong: str = self._request("look", list(cells), name, str(file), each, timeout=self.limits.seconds)
         return wrong
 
     def shared(self) -> str:
-        """Return the name of something that nodes shared since this was asked last, in place of messages."""
+        """Return the name of a shared variable that nodes have changed since the last call, or ""."""
         name: str = self._request("shared")
         return name
 
     def node(self) -> Any:
-        """Make a node that lives there: this method stands for the class."""
+        """Create a proxy node. Pass this method wherever a node class is expected."""
         return _ProxyNode(self)
 
     # --- nodes --------------------------------------------------------------------------------------------
 
     def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Checkpoint, Any]:
-        """Begin a life of a node; return where it is and what it did."""
+        """Start or restart a node; return its checkpoint and the result of its callback."""
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
         event = dumps_in_grader((ctx.id, ctx.peers, life, state.now, state.random.getstate(), stable))
@@ -163,20 +161,20 @@ class StudentProcess:
     def call(
         self, checkpoint: _Checkpoint, kind: str, args: tuple[Any, ...], ctx: Context | None
     ) -> tuple[_Checkpoint, Any]:
-        """Call a callback of a node; return where it is then and what it did."""
+        """Run a callback of a node; return its new checkpoint and the result."""
         event = dumps_in_grader(
             (kind, args, None if ctx is None else (state_of(ctx).now, ctx.peers, state_of(ctx).timers))
         )
         number, checkpoint.number = checkpoint.number, None
         events = [event]
-        if number is None:  # a copy has taken the node further
+        if number is None:  # a copy of the node took over the object, so replay the history
             number = self._last = self._last + 1
             events = [*checkpoint.history(), event]
         return _Checkpoint(number, self._forgotten, checkpoint, event), self._request(
             "advance", number, events
         )
 
-    # --- the conversation ---------------------------------------------------------------------------------
+    # --- the protocol ---------------------------------------------------------------------------
 
     def _request(self, *request: Any, timeout: float | None = None) -> Any:
         if len(self._forgotten) > FORGET_BATCH:
@@ -223,7 +221,7 @@ class StudentProcess:
         return "the process of the nodes closed its files"
 
     def _watch_deadline(self) -> None:
-        """End the process when it takes too long to answer."""
+        """Kill the process if a response is overdue."""
         while not self._ended.wait(0.1):
             now = time.monotonic()
             if now > self._due:
@@ -231,16 +229,14 @@ class StudentProcess:
                     f"the test took more than {self.limits.seconds:g} s"
                     if now > self.until
                     else f"a callback did not return within {WALL_TIME_FACTOR * self.limits.callback_seconds:g} s; "
-                    "does it wait for something, or is it a loop without an end?"
+                    "does it block, or is there an infinite loop?"
                 )
                 self._process.kill()
                 return
 
     def close(self) -> None:
-        """End the process."""
-        self._stop_reason = (
-            "the check is over, and the nodes are gone; exercise.replay(...) makes the run again"
-        )
+        """Kill the process, and wait for it to exit."""
+        self._stop_reason = "the check is over, and the nodes are gone; exercise.replay(...) repeats the run"
         self._ended.set()
         self._process.kill()
         for file in (self._process.stdin, self._process.stdout):
@@ -252,7 +248,7 @@ class StudentProcess:
 
 
 def _paths(folder: Path | None) -> list[str]:
-    """Say where that process finds modules: a student's own beside the notebook, and none in the teacher's folder."""
+    """Return the process's `sys.path`: it includes the student's folder and excludes the teacher's."""
     home = str(Path(agentflow.__file__).resolve().parent.parent)
     if folder is None:
         return [*sys.path, home]
@@ -260,26 +256,26 @@ def _paths(folder: Path | None) -> list[str]:
 
 
 _ONE_THREAD: Final = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
-"""Libraries that start a thread for each processor take much of the memory that a student may use."""
+"""Limits numerical libraries to one thread, because a thread per core would use up much of the memory limit."""
 
 
 class _Checkpoint:
-    """One state of a node in the student's process, and the events that led to it.
+    """One state of a node in the student process, and the events that led to it.
 
-    A node and its copies share a place, so a copy costs nothing, and `explore` makes many. The first one to go on takes
-    the student's object along. Each other one gets a new object that goes through the same events: unlike a deep copy, that
-    is exact for closures too.
+    `explore` copies nodes often, so a node and its copies share a checkpoint. The first of them to
+    continue takes over the student's object. Each of the others gets a new object by replaying the
+    events, which unlike a deep copy is exact for closures too.
     """
 
     def __init__(self, number: int, forgotten: list[int], before: _Checkpoint | None, event: bytes) -> None:
         self.number: int | None = number
-        """The number of the student's object, as long as that is in this state."""
+        """The id of the student's object, or None once that has moved on from this state."""
         self.is_shared: bool = before is not None and before.is_shared
         """Whether the node was ever copied."""
         self._forgotten, self._before, self._event = forgotten, before, event
 
     def history(self) -> list[bytes]:
-        """Return all events of the node's life, the oldest first."""
+        """Return all events since the node started, oldest first."""
         events = []
         checkpoint: _Checkpoint | None = self
         while checkpoint is not None:
@@ -288,13 +284,13 @@ class _Checkpoint:
         return events[::-1]
 
     def __del__(self) -> None:
-        # Told with the next question, for this may come at any moment.
+        # A finalizer can run in the middle of a request, so report this with the next one.
         if self.number is not None:
             self._forgotten.append(self.number)
 
 
 class _ProxySlots:
-    """Where a node really is: beside its attributes, which are the student's."""
+    """Keeps a proxy's own fields out of its `__dict__`, which mirrors the student's node."""
 
     __slots__ = ("_checkpoint", "_process")
 
@@ -303,7 +299,7 @@ class _ProxySlots:
 
 
 class _ProxyNode(_ProxySlots):
-    """Stands for a node of the student's: it has the attributes that the other one has."""
+    """A proxy for a student's node: it forwards callbacks and mirrors the node's attributes."""
 
     stable: dict[Any, Any]
 
@@ -324,11 +320,11 @@ class _ProxyNode(_ProxySlots):
         return clone
 
     def on_start(self, ctx: Context) -> None:
-        """Begin a first life."""
+        """Start the node."""
         self._begin(ctx, 1)
 
     def on_recover(self, ctx: Context) -> None:
-        """Begin a later one."""
+        """Restart the node after a crash."""
         self._begin(ctx, 2)
 
     def _begin(self, ctx: Context, life: int) -> None:
@@ -336,19 +332,19 @@ class _ProxyNode(_ProxySlots):
         self._apply(done, ctx)
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:
-        """Pass on a message."""
+        """Forward a message."""
         self._call("message", (source, msg), ctx)
 
     def on_local(self, msg: Any, ctx: Context) -> None:
-        """Pass on what the node's user says."""
+        """Forward a user's request."""
         self._call("local", (ctx.request, msg), ctx)
 
     def on_timer(self, name: str, ctx: Context) -> None:
-        """Pass on that a timer rings."""
+        """Forward a timer."""
         self._call("timer", (name,), ctx)
 
     def on_crash(self) -> None:
-        """Pass on that the end has come."""
+        """Forward the crash."""
         if self._checkpoint is not None:
             self._checkpoint, _ = self._process.call(self._checkpoint, "crash", (), None)
 
@@ -358,7 +354,7 @@ class _ProxyNode(_ProxySlots):
             self._apply(done, ctx)
 
     def _apply(self, done: Any, ctx: Context) -> None:
-        """Do here what the node did there."""
+        """Apply a remote callback's effects, timers and attributes locally."""
         effects, timers, attributes, broken, printed = done
         if printed:
             self._process.printed.append(printed)

@@ -1,7 +1,7 @@
 """Grades a folder of submissions, with a row for each student and test.
 
-Law: every student gets rows, no submission stops the others, and the folder is only read. Text from a student never becomes
-a formula in the teacher's spreadsheet.
+Every student gets rows, a broken submission does not affect the others, and the folder is never modified.
+Text from a student cannot become a formula in the teacher's spreadsheet.
 """
 
 from __future__ import annotations
@@ -77,9 +77,9 @@ def grades(
     handed_in: Sequence[Submission],
     exercise: Exercise,
     hidden: Sequence[int] = (),
-    tell: Callable[[Submission, Sequence[Grade]], None] = lambda *_: None,
+    on_graded: Callable[[Submission, Sequence[Grade]], None] = lambda *_: None,
 ) -> list[Grade]:
-    """Grade one student after the other, and call `tell` with the rows of each file that gets some."""
+    """Grade the students in turn, and call `on_graded` with the rows of each graded file."""
     by_student: dict[str, list[Submission]] = {}
     for each in handed_in:
         by_student.setdefault(each.student, []).append(each)
@@ -88,7 +88,7 @@ def grades(
         for each, outcomes in _grade_student(files, exercise, hidden):
             rows = [_row(each, outcome) for outcome in outcomes]
             made += rows
-            tell(each, rows)
+            on_graded(each, rows)
     return made
 
 

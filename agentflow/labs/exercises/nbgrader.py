@@ -1,8 +1,13 @@
-"""Writes an exercise as the source notebook of an nbgrader assignment.
+"""The nbgrader integration: writes an exercise as a source notebook, and reports the scores of its test cells.
 
-The cells carry version 3 of nbgrader's metadata. The class is the solution cell, and the tests are locked cells with points.
-Hidden seeds stand between the markers that nbgrader removes for students. `nbgrader_score` recognizes a test cell by its
-first line.
+nbgrader (`determine_grade`, unchanged from 0.6 to 0.9) grades a test cell by its first output that is an
+error, text on stderr or a result. The first two earn nothing, and a numeric result earns that number. Any
+other result, or no such output, earns all points. A score that IPython hides or reformats would therefore
+count as full marks.
+
+So in a graded cell, `Report.score` publishes the score as the cell's result itself, and raises if points
+are missing: nbgrader records an error even if the notebook suppresses all output. Anywhere else, `score`
+is a plain number without side effects.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ from agentflow.labs.exercises.runner import Outcome, Test
 __all__ = ["score_for", "source_notebook"]
 
 _IMPORT: Final = "from agentflow.labs import exercises"
-"""Each test cell imports what it uses: a student may have given these names to something else."""
+"""Repeated in every test cell, because a student may have rebound the name."""
 
 _VERDICT: Final = "assert checked.passed[0], checked.hint[0]\nchecked.score"
 

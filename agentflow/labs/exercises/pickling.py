@@ -1,7 +1,8 @@
-"""Values of a student's program on their way between its process and the grader's.
+"""Pickles values between the student process and the grader.
 
-Law: reading what the student's process says runs none of its code. A class that only the student's program has becomes
-one of the same name here, with the same attributes and without its methods; sent back, it is the student's own again.
+Unpickling in the grader never runs student code. A class that exists only in the student process becomes
+a shadow class with the same name and attributes but no methods, and turns back into the original when it
+is sent back.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ _KNOWN: Final = {
         *(datetime.date, datetime.datetime, datetime.time, datetime.timedelta, datetime.timezone),
     )
 }
-"""The classes that a value may have here as there."""
+"""The classes that are unpickled as themselves in the grader."""
 
 _CODE: Final = (type, types.FunctionType, types.BuiltinFunctionType, types.MethodType, types.ModuleType)
 
@@ -64,7 +65,7 @@ _CODE: Final = (type, types.FunctionType, types.BuiltinFunctionType, types.Metho
 # --- in the student's process -----------------------------------------------------------------------------
 
 _sent: list[Any] = []
-"""Classes and functions that were sent by their number."""
+"""The classes and functions that were sent to the grader, which refers to them by index."""
 
 _numbers: dict[int, int] = {}
 
@@ -75,7 +76,7 @@ class _StudentPickler(pickle.Pickler):
             return type(value), (value.value,)
         if type(value) is Remembered:
             return dict, (dict(value),)
-        if isinstance(value, Context):  # a node may keep its ctx, which is large and is not the grader's
+        if isinstance(value, Context):  # a node may store its ctx, which the grader does not need
             return _shadow, (_number(Context), "ctx", "thing", ())
         if not isinstance(value, _CODE) or (_place(value) in _KNOWN and isinstance(value, type)):
             return NotImplemented
@@ -94,7 +95,7 @@ def _place(value: Any) -> tuple[Any, Any]:
 
 
 def _form(value: Any) -> tuple[str, tuple[Any, ...]]:
-    """Say what the grader makes of a class: which kind, and what that needs."""
+    """Return the kind of shadow that the grader should create for a class, and its fields or members."""
     if not isinstance(value, type):
         return "thing", ()
     if issubclass(value, Enum):
@@ -113,14 +114,14 @@ def _original(number: int) -> Any:
 
 
 def dumps_in_student(value: Any) -> bytes:
-    """Write what goes to the grader; what cannot be sent raises."""
+    """Pickle a value for the grader."""
     buffer = io.BytesIO()
     _StudentPickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
 def loads_in_student(data: bytes) -> Any:
-    """Read what the grader says."""
+    """Unpickle a value from the grader."""
     return pickle.loads(data)
 
 
@@ -128,14 +129,14 @@ def loads_in_student(data: bytes) -> Any:
 
 
 class Opaque:
-    """A function, module or other thing of the student's program that is no data."""
+    """A reference to a function, module or other non-data object in the student process."""
 
     def __init__(self, number: int, name: str) -> None:
         self.number = number
         self.name = name
 
     def __call__(self, *_: Any) -> Any:
-        """Refuse: it could run only in the student's process."""
+        """Raise, because the object can be called only in the student process."""
         raise LookupError(f"{self.name} is only in the student's process")
 
     def __deepcopy__(self, _: Any) -> Opaque:
@@ -146,7 +147,7 @@ class Opaque:
 
 
 class Shadow:
-    """An object of a class that only the student's program has: its attributes."""
+    """The attributes of an instance whose class exists only in the student process."""
 
     _number: int
     _fields_in_order: tuple[str, ...] = ()
@@ -187,7 +188,7 @@ class Shadow:
 
 @functools.lru_cache(maxsize=4096)
 def _shadow(number: int, name: str, kind: str, form: tuple[Any, ...]) -> Any:
-    """Make the counterpart of a class or function."""
+    """Create the grader's stand-in for a class or function."""
     if kind == "thing":
         return Opaque(number, name)
     made: Any
@@ -207,7 +208,7 @@ def _shadow(number: int, name: str, kind: str, form: tuple[Any, ...]) -> Any:
 
 class _GraderUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        """Return only what is known to do nothing."""
+        """Allow only the classes that are known to be plain data."""
         if (module, name) == (__name__, "_shadow"):
             return _shadow
         if (module, name) in _KNOWN:
@@ -230,21 +231,21 @@ class _GraderPickler(pickle.Pickler):
 
 
 def dumps_in_grader(value: Any) -> bytes:
-    """Write what goes to the student's process."""
+    """Pickle a value for the student process."""
     buffer = io.BytesIO()
     _GraderPickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
 def contains_opaque(value: Any) -> bool:
-    """Return whether a value holds a `Opaque`, whose state is known only in the student's process."""
+    """Return whether a value contains an `Opaque`, whose state is known only in the student process."""
     writer = _GraderPickler(io.BytesIO(), protocol=5)
     writer.dump(value)
     return writer.has_opaque
 
 
 def loads_in_grader(data: bytes) -> Any:
-    """Read what the student's process says; none of its code runs.
+    """Unpickle a value from the student process, without running any of its code.
 
     Examples
     --------

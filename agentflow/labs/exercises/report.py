@@ -46,7 +46,7 @@ class Report(pd.DataFrame):
             }
         )
         made.outcomes = list(outcomes)
-        # Read now, while the student's process is still there to repeat the runs.
+        # Read the nodes' values now: that replays the runs, which needs the student process.
         made._recorded = [
             Recorded(changes(each.sim, True) if isinstance(each.sim, Past) else ()) for each in outcomes
         ]

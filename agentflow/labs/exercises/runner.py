@@ -1,6 +1,6 @@
-"""Tries a class under seeds, and says what came of it.
+"""Runs an exercise's tests on a student's class.
 
-Law: whatever a student's program does, and whatever a test does, ends in an `Outcome`.
+Every test ends in an `Outcome`, whatever the student's code or the test itself does.
 """
 
 from __future__ import annotations
@@ -23,25 +23,26 @@ __all__ = ["Grader", "Outcome", "Test"]
 
 
 class Test(msgspec.Struct, frozen=True):
-    """One thing that is asked of a student's class.
+    """One test of an exercise.
 
     Parameters
     ----------
     name : str
-        What holds if it is passed: "two proposers agree".
+        The claim that it tests, such as "two proposers agree".
     scenario : callable
-        Takes the class and a seed. It returns a `Simulation` that it ran, which is then judged, or what `explore`
-        returned; it may assert things, with words that become the hint.
+        Takes the class and a seed. It may return a finished `Simulation`, which is then checked, or the
+        result of `explore`. It may also assert; the assertion's message becomes the hint.
     properties : sequence
-        What must hold of the simulation, besides that no node raises: see `agentflow.always`.
+        Properties to check on the simulation (see `agentflow.always`). An exception in a node always
+        fails the test.
     decisions : sequence of str
-        What is asked of `ctx.decide`, as in `Simulation.check`.
+        The properties to check on `ctx.decide`, as in `Simulation.check`.
     points : float
-        What it counts.
+        The points for passing.
     seeds : iterable of int
-        The seeds that students may know. A test of several is tried with the hidden ones too.
+        The public seeds. A test with several is also run with the hidden seeds.
     hint : str
-        What to think about; it follows what happened.
+        Advice that is appended to the description of a failure.
     """
 
     __test__ = False  # not one of pytest's
@@ -56,22 +57,24 @@ class Test(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What came of one test.
+    """The result of one test.
 
     Attributes
     ----------
     test : str
-        Its name.
+        The test's name.
     possible, points : float
-        What it counts, and what was earned.
+        The maximum and the earned points.
     seed : int or None
-        The seed under which it failed.
+        The seed with which it failed.
     hint : str
-        What happened, and what to think about.
+        A one-line description of the failure, followed by the test's advice.
+    details : str
+        The full explanation or traceback.
     sim : Simulation or None
-        The run that failed.
+        The failed run.
     printed : str
-        What the nodes printed in it.
+        What the nodes printed during that run.
     """
 
     test: str
@@ -85,7 +88,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     @property
     def passed(self) -> bool:
-        """Whether nothing went wrong."""
+        """Whether the test passed."""
         return not self.hint
 
 
@@ -96,16 +99,16 @@ class _Failure(msgspec.Struct):
 
 
 class Grader:
-    """Tries one class.
+    """Runs tests on one class in a student process, which it restarts after a crash or a timeout.
 
     Parameters
     ----------
     limits : Limits
-        What its program may use.
+        The resource limits of the process.
     load : callable
-        Brings the class into a student's process.
+        Loads the class into a new process.
     folder : path, optional
-        Where that runs.
+        A folder from which the process can import modules.
     """
 
     def __init__(self, limits: Limits, load: Callable[[StudentProcess], None], folder: Any = None) -> None:
@@ -126,7 +129,7 @@ class Grader:
             process.close()
 
     def open(self) -> StudentProcess:
-        """Return the process with the class in it."""
+        """Return the student process, starting it and loading the class if necessary."""
         if self._process is None:
             self._process = StudentProcess(self._limits, self._folder)
             try:
@@ -137,7 +140,7 @@ class Grader:
         return self._process
 
     def outcome(self, test: Test, seeds: Iterable[int], name: str) -> Outcome:
-        """Run a test under its seeds, up to the first that fails."""
+        """Run a test with each seed, and stop at the first failure."""
         began = False
         for seed in seeds:
             try:
@@ -160,7 +163,7 @@ class Grader:
         try:
             failure = self._run(test, process, seed)
             if name := process.shared():
-                text = f"all nodes share one {name!r}, as they never could on several machines: make it in on_start"
+                text = f"all nodes share one {name!r}, which is impossible on separate machines: create it in on_start"
                 return _Failure(text, failure and failure.sim)
             return failure
         except Stopped as error:
@@ -174,19 +177,19 @@ class Grader:
         except Exception as error:
             sim = _sim_in(error)
             raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
-            if raised is not None and raised.is_violated:  # which is why the test found something else
+            if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
                 return _Failure(_first_line(raised.explanation), sim, raised.explanation)
-            if isinstance(error.__cause__, MissingAttribute):  # a property looked for it
+            if isinstance(error.__cause__, MissingAttribute):  # a property read the attribute
                 return _Failure(str(error.__cause__), sim)
             if isinstance(error, AssertionError | AgentflowError | MissingAttribute):
                 return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim)
-            # The test looks for what the class does not have, or is wrong itself.
-            text = f"the test could not go on: {type(error).__name__}: {error}"
+            # Either the class lacks something that the test expects, or the test has a bug.
+            text = f"the test could not continue: {type(error).__name__}: {error}"
             return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
 
 
 def _check_result(made: Any, test: Test) -> _Failure | None:
-    """Judge what a scenario returned."""
+    """Check the simulation or exploration that a scenario returned."""
     if isinstance(made, Simulation):
         verdict = made.check(*test.properties, decisions=test.decisions)
         return None if verdict else _Failure(_first_line(verdict.explanation), made, verdict.explanation)
@@ -202,10 +205,12 @@ def _first_line(text: str) -> str:
 
 
 def _sim_in(error: BaseException) -> Any:
-    """Return the simulation that a scenario had made when it failed."""
+    """Return the simulation that a scenario was running when it raised."""
     if isinstance(error, Counterexample):
         return error.sim
-    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):  # a scenario may play several
+    for frame, _ in reversed(
+        list(traceback.walk_tb(error.__traceback__))
+    ):  # innermost first: there may be several
         for value in frame.f_locals.values():
             if isinstance(value, Simulation):
                 return value

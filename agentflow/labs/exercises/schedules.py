@@ -1,7 +1,7 @@
-"""Adversarial schedules for the tests of exercises.
+"""Adversarial message schedules for the tests of exercises.
 
-Law: a schedule knows a message only by its sender, its receiver and the event that caused it. So it works for every
-solution, whatever its messages are called, and it depends on nothing but the seed.
+A schedule identifies a message only by its sender, its receiver and the event that caused it. It
+therefore works with any solution's message format, and depends only on the seed.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Schedule:
         self._sent()
 
     def held(self, source: str = "", destination: str = "") -> list[Record]:
-        """Return the messages under way, the oldest first; an empty name stands for any node."""
+        """Return the messages in transit, oldest first. An empty name matches any node."""
         self._sent()
         return [
             each
@@ -55,18 +55,18 @@ class Schedule:
         ]
 
     def tell(self, name: str, message: Any) -> list[Record]:
-        """Pass a request of its user to a node."""
+        """Send a user's request to a node."""
         self.sim.tell(name, message)
         return self._tick()
 
     def deliver_copy(self, message: Record) -> list[Record]:
-        """Deliver a copy of a message, which itself stays under way."""
+        """Deliver a duplicate of a message, and keep the original in transit."""
         self.sim.duplicate(message)
         self.sim.deliver(message)
         return self._tick()
 
     def deliver(self, messages: Iterable[Record], *, twice: bool = False) -> list[Record]:
-        """Deliver those of the messages that are still under way, in this order."""
+        """Deliver those of the messages that are still in transit, in this order."""
         caused = []
         for each in messages:
             if self._held.pop(each.message, None) is not None:
@@ -77,7 +77,7 @@ class Schedule:
         return caused
 
     def timeout(self, name: str) -> list[Record]:
-        """Let the next timer of a node expire, if it has one."""
+        """Fire a node's next timer, if it has one."""
         if waits_of(self.sim._world)[name]:
             self.sim.timeout(name)
         return self._tick()
@@ -104,9 +104,9 @@ class Schedule:
 
 
 def slow_links(sim: Simulation, names: Sequence[str], rng: random.Random, steps: int) -> Iterator[None]:
-    """Let time pass in short steps, and yield before each, while random links stall for a while.
+    """Advance time in short steps while random links stall, and yield before each step.
 
-    A link keeps the order of its messages and loses none. All links work again at the end.
+    Links stay FIFO and lose no messages. All of them work again at the end.
     """
     links = list(itertools.permutations(names, 2))
     stalled: list[tuple[str, str]] = []
@@ -125,10 +125,10 @@ def slow_links(sim: Simulation, names: Sequence[str], rng: random.Random, steps:
 def every_order(
     node: Any, names: Iterable[str], seed: int, do: Sequence[tuple[str, Any]], holds: Property, **bounds: Any
 ) -> None:
-    """Explore the orders of events within bounds; raise `Counterexample` for one that breaks a property.
+    """Model check a property within bounds, and raise `Counterexample` on a violation.
 
-    Only what happens again in a simulation counts: the search repeats a node's events, and a node that reads the real
-    time then behaves differently.
+    A violation counts only if a simulation reproduces it: the search replays a node's events, and a node
+    that reads the real clock behaves differently each time.
     """
     found = explore(dict.fromkeys(names, node), do, [holds], seed=seed, **bounds)
     if not found and not found.sim.check(holds):

@@ -1,6 +1,7 @@
 """Copies and unpacks a student's files into a temporary folder, where the student's code may change them.
 
-Law: nothing is written outside the target folder, and no more than `FILES_MAX` files or `BYTES_MAX` bytes into it.
+Nothing is written outside the target folder, and at most `FILES_MAX` files and `BYTES_MAX` bytes are
+written into it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What a callback may not do in a student's process: compute for ever, wait, ask, print without end, start processes.
+"""Enforces the limits inside a student process: CPU time, memory and output, and no sleeping, input or subprocesses.
 
-Law: it is told in words, with the student's own line. A system that cannot see to a limit leaves it to the grader, who ends
-the process.
+A violation is reported with the student's own line. If the platform cannot enforce a limit, the grader's
+timeout kills the process.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ _STARTS_PROCESSES: Final = frozenset(
     {"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.spawn", "os.system", "subprocess.Popen"}
 )
 _INTERNAL_FILES: Final = (__file__, os.path.dirname(os.__file__))
-"""Where the student's lines are not: a reader can mend only those."""
+"""The paths whose frames are skipped when looking for the student's line."""
 
 
 class _State:
-    """What is going on."""
+    """The limits that currently apply."""
 
     seconds = 0.0
-    """How long what runs may compute; 0 while nothing of the student's runs."""
+    """The CPU limit of the running student code; 0 while none is running."""
     may_sleep = False
     line = ""
 
 
 class Stopped(Exception):
-    """A callback did what none may do."""
+    """The student's code exceeded a limit or made a forbidden call."""
 
     def __init__(self, words: str) -> None:
         super().__init__(words)
@@ -53,12 +53,12 @@ class Stopped(Exception):
 
 
 def stopped_at() -> str:
-    """Return the line at which the student's code was stopped last."""
+    """Return the line at which the student's code was last stopped."""
     return _State.line
 
 
 class Output(io.TextIOBase):
-    """What the student's code prints, up to a limit of characters."""
+    """Captures the student's output, up to a limit of characters."""
 
     encoding = "utf-8"
 
@@ -67,11 +67,11 @@ class Output(io.TextIOBase):
         self._text: list[str] = []
 
     def writable(self) -> bool:
-        """Say that it can be written to."""
+        """Return True."""
         return True
 
     def write(self, text: str) -> int:
-        """Keep what is printed."""
+        """Store text; raise `Stopped` if that exceeds the limit."""
         self._room -= len(text)
         if self._room < 0:
             raise Stopped(f"it printed more than {self._limit // 1000:,} kB")
@@ -79,19 +79,19 @@ class Output(io.TextIOBase):
         return len(text)
 
     def take(self) -> str:
-        """Return what was printed since the last time."""
+        """Return and clear the captured output."""
         text = "".join(self._text)
         self._text.clear()
         return text
 
     def forget(self) -> None:
-        """Begin to count again."""
+        """Discard the captured output and reset the limit."""
         self.take()
         self._room = self._limit
 
 
 def set_limits() -> None:
-    """Begin to watch this process; it does nothing else than to run a student's code."""
+    """Install the hooks that enforce the limits. They are permanent, so call this only in a student process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     if sys.platform != "win32":
         signal.signal(signal.SIGPROF, _on_cpu_limit)
@@ -101,7 +101,7 @@ def set_limits() -> None:
 
 @contextlib.contextmanager
 def limited(seconds: float, *, may_sleep: bool = False) -> Iterator[None]:
-    """Let the student's code run meanwhile, for so much computing; where it may sleep, it does so for no time."""
+    """Run student code under a CPU limit. With `may_sleep`, `time.sleep` returns at once instead of raising."""
     _State.seconds, _State.may_sleep = seconds, may_sleep
     _alarm(seconds)
     try:
@@ -113,14 +113,14 @@ def limited(seconds: float, *, may_sleep: bool = False) -> Iterator[None]:
 
 def _alarm(seconds: float) -> None:
     if sys.platform != "win32":
-        # Processor time: on a busy machine a callback may take long and do little. Again and again, for what is raised
-        # may be caught.
+        # CPU time, because on a busy machine a short callback can take long. The timer repeats, because the
+        # student's code may catch the exception.
         signal.setitimer(signal.ITIMER_PROF, seconds, seconds)
 
 
 def _on_cpu_limit(number: int, frame: FrameType | None) -> None:
     if _State.seconds:
-        raise Stopped(f"it computed for more than {_State.seconds:g} s; is this a loop without an end?")
+        raise Stopped(f"it computed for more than {_State.seconds:g} s; is there an infinite loop?")
 
 
 def _watch(event: str, args: tuple[Any, ...]) -> None:
@@ -134,7 +134,7 @@ _real_sleep: Final = time.sleep
 
 
 def _sleep(seconds: float) -> None:
-    """Stand in for `time.sleep`, of which Python does not tell."""
+    """Replace `time.sleep`, which raises no audit event in Python 3.11."""
     if threading.current_thread() is not threading.main_thread():
         _real_sleep(seconds)
     elif _State.seconds and not _State.may_sleep:
@@ -142,7 +142,7 @@ def _sleep(seconds: float) -> None:
 
 
 def limit_memory(megabytes: int) -> None:
-    """Let this process have so much more memory than it has, where the system can see to that."""
+    """Limit this process to `megabytes` more address space than it uses now. Works only on Linux."""
     if sys.platform != "linux":
         return
     with contextlib.suppress(OSError, ValueError):

@@ -1,8 +1,9 @@
 """Runs a student's cells in an IPython shell, to find the class that they define.
 
-Law: the cells define what they would define in Jupyter, and a cell that fails does not stop later cells. The shell displays
-nothing and skips shell commands, installations and calls of `exercises.check`. A statement that fails only because something
-was skipped or refused does not end its cell, since it would have worked in Jupyter.
+The cells define what they would define in Jupyter, and a cell that fails does not stop later cells. The
+shell displays nothing, and skips shell commands, installations and calls of `exercises.check`. A
+statement that fails only because something was skipped or refused does not end its cell, since it would
+have worked in Jupyter.
 """
 
 from __future__ import annotations

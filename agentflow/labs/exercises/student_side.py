@@ -1,6 +1,7 @@
-"""The process that runs a student's nodes: it receives one event at a time and reports what the node did.
+"""The main loop of a student process: it receives one event at a time and returns the node's effects.
 
-Law: this process never learns a test, a seed or how the run continues. The grader sends only names, messages and the time.
+The process never learns a test, a seed or how the run continues. The grader sends only names, messages
+and the time.
 """
 
 from __future__ import annotations
@@ -65,14 +66,14 @@ class Nodes:
         self.shared_state.restore()
         return name
 
-    # --- what happens to a node ---------------------------------------------------------------------------
+    # --- events ---------------------------------------------------------------------------------
 
     def advance(self, number: int, events: list[bytes]) -> Any:
-        """Pass pickled events to a node, of which the first starts it if it is new; return what the last one caused."""
+        """Replay pickled events on a node, starting it with the first if it is new; return the result of the last."""
         done = None
         for event in events:
             handle: Callable[..., Any] = self._call if number in self.machines else self._begin
-            random.seed(event)  # so a node that uses the module in place of ctx.random can be repeated too
+            random.seed(event)  # keeps a node deterministic even if it uses the global generator
             done = handle(number, *loads_in_student(event))
             if number not in self.machines:  # it raised
                 break
@@ -156,7 +157,7 @@ class Nodes:
         )
 
 
-# --- the conversation -------------------------------------------------------------------------------------
+# --- the protocol ---------------------------------------------------------------------------
 
 
 def serve() -> None:

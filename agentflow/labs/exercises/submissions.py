@@ -1,6 +1,7 @@
 """Finds the files that students handed in, and reads their code.
 
-Law: every student's file or folder becomes at least one `Submission`, and every submission becomes cells or a reason.
+Every student's file or folder becomes at least one `Submission`, and each of these yields either code
+cells or an error message.
 """
 
 from __future__ import annotations

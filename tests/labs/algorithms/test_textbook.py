@@ -60,7 +60,7 @@ def test_a_story_of_raft_ends_well_with_all_rules(rule):
 
 
 def test_a_rule_that_there_is_not_is_refused_with_those_that_there_are():
-    with pytest.raises(af.InvalidConfig, match=r"no rule 'luck'; take away one of: durable promises, "):
+    with pytest.raises(af.InvalidConfig, match=r"no rule 'luck'; choose one of: durable promises, "):
         algorithms.paxos.without("luck")
 
 

@@ -79,7 +79,7 @@ def test_a_hint_follows_a_question_without_another_full_stop():
 
 def test_a_test_that_is_wrong_itself_fails_in_words():
     broken = Exercise(name="x", statement="", skeleton=Echo, tests=[Test("t", lambda node, seed: [][0])])
-    assert broken.check(Echo).hint[0] == "the test could not go on: IndexError: list index out of range"
+    assert broken.check(Echo).hint[0] == "the test could not continue: IndexError: list index out of range"
 
 
 @pytest.mark.parametrize(
@@ -87,8 +87,8 @@ def test_a_test_that_is_wrong_itself_fails_in_words():
     [
         ({"name": "week 1/echo"}, "letters, digits, - and _"),
         ({"skeleton": "x = 1"}, "the skeleton has no class"),
-        ({"tests": []}, "tests need names of their own"),
-        ({"tests": [TESTS[0], TESTS[0]]}, "tests need names of their own"),
+        ({"tests": []}, "tests need unique names"),
+        ({"tests": [TESTS[0], TESTS[0]]}, "tests need unique names"),
     ],
 )
 def test_what_is_no_exercise_is_refused(change, words):

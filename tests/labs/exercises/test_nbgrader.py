@@ -50,7 +50,7 @@ def test_an_assignment_has_a_cell_to_solve_and_locked_tests_with_points(source):
     secret = ["".join(cell["source"]) for cell in cells if "771771" in "".join(cell["source"])]
     assert len(secret) == 1
     assert secret[0].partition("### BEGIN HIDDEN TESTS")[0].count("771771") == 0
-    with pytest.raises(InvalidConfig, match="is there already"):
+    with pytest.raises(InvalidConfig, match="already exists"):
         exercises.get("paxos").notebook(source)
 
 

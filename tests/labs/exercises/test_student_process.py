@@ -101,7 +101,7 @@ class HoldsWhatIsNoData(Echo):
 @pytest.mark.parametrize(
     ("node", "reason"),
     [
-        (Loops, "it computed for more than 0.5 s; is this a loop without an end?"),
+        (Loops, "it computed for more than 0.5 s; is there an infinite loop?"),
         (Sleeps, "a callback may not wait (time.sleep)"),
         (Asks, "a node cannot ask for input"),
         (Exits, "a raised SystemExit: bye on 'hi' from its user"),

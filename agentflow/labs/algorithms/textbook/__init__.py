@@ -1,1 +1,4 @@
-"""The algorithms themselves. Read the class first: what stands below it is for running and breaking it."""
+"""One file per algorithm.
+
+Read the node class first; the code below it checks the algorithm and defines its lessons.
+"""

@@ -1,7 +1,8 @@
-"""A register that a majority keeps: it is read and written as if there were one copy.
+"""The ABD register: a linearizable read/write register that is replicated with majority quorums.
 
-Whoever reads or writes asks a majority for the latest copy first, and has a majority keep the result before it answers. A
-copy is `(version, value)`, and a version `(number, name of the writer)`.
+Every operation has two phases. The query phase gets the newest copy from a majority. The update phase
+stores a copy at a majority: the new value for a write, and the value just read for a read (the
+write-back). A copy is `(timestamp, value)`, and a timestamp is `(number, writer)`.
 """
 
 from agentflow.check.history import Operation
@@ -13,10 +14,10 @@ from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
 class AbdRegister:
     def on_start(self, ctx):
         self.stable = {"copy": ((0, ""), None)}
-        self.tasks = []  # what my user wanted
+        self.tasks = []  # the operations of this node's user
 
-    def on_local(self, wish, ctx):  # ("read", None) or ("write", value)
-        function, value = wish
+    def on_local(self, call, ctx):  # ("read", None) or ("write", value)
+        function, value = call
         task = {
             "function": function,
             "value": value,
@@ -27,7 +28,7 @@ class AbdRegister:
         self.tasks.append({**task, "copies": {ctx.id: self.stable["copy"]}, "keepers": [ctx.id]})
         ctx.broadcast({"type": "ASK", "task": len(self.tasks) - 1})
 
-    def on_ASK(self, msg, source, ctx):
+    def on_ASK(self, msg, source, ctx):  # the query phase
         ctx.reply({"type": "COPY", "task": msg["task"], "copy": self.stable["copy"]})
 
     def on_COPY(self, msg, source, ctx):
@@ -41,7 +42,7 @@ class AbdRegister:
             self.keep(((number, writer), value))
             ctx.broadcast({"type": "KEEP", "task": msg["task"], "copy": ((number, writer), value)})
 
-    def on_KEEP(self, msg, source, ctx):
+    def on_KEEP(self, msg, source, ctx):  # the update phase
         self.keep(msg["copy"])
         ctx.reply({"type": "KEPT", "task": msg["task"]})
 
@@ -64,7 +65,7 @@ class AbdRegister:
 
 
 def history(state):
-    """What the users did, and when: a read that has no answer yet saw nothing."""
+    """Return the users' operations. Pending reads are left out, because they observed nothing."""
     return [
         Operation(
             process=f"{name} {number}",
@@ -109,13 +110,13 @@ abd_register = Algorithm(
 
 @abd_register.rule(
     "readers write too",
-    "A value that only one node has may be read once, and then not be found by the next reader.",
+    "Without the write-back, one read can return a value that a later read does not find.",
     do=[("b", ("read", None)), ("c", ("read", None))],
 )
 class OnlyReads(AbdRegister):
     def on_start(self, ctx):
         super().on_start(ctx)
-        if ctx.id == "a":  # it has begun to write, and nobody else has the value yet
+        if ctx.id == "a":  # a write is in progress and has reached only this node
             self.stable["copy"] = ((1, "a"), "x")
             self.tasks = [{"function": "write", "value": "x", "asked": 0.0, "answered": None}]
 
@@ -128,12 +129,10 @@ class OnlyReads(AbdRegister):
             self.answer(task, ctx)
 
 
-@abd_register.rule(
-    "a majority", "Without a node that both have asked, a reader does not learn of the writer."
-)
+@abd_register.rule("a majority", "Quorums must intersect, or a read can miss a completed write.")
 class OneIsEnough(AbdRegister):
-    def on_local(self, wish, ctx):
-        super().on_local(wish, ctx)
+    def on_local(self, call, ctx):
+        super().on_local(call, ctx)
         task = self.tasks[-1]
         task["value"] = task["value"] or self.stable["copy"][1]
         self.answer(task, ctx)

@@ -1,7 +1,8 @@
-"""The bully election: the greatest node that is up leads.
+"""The bully election: the live node with the highest name becomes the leader.
 
-Whoever misses the leader asks all greater nodes whether they are up. If none answers in time, it leads. So all depends on
-time-outs that do not err.
+A node that suspects that the leader has failed sends ELECTION to all higher nodes. If none answers before
+a timeout, it declares itself leader. The algorithm therefore needs a synchronous system, in which
+timeouts are accurate.
 """
 
 from agentflow.check.properties import always, eventually
@@ -12,7 +13,7 @@ class Bully:
     def on_start(self, ctx):
         self.leader = None
 
-    def on_recover(self, ctx):  # a smaller node may lead by now, and must stop first
+    def on_recover(self, ctx):  # a lower node may be leader by now, and must step down first
         for node in ctx.peers:
             if node < ctx.id:
                 ctx.send(node, {"type": "HALT"})
@@ -22,7 +23,7 @@ class Bully:
         self.leader = None
         self.on_ALIVE(msg, source, ctx)
 
-    def on_local(self, msg, ctx):  # my user misses a leader
+    def on_local(self, msg, ctx):  # the user suspects that the leader has failed
         self.elect(ctx)
 
     def elect(self, ctx):
@@ -36,7 +37,7 @@ class Bully:
         ctx.reply({"type": "ALIVE"})
         self.elect(ctx)
 
-    def on_ALIVE(self, msg, source, ctx):  # it will tell who leads, unless it fails too
+    def on_ALIVE(self, msg, source, ctx):  # a higher node takes over; wait for its LEADER message
         ctx.cancel_timer("nobody greater")
         ctx.set_timer("no leader", 1)
 
@@ -81,14 +82,18 @@ bully = Algorithm(
 )
 
 
-@bully.rule("greater nodes are asked", "Two nodes that miss the leader at once would both lead.")
+@bully.rule(
+    "greater nodes are asked", "Otherwise two nodes that start elections at the same time both become leader."
+)
 class AsksNobody(Bully):
     def elect(self, ctx):
         self.leader = None
         ctx.set_timer("nobody greater", 0.1)
 
 
-@bully.rule("who answers elects", "The one who asked waits for a leader, and nobody becomes one.")
+@bully.rule(
+    "who answers elects", "Otherwise the lower node waits for a leader, and no higher node becomes one."
+)
 class AnswersAlone(Bully):
     def on_ELECTION(self, msg, source, ctx):
         ctx.reply({"type": "ALIVE"})
@@ -96,7 +101,7 @@ class AnswersAlone(Bully):
 
 @bully.rule(
     "who comes back elects",
-    "The greatest node has forgotten that it leads, and nobody tells it.",
+    "A restarted node has forgotten who the leader is, even if it is the leader itself.",
     faults={"crash": 1, "downtime": False},
     properties=[all_follow_the_greatest],
 )

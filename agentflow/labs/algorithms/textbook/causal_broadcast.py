@@ -1,6 +1,7 @@
-"""Causal broadcast: nobody reads an answer before the question.
+"""Causal broadcast: no node delivers a reply before the message that it answers.
 
-A post says what its author had read. Whoever has not read that much keeps it for later.
+Each post carries a vector clock that counts the posts which its author had delivered. A receiver buffers
+the post until it has delivered those too.
 """
 
 from agentflow.check.properties import always, eventually
@@ -9,11 +10,13 @@ from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, So
 
 class CausalBroadcast:
     def on_start(self, ctx):
-        self.count = dict.fromkeys(sorted([ctx.id, *ctx.peers]), 0)  # posts I have read, by author
-        self.posts = []  # what I have read, in this order
-        self.early = []
+        self.count = dict.fromkeys(
+            sorted([ctx.id, *ctx.peers]), 0
+        )  # vector clock: posts delivered, by author
+        self.posts = []  # the delivered posts, in order
+        self.early = []  # the hold-back queue
 
-    def on_local(self, text, ctx):  # my user posts something
+    def on_local(self, text, ctx):  # the user broadcasts a post
         ctx.broadcast({"type": "POST", "author": ctx.id, "text": text, "read": self.count})
         self.read({"author": ctx.id, "text": text})
 
@@ -27,7 +30,7 @@ class CausalBroadcast:
         author = post["author"]
         return self.count[author] == post["read"][author] and self.knows(post["read"])
 
-    def knows(self, read):  # whether I have read all that the author had
+    def knows(self, read):  # whether all its causal predecessors have been delivered
         return all(self.count[node] >= count for node, count in read.items())
 
     def read(self, post):
@@ -68,7 +71,7 @@ causal_broadcast = Algorithm(
 
 @causal_broadcast.rule(
     "wait for what the author had read",
-    "An answer may come sooner than the question, which was sent by somebody else.",
+    "A reply can overtake the message that it answers if they have different senders.",
 )
 class KeepsEachAuthorsOrder(CausalBroadcast):
     def knows(self, read):
@@ -76,7 +79,7 @@ class KeepsEachAuthorsOrder(CausalBroadcast):
 
 
 @causal_broadcast.rule(
-    "read posts once, in their author's order", "The network may turn two posts round, or bring one twice."
+    "read posts once, in their author's order", "The network can reorder or duplicate messages."
 )
 class ReadsWhatComes(CausalBroadcast):
     def is_next(self, post):

@@ -1,7 +1,7 @@
-"""Chandy and Lamport's snapshot: what a running system holds, without stopping it.
+"""The Chandy-Lamport snapshot: records a consistent global state without stopping the system.
 
-The nodes pay each other, so there is always the same amount of money: some of it with them, some under way. A marker
-divides what was sent before the snapshot from what was sent after it.
+The nodes transfer money, so the total in their accounts and in transit is constant. On each FIFO channel,
+a marker separates the messages sent before the snapshot from those sent after it.
 """
 
 from agentflow.check.properties import always, eventually
@@ -11,16 +11,16 @@ from agentflow.labs.algorithms.algorithm import FIFO, NO_CRASH, NO_LOSS, Algorit
 class ChandyLamport:
     def on_start(self, ctx):
         self.money = 10
-        self.saved = None  # of the snapshot: what I had
-        self.under_way = {}  # and what each other node had sent me by then
-        self.open = set()  # from whom I still wait for a marker
+        self.saved = None  # the recorded local state
+        self.under_way = {}  # the recorded state of each incoming channel
+        self.open = set()  # the channels whose marker has not arrived yet
 
-    def on_local(self, wish, ctx):  # my user wants a snapshot, or pays a friend
-        if wish == "snapshot":
+    def on_local(self, request, ctx):  # the user starts a snapshot, or names a node to pay
+        if request == "snapshot":
             self.save(ctx)
         else:
             self.money -= 1
-            ctx.send(wish, {"type": "MONEY", "amount": 1})
+            ctx.send(request, {"type": "MONEY", "amount": 1})
 
     def save(self, ctx):
         if self.saved is None:
@@ -71,7 +71,7 @@ chandy_lamport = Algorithm(
 
 
 @chandy_lamport.rule(
-    "count what is under way", "Money that was sent before the snapshot and arrives after it is with nobody."
+    "count what is under way", "Money in transit during the snapshot is in no recorded local state."
 )
 class CountsNodesAlone(ChandyLamport):
     def on_MONEY(self, msg, source, ctx):
@@ -80,7 +80,7 @@ class CountsNodesAlone(ChandyLamport):
 
 @chandy_lamport.rule(
     "send markers first",
-    "Money that overtakes the marker leaves after the snapshot, and arrives before it.",
+    "Money sent between the recording and the marker is counted twice.",
 )
 class SendsMarkersLater(ChandyLamport):
     def save(self, ctx):
@@ -94,7 +94,7 @@ class SendsMarkersLater(ChandyLamport):
         ctx.broadcast({"type": "MARKER"})
 
 
-@chandy_lamport.rule("count up to the marker", "What follows it was sent after the snapshot.")
+@chandy_lamport.rule("count up to the marker", "Messages after the marker were sent after the snapshot.")
 class CountsForEver(ChandyLamport):
     def on_MONEY(self, msg, source, ctx):
         self.money += msg["amount"]

@@ -1,6 +1,6 @@
-"""Chang and Roberts' election in a ring: names go round, and only the greatest comes home.
+"""The Chang-Roberts election: candidates' names travel around a ring, and only the highest returns to its owner.
 
-Each node knows nothing but the one behind it. It does not even know how many there are.
+Each node knows only its successor, and not even the size of the ring.
 """
 
 from agentflow.check.properties import agreement, always, eventually
@@ -12,10 +12,10 @@ class ChangRoberts:
 
     def on_start(self, ctx):
         self.next = self.ring[(self.ring.index(ctx.id) + 1) % len(self.ring)]
-        self.stands = False
+        self.stands = False  # whether this node is a participant
         self.leader = None
 
-    def on_local(self, msg, ctx):  # my user wants a leader
+    def on_local(self, msg, ctx):  # the user starts an election
         self.stand(ctx)
 
     def stand(self, ctx):
@@ -24,10 +24,10 @@ class ChangRoberts:
             ctx.send(self.next, {"type": "CANDIDATE", "name": ctx.id})
 
     def on_CANDIDATE(self, msg, source, ctx):
-        if msg["name"] == ctx.id:  # it has met no greater name on its way
+        if msg["name"] == ctx.id:  # it went round the whole ring, so it is the highest
             ctx.send(self.next, {"type": "LEADER", "name": ctx.id})
         elif msg["name"] > ctx.id:
-            self.stands = True  # no use to stand any more
+            self.stands = True  # a higher candidate exists, so do not start another election
             ctx.send(self.next, msg)
         else:
             self.stand(ctx)
@@ -67,7 +67,7 @@ chang_roberts = Algorithm(
 
 
 @chang_roberts.rule(
-    "smaller names end", "Else every candidate's name comes home, and each believes that it has won."
+    "smaller names end", "Otherwise every candidate's name returns to it, and each declares itself leader."
 )
 class PassesAllNames(ChangRoberts):
     def on_CANDIDATE(self, msg, source, ctx):
@@ -77,13 +77,15 @@ class PassesAllNames(ChangRoberts):
 
 @chang_roberts.rule(
     "who stops a name stands itself",
-    "Else a small name ends at a node that does not stand, and nobody is elected.",
+    "Otherwise a low name is dropped, no higher one replaces it, and no leader is elected.",
 )
 class StopsNames(ChangRoberts):
     def stand(self, ctx): ...
 
 
-@chang_roberts.rule("the winner tells", "Only the winner sees its name come home; the others must be told.")
+@chang_roberts.rule(
+    "the winner tells", "Only the winner sees its name return, so it has to announce the result."
+)
 class SilentWinner(ChangRoberts):
     def on_LEADER(self, msg, source, ctx):
         self.leader = msg["name"]

@@ -1,4 +1,4 @@
-"""Lamport's clock: a number for each event, so that no effect has a smaller one than its cause."""
+"""Lamport's logical clock: if event a happened before event b, then a has the smaller timestamp."""
 
 from agentflow.check.properties import always
 from agentflow.labs.algorithms.algorithm import Algorithm, Source
@@ -7,12 +7,12 @@ from agentflow.labs.algorithms.algorithm import Algorithm, Source
 class LamportClock:
     def on_start(self, ctx):
         self.time = 0
-        self.events = []  # (time, what happened, when it was sent)
+        self.events = []  # (timestamp, description, timestamp of the send for a receive)
 
-    def on_local(self, friend, ctx):  # my user writes to a friend
+    def on_local(self, receiver, ctx):  # the user sends a message to another node
         self.time += 1
-        self.events.append((self.time, f"letter to {friend}", 0))
-        ctx.send(friend, {"type": "LETTER", "time": self.time})
+        self.events.append((self.time, f"letter to {receiver}", 0))
+        ctx.send(receiver, {"type": "LETTER", "time": self.time})
 
     def on_LETTER(self, msg, source, ctx):
         self.time = max(self.time, msg["time"]) + 1
@@ -44,17 +44,16 @@ lamport_clock = Algorithm(
 )
 
 
-@lamport_clock.rule(
-    "count every event", "Two events of one node come one after the other, and so must their times."
-)
+@lamport_clock.rule("count every event", "Successive events of one node must have increasing timestamps.")
 class CountsLettersReceived(LamportClock):
-    def on_local(self, friend, ctx):
-        self.events.append((self.time, f"letter to {friend}", 0))
-        ctx.send(friend, {"type": "LETTER", "time": self.time})
+    def on_local(self, receiver, ctx):
+        self.events.append((self.time, f"letter to {receiver}", 0))
+        ctx.send(receiver, {"type": "LETTER", "time": self.time})
 
 
 @lamport_clock.rule(
-    "catch up with the sender", "A letter is read after it was written, however slow the reader's clock is."
+    "catch up with the sender",
+    "A receive must have a higher timestamp than its send, even if the receiver's clock is behind.",
 )
 class CountsAlone(LamportClock):
     def on_LETTER(self, msg, source, ctx):

@@ -1,7 +1,7 @@
-"""An observed-remove set: copies of a set that change apart, and are the same once they have heard of each other.
+"""The observed-remove set (OR-Set), a CRDT: replicas change independently, and converge once they have all updates.
 
-Whoever adds something marks it, and whoever removes it removes the marks that it knows. So of an addition and a removal
-at the same time, the addition stays.
+Each add attaches a unique tag (here `mark`) to the item, and a remove deletes only the tags that its
+replica has observed. So if an add and a remove are concurrent, the add wins.
 """
 
 from agentflow.check.properties import always, eventually
@@ -11,11 +11,11 @@ from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, So
 class ObservedRemoveSet:
     def on_start(self, ctx):
         self.count = 0
-        self.added = []  # (item, mark): a mark is a number with my name, and no two are equal
-        self.removed = []  # those that are gone, so that they do not come back
+        self.added = []  # (item, tag); a tag is (counter, node), so it is unique
+        self.removed = []  # tombstones, so that a late add does not bring a pair back
 
-    def on_local(self, wish, ctx):  # my user adds or removes an item
-        kind, item = wish
+    def on_local(self, request, ctx):  # ("add", item) or ("remove", item)
+        kind, item = request
         if kind == "add":
             self.count += 1
             self.change({"added": [(item, self.mark(ctx))], "removed": []}, ctx)
@@ -47,7 +47,7 @@ def users_see_what_they_did(state):
         kind, item = each.message
         for items in each.answers:
             assert (item in items) == (kind == "add"), (
-                f"{each.node} was told to {kind} {item}, and has {items}"
+                f"{each.node} was asked to {kind} {item}, but has {items}"
             )
 
 
@@ -72,7 +72,9 @@ or_set = Algorithm(
 )
 
 
-@or_set.rule("mark each addition", "Else what was removed once can never be added again.")
+@or_set.rule(
+    "mark each addition", "Without unique tags, an item that was removed once can never be added again."
+)
 class MarksNothing(ObservedRemoveSet):
     def mark(self, ctx):
         return ()
@@ -80,7 +82,7 @@ class MarksNothing(ObservedRemoveSet):
 
 @or_set.rule(
     "remember removals",
-    "The addition may arrive after its removal, and would bring the item back.",
+    "An add can arrive after its remove; without a tombstone it brings the item back.",
     do=[("a", ("add", "milk")), ("b", ("remove", "milk"))],
 )
 class ForgetsRemovals(ObservedRemoveSet):
@@ -92,7 +94,7 @@ class ForgetsRemovals(ObservedRemoveSet):
 
 @or_set.rule(
     "remove what you know",
-    "An addition that the remover has not seen is gone in some copies, and stays in others.",
+    "Otherwise a concurrent add is removed at some replicas and kept at others.",
 )
 class RemovesAllThereIs(ObservedRemoveSet):
     def merge(self, what):

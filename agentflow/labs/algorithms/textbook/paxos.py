@@ -1,7 +1,7 @@
-"""Single-decree Paxos: messages are lost, nodes crash, and still there is one value.
+"""Single-decree Paxos: at most one value is chosen, despite lost messages and crashes.
 
-Every node can propose, and all accept. A ballot is `(number, name of its proposer)`, so no two are equal. A user who wants
-to know the value proposes one, and is told which was chosen.
+Every node is both proposer and acceptor. A ballot is `(number, proposer)`, so ballots are unique. To
+learn the chosen value, a user proposes one, and its node decides the value that was chosen.
 """
 
 from agentflow.check.properties import agreement, eventually, validity
@@ -11,24 +11,24 @@ from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
 class Paxos:
     def on_start(self, ctx):
         self.stable = {"promised": (0, ""), "accepted": ((0, ""), None)}
-        self.ballot = None  # the one that I lead
+        self.ballot = None  # this proposer's current ballot
         self.value = None
-        self.promises = {}  # who follows me, and what each had accepted before
-        self.acceptors = []  # who accepted my value
+        self.promises = {}  # by acceptor: the (ballot, value) that it last accepted
+        self.acceptors = []  # the acceptors that accepted the current ballot
 
-    def on_local(self, value, ctx):  # my user proposes a value
+    def on_local(self, value, ctx):  # phase 1a: the user proposes a value
         number, _ = self.stable["promised"]
         self.ballot = self.stable["promised"] = (number + 1, ctx.id)
         self.value = value
         self.promises = {ctx.id: self.stable["accepted"]}
         ctx.broadcast({"type": "PREPARE", "ballot": self.ballot})
 
-    def on_PREPARE(self, msg, source, ctx):
+    def on_PREPARE(self, msg, source, ctx):  # phase 1b
         if msg["ballot"] > self.stable["promised"]:
             self.stable["promised"] = msg["ballot"]
             ctx.reply({"type": "PROMISE", "ballot": msg["ballot"], "accepted": self.stable["accepted"]})
 
-    def on_PROMISE(self, msg, source, ctx):
+    def on_PROMISE(self, msg, source, ctx):  # phase 2a
         if msg["ballot"] == self.ballot == self.stable["promised"]:
             self.promises[source] = msg["accepted"]
             if len(self.promises) == self.majority(ctx):
@@ -37,17 +37,17 @@ class Paxos:
                 self.acceptors = [ctx.id]
                 ctx.broadcast({"type": "ACCEPT", "ballot": self.ballot, "value": self.value})
 
-    def choose(self):  # the last value that any of them accepted, else my own
+    def choose(self):  # the value of the highest accepted ballot, else the user's
         _, value = max(self.promises.values())
         return self.value if value is None else value
 
-    def on_ACCEPT(self, msg, source, ctx):
+    def on_ACCEPT(self, msg, source, ctx):  # phase 2b
         if msg["ballot"] >= self.stable["promised"]:
             self.stable["promised"] = msg["ballot"]
             self.stable["accepted"] = (msg["ballot"], msg["value"])
             ctx.reply({"type": "ACCEPTED", "ballot": msg["ballot"]})
 
-    def on_ACCEPTED(self, msg, source, ctx):
+    def on_ACCEPTED(self, msg, source, ctx):  # chosen once a majority has accepted
         if msg["ballot"] == self.ballot and source not in self.acceptors:
             self.acceptors.append(source)
             if len(self.acceptors) == self.majority(ctx):
@@ -77,7 +77,7 @@ paxos = Algorithm(
 
 @paxos.rule(
     "durable promises",
-    "A node that forgets its promise in a crash accepts the value of a ballot that a later one has overruled.",
+    "An acceptor that forgets its promise in a crash can accept a proposal from a lower ballot.",
     faults={"crash": 1},
 )
 class ForgetsPromises(Paxos):
@@ -89,7 +89,7 @@ class ForgetsPromises(Paxos):
 
 @paxos.rule(
     "durable acceptances",
-    "A value is chosen once a majority has accepted it, so no crash may make one of them forget.",
+    "A value is chosen once a majority has accepted it, so acceptances must survive a crash.",
     faults={"crash": 1},
 )
 class ForgetsValues(Paxos):
@@ -101,7 +101,7 @@ class ForgetsValues(Paxos):
 
 @paxos.rule(
     "promises bind",
-    "A promise to a later ballot ends all earlier ones, or both could have a majority.",
+    "An acceptor must reject ballots below its promise, or two values can both get a majority.",
 )
 class BreaksPromises(Paxos):
     def on_ACCEPT(self, msg, source, ctx):
@@ -111,7 +111,7 @@ class BreaksPromises(Paxos):
 
 @paxos.rule(
     "accepted values first",
-    "What a majority may have accepted already is proposed again, for it may be chosen.",
+    "A value that an acceptor reports may already be chosen, so it must be proposed again.",
 )
 class Stubborn(Paxos):
     def choose(self):
@@ -120,7 +120,7 @@ class Stubborn(Paxos):
 
 @paxos.rule(
     "the latest value wins",
-    "Of several values that were accepted, only that of the latest ballot can have been chosen.",
+    "Of several accepted values, only the one with the highest ballot can have been chosen.",
     do=[("a", "x"), ("b", "y"), ("a", "x")],
 )
 class TakesAnyValue(Paxos):
@@ -131,7 +131,7 @@ class TakesAnyValue(Paxos):
 
 @paxos.rule(
     "a majority",
-    "Any two majorities share a node, and it tells the later ballot of the earlier one.",
+    "Any two majorities share an acceptor, which reports the earlier ballot to the later one.",
     names="abcd",
 )
 class HalfIsEnough(Paxos):

@@ -1,6 +1,7 @@
-"""Raft: an elected leader puts commands in order, and what a majority holds is settled.
+"""Raft: an elected leader orders commands in a log, and an entry is committed once a majority has stored it.
 
-Three slides: elections, the leader's log, the followers' logs. An entry of a log is `(term, command)`.
+The class has three parts: elections, the leader's log and the followers' logs. A log entry is `(term,
+command)`. The comments give the names of the Raft paper's figure 2; log positions here count from 0.
 """
 
 import copy
@@ -14,15 +15,15 @@ class Raft:
         self.stable = {"term": 0, "vote": None, "log": []}
         self.role = "follower"
         self.votes = []
-        self.commands = []  # of users, until a leader has them in its log
-        self.settled = 0  # so many entries of the log will never change
-        self.patience = 0.1 + 0.1 * ctx.random.random()
+        self.commands = []  # client commands that are not in a leader's log yet
+        self.settled = 0  # commitIndex: the number of committed entries
+        self.patience = 0.1 + 0.1 * ctx.random.random()  # the randomized election timeout
         ctx.set_timer("tick", self.patience)
 
     def on_timer(self, name, ctx):
         if self.role == "leader":
             self.replicate(ctx)
-        else:  # no leader was heard for too long
+        else:  # election timeout
             self.stand(ctx)
 
     # --- elections ---
@@ -35,17 +36,17 @@ class Raft:
         ctx.broadcast({"type": "CANDIDATE", "term": self.stable["term"], "last": self.last()})
         ctx.set_timer("tick", self.patience)
 
-    def last(self):  # who has a later term in its last entry, or then a longer log, knows more
+    def last(self):  # (lastLogTerm, lastLogIndex): the greater pair is more up-to-date
         log = self.stable["log"]
         return (log[-1][0], len(log)) if log else (0, 0)
 
-    def on_CANDIDATE(self, msg, source, ctx):
+    def on_CANDIDATE(self, msg, source, ctx):  # RequestVote
         self.see(msg["term"])
         if msg["term"] == self.stable["term"] and self.is_free(source) and self.knows_enough(msg["last"]):
             self.stable["vote"] = source
             ctx.reply({"type": "VOTE", "term": msg["term"]})
 
-    def see(self, term):
+    def see(self, term):  # step down on a higher term
         if term > self.stable["term"]:
             self.stable["term"] = term
             self.stable["vote"] = None
@@ -54,7 +55,7 @@ class Raft:
     def is_free(self, candidate):
         return self.stable["vote"] in (None, candidate)
 
-    def knows_enough(self, last):
+    def knows_enough(self, last):  # the election restriction (section 5.4.1)
         return last >= self.last()
 
     def on_VOTE(self, msg, source, ctx):
@@ -62,7 +63,7 @@ class Raft:
             self.votes.append(source)
             if self.is_elected(ctx):
                 self.role = "leader"
-                self.holds = dict.fromkeys(ctx.peers, self.settled)  # how much of my log each one has
+                self.holds = dict.fromkeys(ctx.peers, self.settled)  # nextIndex and matchIndex in one
                 self.replicate(ctx)
 
     def is_elected(self, ctx):
@@ -70,7 +71,7 @@ class Raft:
 
     # --- the leader's log ---
 
-    def on_local(self, command, ctx):  # my user wants something done
+    def on_local(self, command, ctx):  # a client's command
         self.commands.append(command)
 
     def replicate(self, ctx):
@@ -90,20 +91,20 @@ class Raft:
                 if self.is_held(length, ctx) and self.may_count(length):
                     self.settled = length
 
-    def is_held(self, length, ctx):
+    def is_held(self, length, ctx):  # whether a majority stores the log up to this length
         return 1 + sum(holds >= length for holds in self.holds.values()) > len(ctx.peers) / 2
 
-    def may_count(self, length):  # entries of earlier terms are settled by those that follow them
+    def may_count(self, length):  # entries of earlier terms are committed only indirectly (section 5.4.2)
         return self.stable["log"][length - 1][0] == self.stable["term"]
 
     # --- the followers' logs ---
 
-    def on_APPEND(self, msg, source, ctx):
+    def on_APPEND(self, msg, source, ctx):  # AppendEntries
         self.see(msg["term"])
         if self.is_of_today(msg["term"]):
             self.role = "follower"
             ctx.set_timer("tick", self.patience)
-            holds = msg["start"] - 1  # the leader tries again with an entry more
+            holds = msg["start"] - 1  # on a mismatch, the leader retries from one entry earlier
             if self.fits(msg["start"], msg["before"]):
                 self.append(msg["start"], msg["entries"])
                 holds = msg["start"] + len(msg["entries"])
@@ -111,10 +112,10 @@ class Raft:
             ctx.reply({"type": "APPENDED", "term": msg["term"], "holds": holds, "commands": self.commands})
             self.commands = []
 
-    def is_of_today(self, term):  # and not from a leader of the past
+    def is_of_today(self, term):  # reject a leader of an earlier term
         return term == self.stable["term"]
 
-    def fits(self, start, before):  # whether I have the entry before them, and so all others
+    def fits(self, start, before):  # the consistency check: prevLogIndex and prevLogTerm must match
         return self.stable["log"][start - 1 : start] == before
 
     def append(self, start, entries):
@@ -136,7 +137,7 @@ def settled_entries_stay(state):
     logs = [node.stable["log"][: node.settled] for node in state.values()]
     longest = max(logs, key=len)
     for log in logs:
-        assert log == longest[: len(log)], f"{log} and {longest} are settled"
+        assert log == longest[: len(log)], f"{log} and {longest} are both committed"
 
 
 @always
@@ -145,7 +146,9 @@ def a_majority_has_what_is_settled(state):
     for name, node in state.items():
         settled = logs[list(state).index(name)][: node.settled]
         holders = len(state.down) + sum(log[: node.settled] == settled for log in logs)
-        assert 2 * holders > len(state) + len(state.down), f"{name} settled {settled}, and few have it"
+        assert 2 * holders > len(state) + len(state.down), (
+            f"{name} committed {settled}, but no majority has it"
+        )
 
 
 @always
@@ -156,7 +159,7 @@ def the_leader_has_all_that_is_settled(state):
             for node in state.values():
                 settled = node.stable["log"][: node.settled]
                 assert leader.stable["log"][: node.settled] == settled, (
-                    f"{name} leads and lacks some of {settled}"
+                    f"{name} is leader but lacks some of the committed entries {settled}"
                 )
 
 
@@ -189,7 +192,7 @@ raft = Algorithm(
 
 
 class Midway(Raft):
-    """Begins in the middle of a story, so that the history that tells what a rule is for is short."""
+    """Raft that starts from the state in `story`, so that a lesson's counterexample is short."""
 
     story = {}
 
@@ -207,14 +210,17 @@ class Midway(Raft):
         self.stable = kept
 
 
-@raft.rule("one vote a term", "Two candidates with the same voter could both have a majority.", do=[])
+@raft.rule("one vote a term", "Otherwise two candidates can both get a majority in the same term.", do=[])
 class VotesForAll(Raft):
     def is_free(self, candidate):
         return True
 
 
 @raft.rule(
-    "the vote is durable", "A node that forgets its vote in a crash votes again.", do=[], faults={"crash": 1}
+    "the vote is durable",
+    "A node that forgets its vote in a crash can vote again in the same term.",
+    do=[],
+    faults={"crash": 1},
 )
 class ForgetsItsVote(Midway):
     story = {
@@ -229,7 +235,7 @@ class ForgetsItsVote(Midway):
 
 @raft.rule(
     "the term is durable",
-    "A node that forgets the term in a crash votes in it again.",
+    "A node that forgets its term in a crash can vote in that term again.",
     do=[],
     faults={"crash": 1},
 )
@@ -246,7 +252,7 @@ class ForgetsTheTerm(Midway):
 
 @raft.rule(
     "the log is durable",
-    "An entry is settled because a majority has it, so no crash may take it from one of them.",
+    "An entry is committed because a majority stores it, so it must survive a crash.",
     do=[],
     faults={"crash": 1},
 )
@@ -260,7 +266,7 @@ class ForgetsItsLog(Midway):
 
 @raft.rule(
     "a leader knows enough",
-    "A majority has each settled entry, and gives no vote to a candidate who lacks it.",
+    "The election restriction: a majority has each committed entry, and rejects a candidate that lacks it.",
     do=[],
 )
 class VotesForTheIgnorant(Midway):
@@ -270,7 +276,7 @@ class VotesForTheIgnorant(Midway):
         return True
 
 
-@raft.rule("a majority elects", "Two candidates who need nobody lead the same term.", do=[])
+@raft.rule("a majority elects", "Otherwise two candidates can become leader in the same term.", do=[])
 class ElectsItself(Raft):
     def stand(self, ctx):
         super().stand(ctx)
@@ -278,7 +284,11 @@ class ElectsItself(Raft):
         self.holds = dict.fromkeys(ctx.peers, 0)
 
 
-@raft.rule("a majority settles", "What one node has, the next leader may lack.", do=[("a", "x")])
+@raft.rule(
+    "a majority settles",
+    "An entry that only a minority stores can be missing from the log of the next leader.",
+    do=[("a", "x")],
+)
 class SettlesAlone(Raft):
     def replicate(self, ctx):
         super().replicate(ctx)
@@ -287,7 +297,7 @@ class SettlesAlone(Raft):
 
 @raft.rule(
     "only entries of this term are counted",
-    "A majority may have an entry of an earlier term, and a leader with a later one overwrites it.",
+    "An entry of an earlier term can be overwritten even if a majority stores it (figure 8).",
     do=[],
 )
 class CountsAll(Midway):
@@ -299,7 +309,7 @@ class CountsAll(Midway):
 
 @raft.rule(
     "the entry before must fit",
-    "Else what is appended may come after a gap, or after entries that nobody else has.",
+    "Without the consistency check, entries can be appended after a gap or after conflicting entries.",
     do=[("b", "y")],
 )
 class AppendsAnything(Midway):
@@ -311,7 +321,7 @@ class AppendsAnything(Midway):
 
 @raft.rule(
     "entries that differ go",
-    "A leader of the past has left them behind, and nobody else has them.",
+    "Conflicting entries come from an earlier leader and were never committed.",
     do=[("a", "y")],
 )
 class KeepsWhatItHas(Midway):
@@ -324,7 +334,7 @@ class KeepsWhatItHas(Midway):
 
 @raft.rule(
     "other entries stay",
-    "A message that is late does not know what has been appended since.",
+    "A delayed message must not truncate entries that were appended after it was sent.",
     do=[("a", "x")],
 )
 class CutsAll(Midway):
@@ -340,7 +350,7 @@ class CutsAll(Midway):
 
 @raft.rule(
     "leaders of the past are not heard",
-    "They would overwrite what has been settled since.",
+    "A leader of an earlier term could overwrite entries that were committed since.",
     do=[],
 )
 class HearsThePast(Midway):
@@ -363,7 +373,7 @@ class HearsThePast(Midway):
 
 @raft.rule(
     "a later term ends a leadership",
-    "A leader of the past who hears of the term believes that it leads this one too.",
+    "Otherwise a deposed leader adopts the new term and acts as its second leader.",
     do=[],
 )
 class NeverStepsDown(Raft):

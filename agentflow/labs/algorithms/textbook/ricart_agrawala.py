@@ -1,6 +1,7 @@
-"""Ricart and Agrawala's lock without a server: whoever asked first goes first, by Lamport's clock.
+"""Ricart-Agrawala mutual exclusion: requests are served in the order of their Lamport timestamps, without a server.
 
-A node needs the word of all others. One that wants the lock itself, and asked earlier, gives its word when it is done.
+A node enters the critical section when all others have replied to its request. A node that has an earlier
+request of its own defers its reply until it leaves.
 """
 
 from agentflow.check.properties import always, eventually
@@ -9,13 +10,13 @@ from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_LOSS, Algorithm, So
 
 class RicartAgrawala:
     def on_start(self, ctx):
-        self.time = 0  # the greatest that I have seen
-        self.asked = None  # when I asked for the lock, with my name
+        self.time = 0  # the highest timestamp seen
+        self.asked = None  # the pending request: (timestamp, node)
         self.agreed = []
-        self.waiting = []  # who gets my word when I am done
+        self.waiting = []  # the nodes whose replies are deferred
         self.holds = False
 
-    def on_local(self, msg, ctx):  # my user wants the lock
+    def on_local(self, msg, ctx):  # the user requests the lock
         if self.asked is None:
             self.asked = (self.time + 1, ctx.id)
             self.agreed = []
@@ -75,7 +76,7 @@ ricart_agrawala = Algorithm(
 
 @ricart_agrawala.rule(
     "the earlier goes first",
-    "If two nodes ask at once and neither lets the other go first, both have all words.",
+    "If neither of two concurrent requesters defers its reply, both enter.",
 )
 class AlwaysAgrees(RicartAgrawala):
     def goes_before(self, other):
@@ -83,7 +84,7 @@ class AlwaysAgrees(RicartAgrawala):
 
 
 @ricart_agrawala.rule(
-    "names break ties", "Two requests can have the same time, and then both nodes would wait, or neither."
+    "names break ties", "Two requests can have the same timestamp, and exactly one of them must go first."
 )
 class ComparesTimesAlone(RicartAgrawala):
     def goes_before(self, other):
@@ -92,13 +93,15 @@ class ComparesTimesAlone(RicartAgrawala):
 
 @ricart_agrawala.rule(
     "later than all seen",
-    "Else a node asks with an earlier time than the one who holds the lock already, and gets it too.",
+    "Otherwise a new request can have a lower timestamp than the holder's, and is granted too.",
 )
 class SeesNobody(RicartAgrawala):
     def see(self, other): ...
 
 
-@ricart_agrawala.rule("give one's word when done", "Those who wait for it would wait for ever.")
+@ricart_agrawala.rule(
+    "give one's word when done", "Otherwise the nodes whose replies were deferred wait forever."
+)
 class SaysNothing(RicartAgrawala):
     def on_timer(self, name, ctx):
         self.waiting = []

@@ -1,7 +1,8 @@
-"""SWIM: who is up? Everybody asks one other node from time to time, and passes on what it has heard.
+"""SWIM group membership: each node periodically pings one other, and piggybacks membership updates on its messages.
 
-What a node believes of another is `(life, state)`. The greater pair is the later news: `alive` comes before `doubted`, and
-that before `gone`, and only the node itself can begin its next life.
+A node's view of another is `(incarnation, state)`, and the greater pair overrides the lesser. The states
+are `alive`, then `doubted` (suspect), then `gone` (confirmed faulty). Only a node itself can increment
+its incarnation number, `life`.
 """
 
 from agentflow.check.properties import always, eventually
@@ -13,7 +14,7 @@ class Swim:
         self.life = 0
         self.members = dict.fromkeys(ctx.peers, (0, "alive"))
         self.round = 0
-        self.asked = None  # who has not answered me yet
+        self.asked = None  # the node whose ack is outstanding
         ctx.set_timer("round", 0.1)
 
     def on_timer(self, name, ctx):
@@ -31,12 +32,12 @@ class Swim:
         elif name in self.members and self.members[name][1] == "doubted":
             self.members[name] = (self.members[name][0], "gone")
 
-    def ask_others(self, ctx):  # perhaps it is only my message that was lost
+    def ask_others(self, ctx):  # indirect probe (ping-req): the direct ping may have been lost
         for helper in ctx.peers:
             if helper != self.asked:
                 self.tell(helper, {"type": "TRY", "node": self.asked}, ctx)
 
-    def doubt(self, node, ctx):  # it has some time to object
+    def doubt(self, node, ctx):  # suspect it, and give it time to refute
         self.members[node] = max(self.members[node], (self.members[node][0], "doubted"))
         ctx.set_timer(node, 0.5)
 
@@ -54,7 +55,7 @@ class Swim:
         elif msg["node"] == self.asked:
             self.asked = None
 
-    def tell(self, node, msg, ctx):  # news travel with every message
+    def tell(self, node, msg, ctx):  # piggyback the membership list on every message
         ctx.send(node, {**msg, "news": {**self.members, ctx.id: (self.life, "alive")}})
 
     def hear(self, news, ctx):
@@ -64,7 +65,7 @@ class Swim:
             elif latest > (self.life, "alive"):
                 self.object(latest[0])
 
-    def object(self, life):  # I am alive, whatever they say
+    def object(self, life):  # refute a suspicion with a higher incarnation number
         self.life = life + 1
 
 
@@ -113,7 +114,7 @@ swim = Algorithm(
 
 @swim.rule(
     "others try too",
-    "One lost message would be enough to doubt a node that is up.",
+    "Without indirect probes, one lost message makes a live node a suspect.",
     faults={"lose": 1},
     properties=[nobody_who_is_up_is_doubted, all_know_who_is_up],
 )
@@ -123,7 +124,7 @@ class AsksAlone(Swim):
 
 @swim.rule(
     "doubt before you bury",
-    "A node that is up and was not reached gets time to object.",
+    "Suspicion gives a live node that missed a probe time to refute it.",
     faults={"lose": 2},
     properties=[nobody_who_is_up_counts_as_gone, all_know_who_is_up],
 )
@@ -134,7 +135,7 @@ class BuriesAtOnce(Swim):
 
 @swim.rule(
     "objections begin a new life",
-    "The doubt is later news than the life that it is about, and would win.",
+    "A suspicion overrides `alive` of the same incarnation, so a refutation needs a higher one.",
     faults={"lose": 2},
     properties=[nobody_who_is_up_counts_as_gone, all_know_who_is_up],
 )

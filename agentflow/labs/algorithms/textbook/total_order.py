@@ -1,7 +1,7 @@
-"""Total-order broadcast: everybody reads all posts in the same order.
+"""Total-order broadcast (the ISIS algorithm): all nodes deliver all posts in the same order.
 
-Each node proposes a place for a post, the latest of them counts, and nobody reads a post while another one may still come
-before it.
+Every node proposes a sequence number (a `place`) for a post, and the highest proposal becomes the agreed
+one. A post is held back while another could still get a lower number.
 """
 
 from agentflow.check.properties import always, eventually
@@ -11,12 +11,12 @@ from agentflow.labs.algorithms.algorithm import NO_CRASH, NO_DUPLICATES, NO_LOSS
 class TotalOrder:
     def on_start(self, ctx):
         self.time = 0
-        self.places = {}  # of posts that I have not read: at the earliest
-        self.final = []  # those whose place is settled
-        self.proposed = {}  # of my user's posts: the places that nodes proposed
-        self.posts = []  # what I have read
+        self.places = {}  # the hold-back queue: each post's proposed or agreed number
+        self.final = []  # the posts whose number is agreed
+        self.proposed = {}  # for this node's posts: the proposals received
+        self.posts = []  # the delivered posts, in order
 
-    def on_local(self, text, ctx):  # my user posts something
+    def on_local(self, text, ctx):  # the user broadcasts a post
         self.proposed[text] = [self.propose(text, ctx)]
         ctx.broadcast({"type": "POST", "text": text})
 
@@ -49,7 +49,7 @@ class TotalOrder:
             del self.places[first]
             self.posts.append(first)
 
-    def see(self, place):  # what I propose from now on comes later
+    def see(self, place):  # later proposals must exceed every agreed number
         self.time = max(self.time, place[0])
 
     def first(self):
@@ -82,27 +82,32 @@ total_order = Algorithm(
 )
 
 
-@total_order.rule("the latest place counts", "An earlier one may be behind what some node has read already.")
+@total_order.rule(
+    "the latest place counts", "A lower number could precede a post that some node has already delivered."
+)
 class TakesTheFirstPlace(TotalOrder):
     def choose(self, proposed):
         return min(proposed)
 
 
-@total_order.rule("wait for what may come before", "A post without a settled place may still go first.")
+@total_order.rule(
+    "wait for what may come before", "A post whose number is not agreed yet may still come first."
+)
 class ReadsWhatIsSettled(TotalOrder):
     def first(self):
         return min(self.places, key=lambda text: (text not in self.final, self.places[text]))
 
 
 @total_order.rule(
-    "propose later places than those seen", "Else a post gets a place before one that was read already."
+    "propose later places than those seen",
+    "Otherwise a post can get a lower number than one that was already delivered.",
 )
 class SeesNothing(TotalOrder):
     def see(self, place): ...
 
 
 @total_order.rule(
-    "names break ties", "Two posts may get the same number, and all must put the same one first."
+    "names break ties", "Two posts can get the same number, and all nodes must order them in the same way."
 )
 class ProposesNumbersAlone(TotalOrder):
     def propose(self, text, ctx):

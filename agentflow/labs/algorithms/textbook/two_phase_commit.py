@@ -1,7 +1,8 @@
-"""Two-phase commit: all nodes commit, or none does, though each of them may refuse.
+"""Two-phase commit: either all nodes commit or none does, and each of them may vote to abort.
 
-The node whose user says `commit` coordinates: it asks all others to prepare. A node that is prepared cannot refuse any
-more. It waits for the coordinator, for ever if need be.
+The node whose user says `commit` is the coordinator, and asks all others to prepare. A prepared
+participant cannot abort by itself: it blocks until the coordinator announces the outcome, forever if
+necessary.
 """
 
 from agentflow.check.properties import always, eventually
@@ -11,11 +12,11 @@ from agentflow.labs.algorithms.algorithm import NO_LOSS, Algorithm, Source
 class TwoPhaseCommit:
     def on_start(self, ctx):
         self.stable = {"state": "working", "coordinates": False}
-        self.ready = []  # of the coordinator: who is prepared
+        self.ready = []  # at the coordinator: the nodes that voted yes
 
-    def on_local(self, wish, ctx):  # my user wants to commit, or to abort
+    def on_local(self, request, ctx):  # "commit" or "abort"
         if self.stable["state"] == "working":
-            if wish == "abort":
+            if request == "abort":
                 self.stable["state"] = "abort"
             else:
                 self.stable = {"state": "prepared", "coordinates": True}
@@ -50,7 +51,7 @@ class TwoPhaseCommit:
 
     def on_recover(self, ctx):
         self.ready = []
-        if self.stable["coordinates"]:  # the votes are lost, so it aborts unless it had settled
+        if self.stable["coordinates"]:  # the votes are lost, so abort unless the outcome was logged
             outcome = self.stable["state"]
             self.settle("abort" if outcome == "prepared" else outcome, ctx)
 
@@ -84,7 +85,7 @@ two_phase_commit = Algorithm(
 
 
 @two_phase_commit.rule(
-    "all must be ready", "A node that has refused cannot commit any more, however many others do."
+    "all must be ready", "A node that has aborted cannot commit, however many others voted yes."
 )
 class MostAreEnough(TwoPhaseCommit):
     def all_ready(self, ctx):
@@ -92,19 +93,20 @@ class MostAreEnough(TwoPhaseCommit):
 
 
 @two_phase_commit.rule(
-    "prepared nodes wait", "The coordinator may have committed already, and others with it: only it can say."
+    "prepared nodes wait",
+    "The coordinator may already have committed, so a prepared node cannot abort by itself.",
 )
 class Impatient(TwoPhaseCommit):
-    def on_local(self, wish, ctx):
-        if wish == "abort" and self.stable["state"] == "prepared":
+    def on_local(self, request, ctx):
+        if request == "abort" and self.stable["state"] == "prepared":
             self.stable["state"] = "abort"
         else:
-            super().on_local(wish, ctx)
+            super().on_local(request, ctx)
 
 
 @two_phase_commit.rule(
     "prepared is durable",
-    "A node that forgets in a crash that it is prepared may refuse what the others commit.",
+    "A node that forgets its yes vote in a crash may abort while the others commit.",
     faults={"crash": 1},
 )
 class ForgetsItsVote(TwoPhaseCommit):
@@ -116,7 +118,7 @@ class ForgetsItsVote(TwoPhaseCommit):
 
 @two_phase_commit.rule(
     "the outcome is durable",
-    "A coordinator that forgets what it has told some nodes tells the others something else.",
+    "A coordinator that forgets its decision in a crash may announce a different one afterwards.",
     faults={"crash": 1},
     do=[("a", "commit")],
 )

@@ -1,4 +1,4 @@
-"""Vector clocks: of two events, their clocks say which caused the other, or that neither did."""
+"""Vector clocks: the clocks of two events show whether one happened before the other or they are concurrent."""
 
 from agentflow.check.properties import always
 from agentflow.labs.algorithms.algorithm import Algorithm, Source
@@ -7,30 +7,30 @@ from agentflow.labs.algorithms.algorithm import Algorithm, Source
 class VectorClock:
     def on_start(self, ctx):
         self.clock = dict.fromkeys(sorted([ctx.id, *ctx.peers]), 0)
-        self.events = []  # (clock, what happened, the event that caused it)
+        self.events = []  # (clock, description, the send event for a receive)
 
-    def on_local(self, friend, ctx):  # my user writes to a friend
+    def on_local(self, receiver, ctx):  # the user sends a message to another node
         self.clock[ctx.id] += 1
-        self.events.append((dict(self.clock), f"letter to {friend}", None))
-        ctx.send(friend, {"type": "LETTER", "clock": self.clock, "number": len(self.events)})
+        self.events.append((dict(self.clock), f"letter to {receiver}", None))
+        ctx.send(receiver, {"type": "LETTER", "clock": self.clock, "number": len(self.events)})
 
     def on_LETTER(self, msg, source, ctx):
         self.learn(msg["clock"])
         self.clock[ctx.id] += 1
         self.events.append((dict(self.clock), f"letter from {source}", (source, msg["number"])))
 
-    def learn(self, other):  # of each node, the later of what we both know
+    def learn(self, other):  # merge: the element-wise maximum
         for node, count in other.items():
             self.clock[node] = max(self.clock[node], count)
 
 
 def is_before(one, other):
-    """Whether a clock says that its event is among the causes of the other's."""
+    """Return whether the first clock is less than the second."""
     return one != other and all(one[node] <= other[node] for node in one)
 
 
 def causes(state):
-    """For each event, by the name of its node and its number there: all that led to it."""
+    """Return, for each event `(node, number)`, the set of events that happened before it."""
     found = {}
 
     def of(event):
@@ -54,7 +54,7 @@ def clocks_tell_causes(state):
     for effect, before in past.items():
         for cause in past:
             assert is_before(clocks[cause], clocks[effect]) == (cause in before), (
-                f"{clocks[cause]} and {clocks[effect]} mislead: event {cause[1]} of {cause[0]} "
+                f"{clocks[cause]} and {clocks[effect]} are wrong: event {cause[1]} of {cause[0]} "
                 f"{'caused' if cause in before else 'did not cause'} event {effect[1]} of {effect[0]}"
             )
 
@@ -74,12 +74,14 @@ vector_clock = Algorithm(
 )
 
 
-@vector_clock.rule("learn what the sender knew", "Causes of causes are causes too.")
+@vector_clock.rule(
+    "learn what the sender knew", "Happened-before is transitive: the sender's past is also the receiver's."
+)
 class LearnsOfTheSenderAlone(VectorClock):
     def learn(self, other): ...
 
 
-@vector_clock.rule("forget nothing", "The sender may know less of some nodes than the reader does.")
+@vector_clock.rule("forget nothing", "Some entries of the sender's clock may be behind the receiver's.")
 class TakesTheSendersClock(VectorClock):
     def learn(self, other):
         self.clock = dict(other)

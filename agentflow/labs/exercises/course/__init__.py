@@ -1,4 +1,4 @@
-"""The exercises that come with agentflow, in the order of a course; each module has one, as `EXERCISE`."""
+"""The built-in exercises. Each module defines one, as `EXERCISE`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["NAMES", "check", "get", "names"]
 
 
 def names() -> list[str]:
-    """List the exercises that come with agentflow, in the order of a course.
+    """List the built-in exercises, in teaching order.
 
     Examples
     --------
@@ -32,7 +32,7 @@ def get(name: str) -> Exercise:
     Parameters
     ----------
     name : str
-        One of `names()`, or `module:name` for one of your own.
+        One of `names()`, or `module:name` for a custom exercise.
 
     Examples
     --------
@@ -59,18 +59,18 @@ def get(name: str) -> Exercise:
 def check(
     exercise: str | Exercise, node: Any, *, test: str = "", seeds: Iterable[int] | None = None
 ) -> Report:
-    """Try a class that is to solve an exercise; see `Exercise.check`.
+    """Run an exercise's tests on a class; see `Exercise.check`.
 
     Parameters
     ----------
     exercise : str or Exercise
-        Its name, or one of your own.
+        The exercise, or its name.
     node : class
         The solution.
     test : str
-        Only the test of this name.
+        The name of a single test to run.
     seeds : iterable of int, optional
-        Other seeds than the test's own.
+        Seeds to use instead of each test's own.
 
     Examples
     --------
@@ -81,7 +81,7 @@ def check(
     ...         ctx.reply(self.time)
     >>> table = check("lamport_clock", LamportClock, test="every event counts")
     >>> table.hint[0]
-    'two events of a, one after the other, have the times 0 and 0. Every event moves the clock on.'
+    'two events of a, one after the other, have the times 0 and 0. Every event must advance the clock.'
     """
     chosen = exercise if isinstance(exercise, Exercise) else get(exercise)
     return chosen.check(node, test=test, seeds=seeds)

@@ -1,4 +1,4 @@
-"""Causal broadcast: nobody hears an answer before its question."""
+"""Exercise: causal broadcast (Birman, Schiper and Stephenson 1991)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Causal broadcast
 
-In a group chat everybody reads every message. Messages may arrive late, twice and in another order than they were sent, but
-they arrive. Yet nobody may read an answer before the question.
+In a group chat, every node delivers every message, and no node may deliver a reply before the message that it answers. The
+network may delay, duplicate and reorder messages, but does not lose them.
 
-Write `CausalBroadcast`. When the user of a node says a text, the node sends it to all. Every node, the sender too, appends each
-text once to the list `self.delivered`, and only when it has appended everything that the sender had in its own list when it
-spoke.
+Write `CausalBroadcast`. When the user of a node sends a text, the node broadcasts it. Every node, including the sender,
+delivers each text exactly once by appending it to the list `self.delivered`. It may do so only after it has delivered
+everything that the sender had delivered when it sent the text.
 """
 
 SKELETON = '''
@@ -29,8 +29,8 @@ class CausalBroadcast:
         self.delivered = []
 
     def on_local(self, text, ctx):
-        """The user of this node says something to all."""
-        raise NotImplementedError("what has a receiver to know besides the text?")
+        """Broadcast a text from this node's user."""
+        raise NotImplementedError("what does a receiver need to know besides the text?")
 
     def on_message(self, msg, source, ctx):
         raise NotImplementedError("deliver it now, later or not at all? and what else can be delivered then?")
@@ -68,7 +68,7 @@ def _one_speaks(node: Any, seed: int) -> Simulation:
     sim.run_for(2)
     for name in "abc":
         said = [text for text in sim.node(name).delivered if text in texts]
-        assert said == sorted(said), f"{name} delivers {said[0]!r} first; a said the lines in order"
+        assert said == sorted(said), f"{name} delivers {said[0]!r} first; a sent the lines in order"
     _complete(sim, texts)
     if seed == 0:
         every_order(node, "abc", seed, [("a", "one"), ("a", "two")], in_order_and_once, duplicate=1, depth=8)
@@ -77,7 +77,7 @@ def _one_speaks(node: Any, seed: int) -> Simulation:
 
 @always
 def in_order_and_once(state: State) -> None:
-    """Every node has a beginning of what a said."""
+    """Every node has delivered a prefix of the messages of a."""
     for name, node in state.items():
         assert node.delivered == ["one", "two"][: len(node.delivered)], f"{name} delivers {node.delivered}"
 
@@ -91,7 +91,7 @@ def _answer(node: Any, seed: int) -> Simulation:
     sim.tell("b", "because!")
     sim.run_for(1)
     assert sim.node("c").delivered[:1] != ["because!"], (
-        "c delivers the answer 'because!' of b, and the question 'why?' of a is still under way"
+        "c delivers the answer 'because!' of b, and the question 'why?' of a is still in transit"
     )
     sim.release()
     sim.run_for(1)
@@ -102,7 +102,7 @@ def _answer(node: Any, seed: int) -> Simulation:
 
 
 def _conversation(node: Any, seed: int, names: str, twice: float) -> None:
-    """Let all speak at random, and check each delivery; one link at a time is very slow, and copies come late."""
+    """Broadcast at random and check each delivery, while one link at a time is slow and duplicates arrive late."""
     schedule, rng = Schedule(node, seed, names), random.Random(f"{seed}/{names}/{twice}")
     sim = schedule.sim
     causes: dict[str, list[str]] = {}
@@ -137,10 +137,10 @@ def _in_causal_order(sim: Simulation, name: str, causes: dict[str, list[str]]) -
     seen: set[str] = set()
     for text in sim.node(name).delivered:
         if text not in causes:
-            raise Counterexample(f"{name} delivers {text!r}, which nobody said", sim)
+            raise Counterexample(f"{name} delivers {text!r}, which no node sent", sim)
         if missing := [each for each in causes[text] if each not in seen]:
             raise Counterexample(
-                f"{name} delivers {text!r} before {missing[0]!r}, which the sender had delivered when it spoke",
+                f"{name} delivers {text!r} before {missing[0]!r}, which the sender had delivered before sending it",
                 sim,
             )
         seen.add(text)
@@ -158,7 +158,7 @@ EXERCISE = Exercise(
             _answer,
             points=3,
             seeds=range(2),
-            hint="A message has to say what its sender knew, of all nodes.",
+            hint="A message must say how many messages of each node its sender had delivered.",
         ),
     ],
 )

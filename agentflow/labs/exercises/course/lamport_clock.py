@@ -1,4 +1,4 @@
-"""Lamport's clock: what can have caused something has a lower time (Lamport 1978)."""
+"""Exercise: Lamport's logical clock (Lamport 1978)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Lamport clock
 
-Clocks of different machines never agree. A Lamport clock does without them: it numbers events so that whatever can have
-caused an event has a lower number.
+The physical clocks of different machines never agree exactly. A Lamport clock orders events without them: if one event
+happened before another, and so could have caused it, it gets a lower timestamp.
 
 Write `LamportClock`. A node has three kinds of event:
 
-* its user says `None`: something happens at this node;
-* its user says the name of a node: it sends a message there;
-* a message arrives.
+* a local event, when its user sends `None`;
+* a send, when its user sends the name of a node: the node then sends a message to that node;
+* a receive, when a message arrives.
 
-Keep the time of the node's last event in `self.time`, a whole number. After an event that its user caused, reply with its
-time.
+Keep the timestamp of the node's last event in `self.time`, an integer. After a local event or a send, reply to the user
+with its timestamp.
 """
 
 SKELETON = '''
@@ -32,7 +32,7 @@ class LamportClock:
         self.time = 0
 
     def on_local(self, to, ctx):
-        """Something happens here; if `to` is a name, it is a message to that node."""
+        """Handle a local event, or a send if `to` is the name of a node."""
         raise NotImplementedError("count the event, send the message, reply with the time")
 
     def on_message(self, msg, source, ctx):
@@ -59,9 +59,9 @@ def _late_receiver(node: Any, seed: int) -> None:
     sim.run_for(1)
     time = sim.node("b").time
     assert time >= sent, (
-        f"a sent a message at time {sent}, but b received it at time {time}: the message can tell b the time"
+        f"a sent a message at time {sent}, but b received it at time {time}: the message should carry the sender's time"
     )
-    assert time > sent, f"sending and arrival both have the time {time}: the arrival is an event of its own"
+    assert time > sent, f"sending and arrival both have the time {time}: the arrival is a separate event"
 
 
 def _early_sender(node: Any, seed: int) -> None:
@@ -108,13 +108,15 @@ EXERCISE = Exercise(
     statement=STATEMENT,
     skeleton=SKELETON,
     tests=[
-        Test("every event counts", _events_of_one_node, seeds=[1], hint="Every event moves the clock on."),
+        Test(
+            "every event counts", _events_of_one_node, seeds=[1], hint="Every event must advance the clock."
+        ),
         Test("a message arrives after it was sent", _late_receiver, points=2, seeds=[1]),
         Test(
             "time never goes back",
             _early_sender,
             seeds=[1],
-            hint="Of two times, which one may a clock take over?",
+            hint="Which should the receiver continue from: its own time or the message's?",
         ),
         Test("many events", _many_events, seeds=range(5)),
     ],

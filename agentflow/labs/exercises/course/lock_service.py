@@ -1,4 +1,4 @@
-"""A lock that a server lends for a time."""
+"""Exercise: a lock service with leases (Gray and Cheriton 1989)."""
 
 from __future__ import annotations
 
@@ -12,45 +12,47 @@ from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 
 STATEMENT = """
-# A lock service with time-outs
+# A lock service with leases
 
-The node whose name comes first keeps a lock; the others are its clients. Write `LockService`, which is both.
+The node whose name comes first is the lock server, and the others are its clients. Write `LockService`, which implements both
+roles.
 
-When the user of a client says `"lock"`, the client asks for the lock and, once it has it, sets `self.holds = True`. At `"unlock"` it
-gives the lock back and sets `self.holds = False`.
+When the user of a client sends `"lock"`, the client requests the lock and sets `self.holds = True` once it is granted. On
+`"unlock"`, it releases the lock and sets `self.holds = False`.
 
-* Never do two clients hold the lock, also when the network is cut: who cannot reach the server gives up in time.
-* A client that crashes, or is cut off, keeps the lock from others for 20 s at most.
-* A client that can reach the server keeps the lock for as long as it likes.
-* Messages may be late or lost. Whoever wants the lock gets it all the same, once it is free.
+* Two clients never hold the lock at once, even during a partition: a client that cannot reach the server gives the lock up in
+  time.
+* A client that crashes or is partitioned blocks the others for at most 20 s.
+* A client that can reach the server keeps the lock for as long as it wants.
+* Messages may be delayed or lost. A waiting client must still get the lock once it is free.
 
-All clocks run alike. The server does not crash.
+All clocks run at the same rate. The server does not crash.
 """
 
 SKELETON = """
-LEASE = 5.0  # seconds for which the server lends the lock
+LEASE = 5.0  # seconds for which the server grants the lock
 
 
 class LockService:
     def on_start(self, ctx):
         self.server = min([ctx.id, *ctx.peers])
         self.holds = False
-        self.holder, self.until = None, 0.0  # what the server knows
+        self.holder, self.until = None, 0.0  # the server's state
 
     def on_local(self, msg, ctx):
-        raise NotImplementedError("ask for the lock, or give it back")
+        raise NotImplementedError("request the lock, or release it")
 
     def on_message(self, msg, source, ctx):
-        raise NotImplementedError("the server lends, the client notes until when")
+        raise NotImplementedError("the server grants a lease; the client records when it expires")
 
     def on_timer(self, name, ctx):
-        raise NotImplementedError("ask again, renew, or give up")
+        raise NotImplementedError("retry, renew the lease, or give up")
 """
 
 
 @always
 def one_holder(state: State) -> None:
-    """The lock is one."""
+    """At most one client holds the lock."""
     holders = [name for name, node in state.items() if node.holds]
     assert len(holders) < 2, f"{' and '.join(holders)} hold the lock at once"
 
@@ -69,13 +71,13 @@ def _lock(sim: Simulation, name: str, because: str, within: float = 10.0) -> Non
 
 def _turns(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed)
-    _lock(sim, "b", "and nobody else wants it")
+    _lock(sim, "b", "although no other client wants it")
     sim.tell("c", "lock")
     sim.run_for(1)
     sim.tell("b", "unlock")
     assert not sim.node("b").holds, "b still holds the lock after its user said 'unlock'"
     came = sim.run_until(lambda s: s.node("c").holds, limit=10)
-    assert came, "c waits for the lock for more than 10 s, though b has given it back"
+    assert came, "c waits for the lock for more than 10 s, although b has released it"
     if sim.check(one_holder):
         _answer_after_the_end(node, seed, unlocks=True)
         _unlock_of_a_former_holder(node, seed)
@@ -84,27 +86,27 @@ def _turns(node: Any, seed: int) -> Simulation:
 
 def _long_work(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed)
-    _lock(sim, "b", "and nobody else wants it")
+    _lock(sim, "b", "although no other client wants it")
     sim.tell("c", "lock")
     lost = sim.run_until(lambda s: not s.node("b").holds, limit=30)
-    assert not lost, f"b lost the lock at {sim.now:.0f} s, and could reach the server all the time"
+    assert not lost, f"b lost the lock at {sim.now:.0f} s, although it could always reach the server"
     return sim
 
 
 def _crash(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed)
-    _lock(sim, "b", "and nobody else wants it")
+    _lock(sim, "b", "although no other client wants it")
     sim.kill("b")
-    _lock(sim, "c", "and its holder has crashed", within=20)
+    _lock(sim, "c", "although its holder has crashed", within=20)
     return sim
 
 
 def _cut_off(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed)
-    _lock(sim, "b", "and nobody else wants it")
+    _lock(sim, "b", "although no other client wants it")
     sim.run_for(seed % 10)
     sim.partition({"b"}, {"a", "c"})
-    _lock(sim, "c", "and its holder is cut off", within=20)
+    _lock(sim, "c", "although its holder is cut off", within=20)
     if sim.run_for(5).check(one_holder):
         for delay in (0.0, 0.7, 2.5, 4.5, 25.0):
             _late_answer(node, seed, delay)
@@ -113,12 +115,12 @@ def _cut_off(node: Any, seed: int) -> Simulation:
 
 
 def _late_answer(node: Any, seed: int, delay: float) -> None:
-    """Delay what the server says to b, and then cut b off; c asks just before b gives up."""
+    """Delay the server's reply to b, then partition b; c requests the lock just before b's lease expires."""
 
     def begin() -> Simulation:
         sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=1))
         if seed % 2:  # a renewal is late, and not the first answer
-            _lock(sim, "b", "and nobody else wants it")
+            _lock(sim, "b", "although no other client wants it")
         sim.hold("a", "b")
         if not seed % 2:
             sim.tell("b", "lock")
@@ -148,10 +150,10 @@ def _check(sim: Simulation, story: str) -> None:
 
 
 def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
-    """Deliver the server's answer to b when its lease is over, or when b has given the lock back."""
+    """Deliver the server's reply to b after its lease has expired, or after b has released the lock."""
     sim = _service(node, seed)
     if unlocks or seed % 2:
-        _lock(sim, "b", "and nobody else wants it")
+        _lock(sim, "b", "although no other client wants it")
     sim.hold("a", "b")
     if not sim.run_for(0).node("b").holds:
         sim.tell("b", "lock")
@@ -162,8 +164,8 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
     else:
         sim.run_until(_is_answer_held, limit=10)
         sim.hold("b", "a")
-    _lock(sim, "c", "and its holder has given it back or is cut off", within=20)
-    end = "b has given the lock back" if unlocks else "the lease is over"
+    _lock(sim, "c", "although its holder has released it or is cut off", within=20)
+    end = "b has released the lock" if unlocks else "the lease has expired"
     if unlocks and seed % 2:
         sim.tell("b", "lock")
         end += " and asked again"
@@ -172,24 +174,22 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
 
 
 def _unlock_of_a_former_holder(node: Any, seed: int) -> None:
-    """Let a client give the lock back when the next one has it; then d asks for it."""
+    """Deliver a release when the next client already holds the lock; then d requests it."""
     first, second = "cb" if seed % 2 else "bc"
     sim = Simulation(seed=seed, nodes=dict.fromkeys("abcd", node), network=Network(latency_ms=(1, 50)))
-    _lock(sim, first, "and nobody else wants it")
+    _lock(sim, first, "although no other client wants it")
     sim.hold(first, "a")
     sim.tell(first, "unlock")
-    _lock(sim, second, "and its holder is cut off", within=20)
+    _lock(sim, second, "although its holder is cut off", within=20)
     sim.release()
     sim.run_for(0.01).tell("d", "lock")
-    _check(
-        sim.run_for(3), f"{first} gives the lock back, and the server hears of it only when {second} has it"
-    )
+    _check(sim.run_for(3), f"{first} releases the lock, but the release arrives only when {second} holds it")
 
 
 def _losses(node: Any, seed: int) -> Simulation:
     sim = _service(node, seed, loss=0.4)
     for name in "bcb":
-        _lock(sim, name, "and it is free; was a message lost?", within=30)
+        _lock(sim, name, "although it is free; was a message lost?", within=30)
         sim.tell(name, "unlock")
     return sim
 
@@ -205,14 +205,14 @@ EXERCISE = Exercise(
             _long_work,
             [one_holder],
             seeds=range(2),
-            hint="Renew it in time.",
+            hint="Renew the lease before it expires.",
         ),
         Test(
             "a crash does not keep the lock",
             _crash,
             [one_holder],
             seeds=range(2),
-            hint="The server lends the lock for a time only.",
+            hint="The server should grant the lock only for a limited time: a lease.",
         ),
         Test(
             "a client that is cut off gives up in time",
@@ -220,7 +220,7 @@ EXERCISE = Exercise(
             [one_holder],
             points=2,
             seeds=range(4),
-            hint="The client has to know until when it may hold the lock, counted from when it asked.",
+            hint="The client must count its lease from when it sent the request, not from the reply.",
         ),
         Test("lost messages are sent again", _losses, [one_holder], points=2, seeds=range(5)),
     ],

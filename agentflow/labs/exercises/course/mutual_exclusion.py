@@ -1,4 +1,4 @@
-"""Mutual exclusion without a server (Ricart and Agrawala 1981, or another way)."""
+"""Exercise: distributed mutual exclusion, for example by Ricart and Agrawala (1981)."""
 
 from __future__ import annotations
 
@@ -16,11 +16,15 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Mutual exclusion
 
-Three nodes share a printer that only one of them may use at a time. No node is special.
+Three nodes share a printer that only one of them may use at a time. There is no coordinator.
 
-Write `Mutex`. When the user of a node says `"enter"`, the node asks the others and, once it may, sets `self.inside = True`. When
-its user says `"leave"`, it sets `self.inside = False` and lets the next one in. Never may two nodes be inside, and whoever wants
-to enter gets in at some time. Messages arrive, and in order on each link; no node crashes.
+Write `Mutex`. When the user of a node sends `"enter"`, the node asks the others for permission, and sets `self.inside = True`
+when it enters the critical section. On `"leave"`, it sets `self.inside = False` and lets the next node in.
+
+* Safety: two nodes are never inside at the same time.
+* Liveness: every node that wants to enter eventually does.
+
+Channels are reliable and FIFO, and no node crashes.
 """
 
 SKELETON = """
@@ -35,13 +39,13 @@ class Mutex:
             raise NotImplementedError("let the next one in")
 
     def on_message(self, msg, source, ctx):
-        raise NotImplementedError("two nodes ask at once: who gives way?")
+        raise NotImplementedError("two nodes ask at once: which goes first?")
 """
 
 
 @always
 def one_inside(state: State) -> None:
-    """Nobody prints over another's page."""
+    """At most one node is in the critical section."""
     inside = [name for name, node in state.items() if node.inside]
     assert len(inside) < 2, f"{' and '.join(inside)} are inside at once"
 
@@ -71,12 +75,12 @@ def _visits(node: Any, seed: int, *visitors: str, rounds: int = 1) -> Simulation
 def _complain(waiting: list[str], has_been: bool) -> None:
     names = " and ".join(waiting)
     if len(waiting) == 1 and not has_been:
-        raise AssertionError(f"{names} wants to enter alone, and waits for ever")
+        raise AssertionError(f"{names} wants to enter alone, but waits forever")
     if has_been:
         raise AssertionError(
-            f"{names} waits for ever, though nobody is inside: who leaves must tell those who wait"
+            f"{names} waits forever, although no node is inside: a node that leaves must notify the waiting ones"
         )
-    raise AssertionError(f"{names} wait for each other for ever: one of them must give way")
+    raise AssertionError(f"{names} are deadlocked: one of them must give way")
 
 
 def _alone(node: Any, seed: int) -> Simulation:
@@ -96,7 +100,7 @@ def _all(node: Any, seed: int) -> Simulation:
 
 
 def _one_link_stalls(node: Any, seed: int) -> Simulation:
-    """Let all ask one after another while one link stalls; three seeds in a row cover every order and link."""
+    """Request entry at each node in turn while one link stalls; three consecutive seeds cover every order and link."""
     sim, rng = _nodes(node, seed), random.Random(seed)
     cases = itertools.product(itertools.permutations("abc"), itertools.permutations("abc", 2))
     for order, link in list(cases)[seed % 3 :: 3]:
@@ -113,7 +117,7 @@ def _one_link_stalls(node: Any, seed: int) -> Simulation:
 
 
 def _at_any_time(node: Any, seed: int) -> Simulation:
-    """Let users come and go at random moments, while links stall."""
+    """Enter and leave at random times while links stall."""
     sim, rng = _nodes(node, seed).run_for(0), random.Random(seed)
     wanting: list[str] = []
     for _ in slow_links(sim, "abc", rng, steps=250):
@@ -125,14 +129,14 @@ def _at_any_time(node: Any, seed: int) -> Simulation:
                 sim.tell(name, "enter")
         elif sim.node(name).inside:
             if rng.random() < 0.05:
-                sim.run_for(20)  # nobody may lose patience and enter
+                sim.run_for(20)  # a waiting node must not time out and enter
             _leave(sim, name, wanting)
     _serve(sim, wanting)
     return sim
 
 
 def _serve(sim: Simulation, wanting: list[str]) -> None:
-    """Let each node that wants to enter do so, and leave a little later."""
+    """Wait for each requesting node to enter, and make it leave shortly afterwards."""
     while wanting:
         if not sim.run_until(lambda s: any(s.node(each).inside for each in wanting), limit=10):
             _complain(wanting, has_been=True)

@@ -1,4 +1,4 @@
-"""Consensus on one value (Lamport, Paxos Made Simple, 2001)."""
+"""Exercise: single-decree Paxos (Lamport, Paxos Made Simple, 2001)."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Paxos
 
-Some nodes agree on one value, while nodes crash and come back, and messages are lost, overtake each other or arrive twice in a
-row. Write `Paxos`: every node is proposer, acceptor and learner.
+A group of nodes must agree on one value, although nodes crash and restart, and messages are lost, reordered or delivered twice
+in a row. Write `Paxos`: every node is proposer, acceptor and learner.
 
-When the user of a node says a value, the node proposes it. Each node calls `ctx.decide(value)` when it knows what was chosen:
+When the user of a node sends a value, the node proposes it. Each node calls `ctx.decide(value)` when it learns the chosen value.
 
-* no two nodes ever decide differently, and only a value that somebody proposed;
-* while a majority of the nodes is up and can talk, a proposal leads to a decision everywhere: try again with a higher number
-  after a while, and not all at the same time (`ctx.random`);
-* without a majority nothing is decided.
+* Safety: no two nodes decide differently, and only a proposed value is decided.
+* Liveness: while a majority of the nodes is up and connected, a proposal leads to a decision at every node. Retry with a higher
+  ballot number after a timeout, and randomize the timeout with `ctx.random`.
+* Without a majority, nothing is decided.
 
 Only `self.stable` survives a crash.
 """
@@ -33,19 +33,19 @@ class Paxos:
         self.stable = {"promised": (0, ""), "accepted": None}  # a number is (round, name of the proposer)
 
     def on_local(self, value, ctx):
-        raise NotImplementedError("phase 1: ask all for a promise, yourself too")
+        raise NotImplementedError("phase 1: send PREPARE to all nodes, including this one")
 
     def on_PREPARE(self, msg, source, ctx):
-        raise NotImplementedError("promise, and tell what you have accepted")
+        raise NotImplementedError("promise, and report what you have accepted")
 
     def on_PROMISE(self, msg, source, ctx):
         raise NotImplementedError("with a majority, phase 2: which value may you propose?")
 
     def on_ACCEPT(self, msg, source, ctx):
-        raise NotImplementedError("accept, unless you have promised something else")
+        raise NotImplementedError("accept, unless you have promised a higher number")
 
     def on_ACCEPTED(self, msg, source, ctx):
-        raise NotImplementedError("with a majority, the value is chosen: who has to know?")
+        raise NotImplementedError("with a majority, the value is chosen: which nodes need to learn it?")
 
     def on_timer(self, name, ctx):
         raise NotImplementedError("no decision yet: try again with a higher number")
@@ -59,7 +59,7 @@ def _nodes(node: Any, seed: int, names: str = "abc", **network: Any) -> Simulati
 
 
 def _all_know(sim: Simulation, names: str = "abc", within: float = 60) -> Simulation:
-    """Let time pass until the nodes have decided; whether they agree is for the judges."""
+    """Run until the nodes have decided. Agreement is checked separately."""
     if not sim.run_until(lambda s: set(names) <= set(s.state.decided), limit=within):
         late = [name for name in names if name not in sim.state.decided]
         raise AssertionError(f"{' and '.join(late)} decided nothing within {within:g} s")
@@ -91,7 +91,7 @@ def _several_proposers(node: Any, seed: int) -> Simulation:
 
 
 def _later_proposer(node: Any, seed: int, *, restarts: bool = False) -> Simulation:
-    """Have one node and `b` choose x; then the first is gone, and the third proposes y."""
+    """Let one node and `b` choose x; then crash the first, and let the third propose y."""
     first, later = "ca" if seed % 2 else "ac"
     sim = _nodes(node, seed)
     sim.partition({later}, {first, "b"})
@@ -127,7 +127,9 @@ def _minority(node: Any, seed: int) -> Simulation:
     sim.tell("a", "x")
     sim.run_for(10)
     alone = sim.state.decided
-    assert not alone, f"{min(alone)} decided, and only two of five nodes could talk: two are not a majority"
+    assert not alone, (
+        f"{min(alone)} decided, although only two of five nodes were connected: two are not a majority"
+    )
     sim.tell("d", "y")
     _all_know(sim, "cde")
     sim.heal()
@@ -145,7 +147,7 @@ EXERCISE = Exercise(
             "two of five decide nothing",
             _minority,
             seeds=range(2),
-            hint="Each phase needs answers of a majority of different nodes, all for the current number.",
+            hint="Each phase needs replies from a majority of distinct nodes, all for the current ballot number.",
         ),
         Test(
             "what is chosen stays chosen",

@@ -1,4 +1,4 @@
-"""A register kept by several nodes (Attiya, Bar-Noy and Dolev 1995)."""
+"""Exercise: a linearizable replicated register (Attiya, Bar-Noy and Dolev 1995)."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # A replicated register
 
-Three nodes keep one value together. It has to look like one variable: a read returns what was written last, whichever node is
-asked, and still does when one of the nodes is down. There is no leader.
+Three nodes replicate one value, without a leader. The register must be linearizable: a read at any node returns the most
+recently written value. It must keep working when one node is down.
 
-Write `Register`. The user of a node says `{"type": "write", "value": 7}` or `{"type": "read"}`, one at a time. The node talks to
-the others and replies: to a read the value (`None` before the first write), to a write anything. Messages arrive, in any order; a
-node that is down does not answer.
+Write `Register`. The user of a node sends `{"type": "write", "value": 7}` or `{"type": "read"}`, one request at a time. The node
+contacts the others and then replies: to a read with the value (`None` before the first write), to a write with anything.
+Messages may be reordered but are not lost. A node that is down does not reply.
 """
 
 SKELETON = '''
@@ -36,7 +36,7 @@ class Register:
 
     def on_local(self, msg, ctx):
         """The user reads or writes; ctx.request is for ctx.reply(..., to=...) later."""
-        raise NotImplementedError("ask all which version they have")
+        raise NotImplementedError("ask all nodes for their versions")
 
     def on_message(self, msg, source, ctx):
         raise NotImplementedError("when has a majority answered, and what follows then?")
@@ -66,7 +66,7 @@ def _write_then_read(node: Any, seed: int) -> Simulation:
     _write(sim, "a", 1)
     for name in "bca":
         found = _read(sim, name)
-        assert found == 1, f"a wrote 1 and had its answer; then a read at {name} returned {found}"
+        assert found == 1, f"a wrote 1 and the write completed; then a read at {name} returned {found}"
     return sim
 
 
@@ -92,7 +92,7 @@ def _one_is_down(node: Any, seed: int) -> Simulation:
 
 
 def _all_at_once(node: Any, seed: int) -> Simulation:
-    """Let three users read and write, each as soon as it has its answer, and judge what they saw."""
+    """Run three concurrent users in a closed loop, and check their history for linearizability."""
     sim, rng = _register(node, seed, reorder=0.5, reorder_ms=500), random.Random(seed)
     seen: list[Operation] = []
     asked: dict[str, Any] = {}
@@ -114,7 +114,7 @@ def _all_at_once(node: Any, seed: int) -> Simulation:
             seen.append(Operation(name, function, value, result, since, sim.now))
         sim.run_for(rng.uniform(0.001, 0.05))
     verdict = check_linearizable(seen, "register")
-    assert verdict, f"no order explains what the users saw: {verdict.explanation}"
+    assert verdict, f"the history is not linearizable: {verdict.explanation}"
     for play in (_half_written, _late_acknowledgement, _late_version, _two_at_once, _at_random):
         pairs = _Pairs(node, seed)
         play(pairs, *list(itertools.permutations("abc"))[seed % 6])
@@ -123,7 +123,7 @@ def _all_at_once(node: Any, seed: int) -> Simulation:
 
 
 class _Pairs:
-    """Lets operations advance between two nodes at a time, so that the third one lags behind."""
+    """Runs operations between two nodes at a time, so that the third lags behind."""
 
     def __init__(self, node: Any, seed: int) -> None:
         self._schedule = Schedule(node, seed, "abc")
@@ -134,7 +134,7 @@ class _Pairs:
         self._values = iter(self.rng.sample(range(1, 100), 99))
 
     def begin(self, name: str, function: str) -> None:
-        """Let the user of a node read or write, unless it still waits for an answer."""
+        """Start a read or a write at a node, unless it has an operation in progress."""
         if name not in self.open:
             sim = self._schedule.sim
             value = next(self._values) if function == "write" else None
@@ -180,7 +180,7 @@ class _Pairs:
         unanswered = [operation for _, operation in self.open.values()]
         verdict = check_linearizable([*self._seen, *unanswered], "register")
         if not verdict:
-            words = f"no order explains what the users saw when messages were late: {verdict.explanation}"
+            words = f"the history is not linearizable when messages are delayed: {verdict.explanation}"
             raise Counterexample(words, self._schedule.sim)
 
     def _deliver(self, messages: list[Record]) -> list[Record]:
@@ -282,7 +282,7 @@ EXERCISE = Exercise(
             "the last of two writers counts",
             _two_writers,
             seeds=range(3),
-            hint="Which version has a writer to exceed, and how does it get to know that?",
+            hint="Which version must a writer exceed, and how does it find that version?",
         ),
         Test("one node may be down", _one_is_down, seeds=range(3), hint="Wait for a majority, not for all."),
         Test(
@@ -290,7 +290,7 @@ EXERCISE = Exercise(
             _all_at_once,
             points=3,
             seeds=range(10),
-            hint="What one read has returned, no later read may miss: does a majority have it?",
+            hint="Once a read has returned a value, no later read may return an older one. Does a majority store it?",
         ),
     ],
 )

@@ -1,4 +1,4 @@
-"""An election in a ring (Chang and Roberts 1979)."""
+"""Exercise: leader election in a ring (Chang and Roberts 1979)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Election in a ring
 
-Five nodes stand in a ring, in the order of their names; after the last comes the first. Each may send messages to the next
-one only. They elect the node with the greatest name.
+Five nodes form a ring in the order of their names, and each may send messages only to its successor. They must elect the node
+with the highest name.
 
-Write `RingElection`. When the user of a node says `"elect"`, it begins an election; several nodes may begin at once. In the end
-every node calls `ctx.decide(name)` with the name of the leader, and no message goes round any more. Messages arrive, and in
-order.
+Write `RingElection`. When the user of a node sends `"elect"`, the node starts an election; several nodes may do so at once.
+Eventually every node calls `ctx.decide(name)` with the leader's name, and no more messages circulate. Channels are reliable and
+FIFO.
 """
 
 SKELETON = '''
@@ -30,7 +30,7 @@ class RingElection:
         self.next = ring[(ring.index(ctx.id) + 1) % len(ring)]
 
     def on_local(self, msg, ctx):
-        """Begin an election."""
+        """Start an election."""
         raise NotImplementedError("which name do you send to self.next?")
 
     def on_message(self, msg, source, ctx):
@@ -59,7 +59,7 @@ def _election(node: Any, seed: int, *beginners: str) -> Simulation:
 
 
 def _elected(sim: Simulation) -> Simulation:
-    """Let the election end, and check its messages and its result."""
+    """Run the election to its end, and check its messages and its result."""
     quiet = sim.now + 5
     sim.run_for(10)
     order = sorted(RING)
@@ -70,15 +70,15 @@ def _elected(sim: Simulation) -> Simulation:
                 f"{record.source} sent a message to {record.destination}, but the next in the ring is {after}"
             )
     late = [record for record in sim.trace if record.kind == "send" and record.time > quiet]
-    assert not late, "messages still go round after 5 s; who ends them?"
+    assert not late, "messages still circulate after 5 s; which node should stop them?"
     decided = {name: values[0] for name, values in sim.state.decided.items()}
-    assert decided, "nobody was elected; what does a node do when its own name comes back?"
+    assert decided, "no leader was elected; what does a node do when its own name comes back?"
     wrong = [each for each in decided.values() if each != max(RING)]
     assert not wrong or len(set(decided.values())) > 1, (
-        f"{wrong[0]} was elected, and {max(RING)} has a greater name"
+        f"{wrong[0]} was elected, but {max(RING)} has a higher name"
     )
     unaware = sorted(set(RING) - set(decided))
-    assert not unaware or wrong, f"{unaware[0]} never hears who was elected"
+    assert not unaware or wrong, f"{unaware[0]} never learns the leader"
     return sim
 
 
@@ -118,7 +118,7 @@ EXERCISE = Exercise(
             _all_begin,
             points=2,
             seeds=range(3),
-            hint="A name that is lower than one's own need not go on.",
+            hint="A node does not need to forward a name that is lower than its own.",
         ),
     ],
 )

@@ -1,4 +1,4 @@
-"""Two-phase commit, with a coordinator that may crash."""
+"""Exercise: two-phase commit with a coordinator that may crash (Gray 1978)."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from agentflow.transport.network import Network
 STATEMENT = """
 # Two-phase commit
 
-A journey is booked at three firms, or at none. Each firm has a node, and its user says `"yes"` or `"no"`: whether the firm can
-do its part. The node whose name comes first coordinates.
+A trip must be booked with three companies, or with none of them. Each company has a node, whose user votes `"yes"` or `"no"`.
+The node whose name comes first is the coordinator.
 
-Write `TwoPhaseCommit`. Every node calls `ctx.decide("commit")` or `ctx.decide("abort")`:
+Write `TwoPhaseCommit`. Every node calls `ctx.decide("commit")` or `ctx.decide("abort")`.
 
-* no two nodes decide differently, whatever crashes and however long messages are lost;
-* `"commit"` needs a `"yes"` of everybody, and is decided if nothing fails;
-* a user who says nothing for 5 s holds nobody up: the answer is then `"abort"`;
-* a node that missed the outcome learns it once it can reach the coordinator again.
+* No two nodes decide differently, whichever nodes crash and however many messages are lost.
+* The outcome is `"commit"` only if all users voted `"yes"`. If they did and nothing fails, it must be `"commit"`.
+* If a user does not vote within 5 s, the outcome is `"abort"`.
+* A node that missed the outcome learns it once it can reach the coordinator again.
 
-Only `self.stable` survives a crash, and timers do not.
+Only `self.stable` survives a crash; timers do not.
 """
 
 SKELETON = """
@@ -35,13 +35,13 @@ class TwoPhaseCommit:
         raise NotImplementedError("which timers do you need?")
 
     def on_local(self, vote, ctx):
-        raise NotImplementedError("tell the coordinator")
+        raise NotImplementedError("send the vote to the coordinator")
 
     def on_message(self, msg, source, ctx):
-        raise NotImplementedError("votes, outcomes, and questions for the outcome")
+        raise NotImplementedError("handle votes, outcomes, and queries for the outcome")
 
     def on_timer(self, name, ctx):
-        raise NotImplementedError("who has not answered?")
+        raise NotImplementedError("which reply is overdue?")
 """
 
 
@@ -54,7 +54,7 @@ def _transaction(node: Any, seed: int, *votes: str) -> Simulation:
 
 
 def _all_decide(sim: Simulation, *, only: str = "") -> Simulation:
-    """Look at who has decided what; if two differ, the judges say so."""
+    """Assert that all nodes decided, and decided `only` if given. A disagreement is left to the agreement check."""
     decided = sim.state.decided
     if len(set(decided.values())) < 2:
         late = [name for name in "abc" if name not in decided]
@@ -108,7 +108,7 @@ def _coordinator_crashes(node: Any, seed: int) -> Simulation:
 
 
 def _random_faults(node: Any, seed: int, crashing: str) -> None:
-    """Play each kind of vote with a random cut, and with a crash while it lasts."""
+    """Try each kind of vote with a random partition, and with a crash during it."""
     rng = random.Random(f"{seed}/{crashing}")
     for kind in ("yes", "yes", "yes", "no", "no", "silent", "late", "late", "last"):
         odd, cut, victim = rng.choice("abc"), rng.choice("bc"), rng.choice(crashing)
@@ -157,7 +157,7 @@ def _crash(sim: Simulation, name: str, *, at: float, times: int) -> None:
 
 
 def _heal(sim: Simulation, cut: str) -> None:
-    """End the cut; what was held on the way to a node is lost."""
+    """Heal the partition, and drop the messages that were held on their way to the node."""
     for arrives, message in sim._world.driver.pending():
         if arrives == math.inf and message.source != cut:
             sim.drop(message)
@@ -171,7 +171,7 @@ def _check(sim: Simulation, story: str, *, may_commit: bool) -> None:
     if len(outcomes) > 1:
         wrong = " and ".join(f"{name} decides {value!r}" for value, name in outcomes.items())
     elif "commit" in outcomes and not may_commit:
-        wrong = f"{outcomes['commit']} decides 'commit' without a yes of everybody"
+        wrong = f"{outcomes['commit']} decides 'commit' although not all users voted yes"
     elif late := [name for name in "abc" if name not in decided]:
         wrong = f"{late[0]} has decided nothing 30 s after it can reach the coordinator again"
     else:
@@ -199,14 +199,14 @@ EXERCISE = Exercise(
             _one_is_cut_off,
             points=2,
             seeds=range(6),
-            hint="Who has said yes can no longer decide alone: it asks until it is told, also after a crash.",
+            hint="A node that voted yes cannot decide alone: it must keep asking for the outcome, even after a crash.",
         ),
         Test(
             "the coordinator crashes",
             _coordinator_crashes,
             points=2,
             seeds=range(6),
-            hint="What the coordinator has told anybody must be in self.stable.",
+            hint="The coordinator must store its decision in self.stable before announcing it.",
         ),
     ],
 )

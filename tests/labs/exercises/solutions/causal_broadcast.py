@@ -62,8 +62,8 @@ class ForgetsItself(CausalBroadcast):
 
 
 WRONG = {
-    DeliversAtOnce: "first; a said the lines in order",
+    DeliversAtOnce: "first; a sent the lines in order",
     DeliversTwice: "a message may arrive twice",
-    KnowsTheSenderAlone: "the question 'why?' of a is still under way",
+    KnowsTheSenderAlone: "the question 'why?' of a is still in transit",
     ForgetsItself: "a never delivers 'I am a'",
 }

@@ -39,8 +39,8 @@ class CountsMessagesAlone(LamportClock):
 
 
 WRONG = {
-    CountsAlone: "the message can tell b the time",
+    CountsAlone: "the message should carry the sender's time",
     TakesOver: "the time of b went from 5 to 2",
-    ForgetsTheArrival: "the arrival is an event of its own",
+    ForgetsTheArrival: "the arrival is a separate event",
     CountsMessagesAlone: "two events of a, one after the other, have the times 0 and 0",
 }

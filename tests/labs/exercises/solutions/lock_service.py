@@ -96,9 +96,9 @@ class TrustsAnOldAnswer(LockService):
 
 
 WRONG = {
-    TrustsAnOldAnswer: "after b has given the lock back and asked again",
-    LendsForEver: "The server lends the lock for a time only",
+    TrustsAnOldAnswer: "after b has released the lock and asked again",
+    LendsForEver: "grant the lock only for a limited time",
     NeverGivesUp: "hold the lock at once",
     AsksOnce: "was a message lost?",
-    NeverRenews: "Renew it in time",
+    NeverRenews: "Renew the lease before it expires",
 }

@@ -62,5 +62,5 @@ WRONG = {
     JustEnters: "are inside at once",
     AlwaysLetsOthers: "are inside at once",
     NeverGivesWay: "one of them must give way",
-    ForgetsWhoWaits: "who leaves must tell those who wait",
+    ForgetsWhoWaits: "a node that leaves must notify the waiting ones",
 }

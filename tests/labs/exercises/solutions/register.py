@@ -80,8 +80,8 @@ class ReadsWithoutStoring(Register):
 
 
 WRONG = {
-    ReadsItsOwn: "a wrote 1 and had its answer; then a read at",
-    CountsItsOwnWrites: "Which version has a writer to exceed",
+    ReadsItsOwn: "a wrote 1 and the write completed; then a read at",
+    CountsItsOwnWrites: "Which version must a writer exceed",
     WaitsForAll: "Wait for a majority, not for all",
-    ReadsWithoutStoring: "no later read may miss",
+    ReadsWithoutStoring: "no later read may return an older one",
 }

@@ -58,8 +58,8 @@ class Shouts(RingElection):
 
 
 WRONG = {
-    PassesAllOn: "was elected, and e has a greater name",
-    KeepsQuiet: "never hears who was elected",
-    NeverStops: "messages still go round",
+    PassesAllOn: "was elected, but e has a higher name",
+    KeepsQuiet: "never learns the leader",
+    NeverStops: "messages still circulate",
     Shouts: "but the next in the ring is",
 }

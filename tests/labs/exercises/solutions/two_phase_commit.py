@@ -73,6 +73,6 @@ class Forgets(TwoPhaseCommit):
 WRONG = {
     LetsMostDecide: "One no is enough",
     IsPatient: "The coordinator needs a timer for the votes",
-    DecidesAlone: "can no longer decide alone",
-    Forgets: "What the coordinator has told anybody must be in self.stable",
+    DecidesAlone: "cannot decide alone",
+    Forgets: "The coordinator must store its decision in self.stable",
 }
