@@ -1,7 +1,8 @@
-"""Who may open the page: browsers that have shown the token once, under an address that is this server's.
+"""Access control for the web page: a token, a session cookie, and checks of the `Host` and `Origin` headers.
 
-Law: every request is judged, those for files and for the live connection alike. A name that is not known to lead here is
-refused: a page of somebody else could have it lead here, and would then be asked with this server's cookie.
+Every request is checked, for files and WebSockets alike. Unknown host names are rejected to prevent DNS
+rebinding, in
+which another site points its own name at this server.
 """
 
 from __future__ import annotations
@@ -22,22 +23,22 @@ from agentflow.errors import InvalidConfig
 __all__ = ["Access", "names_here"]
 
 SHORTEST: Final = 16
-"""Characters that a token of one's own must have: it is all that keeps others out."""
+"""The minimum length of a user-supplied token, which is the only credential."""
 
 USUAL_PORTS: Final = {"http": 80, "https": 443}
 
 
 class Access:
-    """Judges requests.
+    """Decides which requests are allowed.
 
     Parameters
     ----------
     token : str, optional
-        What an address must carry to be let in; by default a random one.
+        The token that the first URL must carry. Random by default.
     names : iterable of str
-        Names, beside `localhost` and numeric addresses, under which the server is reached.
+        The server's host names, in addition to `localhost` and IP addresses.
     public_host : str, optional
-        The name of a proxy that leads to it, with or without a port, or its URL.
+        The host name (with an optional port) or URL of a reverse proxy.
 
     Examples
     --------
@@ -62,17 +63,17 @@ class Access:
         self.token = secrets.token_urlsafe(24) if token is None else token
         self._public_name, self._public_port = _read_public_host(public_host) if public_host else ("", None)
         self._names = {each.lower() for each in names} | {self._public_name}
-        # The same token gives the same cookie, so that a page finds a server again that was started anew.
+        # The cookie is derived from the token, so an open page can reconnect to a restarted server.
         self.cookie = hmac.new(self.token.encode(), b"cookie", hashlib.sha256).hexdigest()
         self.cookie_name = f"agentflow-{hashlib.sha256(self.cookie.encode()).hexdigest()[:12]}"
-        """Servers at other ports of a machine share its cookies, so each has a name of its own."""
+        """Browsers share cookies across the ports of a host, so each server uses a different name."""
 
     def is_token(self, given: str) -> bool:
-        """Whether this is the token."""
+        """Whether the token is correct."""
         return hmac.compare_digest(given.encode(), self.token.encode())
 
     def is_cookie(self, given: str | None) -> bool:
-        """Whether a browser that has this cookie showed the token before."""
+        """Whether the session cookie is valid."""
         return given is not None and hmac.compare_digest(given.encode(), self.cookie.encode())
 
     def is_ours(self, host: str) -> bool:
@@ -101,22 +102,22 @@ class Access:
             port = page.port or USUAL_PORTS.get(page.scheme)
         except ValueError:
             return False
-        # A proxy may hand on requests under the name by which it knows this server.
+        # A proxy may rewrite the Host header to its own name for this server.
         is_public = page.hostname == self._public_name and self._public_port in (None, port)
         return bool(page.netloc) and (page.netloc.lower() == host.lower() or is_public)
 
 
 def names_here(listen_host: str) -> set[str]:
-    """Return the names of this machine under which a server is reached that listens there."""
+    """Return the host names by which a server that listens on `listen_host` can be reached."""
     return {listen_host} if _is_loopback(listen_host) else {listen_host, socket.gethostname()}
 
 
 def _read_public_host(given: object) -> tuple[str, int | None]:
-    """Return the name and the port, if there is one, of "af.lab", "af.lab:8443" or "https://af.lab:8443/etl/"."""
+    """Parse "af.lab", "af.lab:8443" or "https://af.lab:8443/etl/" into a name and an optional port."""
     if isinstance(given, str):
         if _is_numeric(given):
             return given.lower(), None
-        with contextlib.suppress(ValueError):  # it is refused below
+        with contextlib.suppress(ValueError):  # reported below
             parts = urlsplit(given if "://" in given else f"//{given}")
             name = parts.hostname or ""
             if _is_numeric(name) or re.fullmatch(r"[\w.-]+", name):

@@ -1,9 +1,10 @@
-"""One open browser: what it asks for, and what it is sent.
+"""The WebSocket connection to one browser.
 
-Law: the feed never waits for a browser. It leaves frames in the outbox, and they go as fast as the browser takes them.
+The feed never blocks on a browser: it queues frames in an outbox, and they are sent as fast as the
+browser reads them.
 
-A frame is a line of JSON, a line feed, and the bytes that belong to it. From the browser comes JSON:
-`{"open": address}`, `{"close": address}`, and `{"to": address, "content": ...}`, which a view sends.
+A frame from the server is a line of JSON, a line feed, and a binary payload. The browser sends JSON:
+`{"open": address}`, `{"close": address}`, or `{"to": address, "content": ...}` for a message from a view.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ MOST_VIEWS: Final = 16
 """How many views a browser may have open at once."""
 
 TOO_SLOW: Final = 1013
-"""The code of a WebSocket that means "try again later"."""
+"""The WebSocket close code for "try again later"."""
 
 
 class Told(msgspec.Struct):
-    """What a browser says."""
+    """A message from the browser."""
 
     open: str = ""
     close: str = ""
@@ -42,7 +43,7 @@ class Told(msgspec.Struct):
 
 
 def frame(head: dict[str, Any], payload: bytes = b"") -> bytes:
-    r"""Write a frame.
+    r"""Encode a frame.
 
     Examples
     --------
@@ -53,10 +54,10 @@ def frame(head: dict[str, Any], payload: bytes = b"") -> bytes:
 
 
 class Connection(WebSocketHandler, Guarded):
-    """A browser that is connected."""
+    """Handles the WebSocket of one browser."""
 
     def initialize(self, access: Access, views: ViewRegistry, connections: set[Connection]) -> None:  # type: ignore[override]
-        """Take the page that it belongs to."""
+        """Store the page's views, and the set in which this connection registers itself while open."""
         super().initialize(access)
         self._registry = views
         self._connections = connections
@@ -67,13 +68,13 @@ class Connection(WebSocketHandler, Guarded):
         self._is_ending = False
 
     def check_origin(self, origin: str) -> bool:
-        """Whether a page of this server asks; `prepare` has seen to it."""
+        """Whether the request comes from this server's own page. `prepare` has already checked this."""
         return self._access.is_own_page(origin, self.request.headers.get("Host", ""))
 
     # --- what it is sent ------------------------------------------------------------------------------------
 
     def open(self, *args: str, **kwargs: str) -> None:
-        """Begin to send."""
+        """Start the sender task and send the greeting."""
         self._sending = asyncio.ensure_future(self._send_all())
         self._connections.add(self)
         self._put(frame({"hello": self._registry.facts()}))
@@ -88,7 +89,7 @@ class Connection(WebSocketHandler, Guarded):
 
     def _put(self, sent: bytes, value: Any = None) -> None:
         is_well = self._outbox.put(sent, value)
-        with contextlib.suppress(RuntimeError):  # the server has just ended
+        with contextlib.suppress(RuntimeError):  # the server's loop has just closed
             self._loop.call_soon_threadsafe(self._news.set if is_well else self._give_up)
 
     def _give_up(self) -> None:
@@ -105,7 +106,7 @@ class Connection(WebSocketHandler, Guarded):
                 self._news.clear()
 
     async def end(self, why: str) -> None:
-        """Send what waits, and why nothing follows."""
+        """Flush the outbox and send the reason for closing."""
         self._put(frame({"ended": why}))
         self._is_ending = True
         self._news.set()
@@ -114,11 +115,11 @@ class Connection(WebSocketHandler, Guarded):
     # --- what it says ---------------------------------------------------------------------------------------
 
     async def on_message(self, message: str | bytes) -> None:
-        """Open a view, close one, or hand on what one says."""
+        """Open a view, close a view, or forward a view's message to the feed."""
         try:
             told = msgspec.json.decode(message, type=Told)
         except msgspec.DecodeError:
-            return  # no page of ours says that
+            return  # our own page never sends malformed JSON
         if told.open and told.open not in self._views and len(self._views) < MOST_VIEWS:
             await self._enter(told.open)
         elif told.close:
@@ -130,7 +131,7 @@ class Connection(WebSocketHandler, Guarded):
 
     async def _enter(self, address: str) -> None:
         try:
-            # To find a run, the masters may have to be asked, and they may take their time.
+            # Attaching to a run may query the masters, which can block.
             view = await asyncio.to_thread(self._registry.view, address)
         except AgentflowError as error:
             self._put(frame({"view": address, "error": str(error)}))
@@ -146,7 +147,7 @@ class Connection(WebSocketHandler, Guarded):
             self._registry.leave(view, self)
 
     def on_close(self) -> None:
-        """Leave every view."""
+        """Unsubscribe from all views."""
         self._connections.discard(self)
         self._news.set()
         self._sending.cancel()
@@ -155,7 +156,7 @@ class Connection(WebSocketHandler, Guarded):
 
 
 class Asking:
-    """A browser as the feed answers it."""
+    """Routes the feed's replies to one view in one browser."""
 
     def __init__(self, connection: Connection, address: str, may_change: bool) -> None:
         self._connection = connection
@@ -163,7 +164,7 @@ class Asking:
         self.may_change = may_change
 
     def send(self, content: Any, buffers: Any = None) -> None:
-        """Send an answer to the view that asked."""
+        """Send a reply to the view."""
         self._connection.say(self._address, content, buffers[0] if buffers else b"")
 
 
@@ -173,7 +174,9 @@ MOST_BYTES: Final = 64 << 20
 
 
 class Outbox:
-    """Frames for one browser, which any thread may put in.
+    """A thread-safe queue of frames for one browser.
+
+    Only the newest frame of each value is kept, so a slow browser skips snapshots but misses no messages.
 
     Examples
     --------
@@ -191,7 +194,7 @@ class Outbox:
         self._lock = threading.Lock()
 
     def put(self, frame: bytes, value: Hashable = None) -> bool:
-        """Add a frame; in the place of an older one, if it carries the same `value`. False: too much waits."""
+        """Queue a frame, replacing any older frame for the same `value`. Return False if the queue is too large."""
         with self._lock:
             self._count += 1
             key = ("message", self._count) if value is None else ("value", value)

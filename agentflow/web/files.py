@@ -1,6 +1,6 @@
-"""What a browser loads: the page, the modules of the notebook's views as they are, and their style.
+"""HTTP handlers for the page, the notebook's JavaScript modules, and their CSS.
 
-Law: nothing is given to whoever has not shown the token, and no script runs in the page but these files.
+Nothing is served without the token or its cookie, and the content security policy allows no other scripts.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from agentflow.web.access import Access
 __all__ = ["Files", "Guarded", "Start"]
 
 HEADERS: Final = {
-    # Views set the width of a bar or the colour of a term as a style of its element; that runs nothing.
+    # Views use style attributes for bar widths and colours; these cannot execute code.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; style-src-attr 'unsafe-inline'; "
     "img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -36,19 +36,19 @@ TYPES: Final = {
 
 
 class Guarded(RequestHandler):
-    """Answers those that may open the page; tells the others in a line of text why not."""
+    """The base handler that rejects unauthorized requests with a plain-text reason."""
 
     def initialize(self, access: Access) -> None:
-        """Take what judges requests."""
+        """Store the access policy."""
         self._access = access
 
     def set_default_headers(self) -> None:
-        """Have the browser run and load nothing else."""
+        """Set the security headers."""
         for name, value in HEADERS.items():
             self.set_header(name, value)
 
     def prepare(self) -> None:
-        """Judge the request."""
+        """Reject the request unless its host, origin and credentials are valid."""
         host, origin = self.request.headers.get("Host", ""), self.request.headers.get("Origin")
         if not self._access.is_ours(host):
             self._refuse(
@@ -67,26 +67,26 @@ class Guarded(RequestHandler):
         return self._access.is_cookie(self.get_cookie(self._access.cookie_name))
 
     def _refuse(self, why: str, status: int = 403) -> None:
-        """Say why in plain text, in which nothing can be hidden."""
+        """Send an error as plain text, so that echoed headers cannot inject markup."""
         self.set_status(status)
         self.set_header("Content-Type", "text/plain; charset=utf-8")
         self.finish(f"{why}\n")
 
 
 class Start(Guarded):
-    """The page itself. An address with the token is exchanged for a cookie, so that the token stays in no history."""
+    """Serves the page. A token in the URL is exchanged for a cookie, to keep it out of the browser's history."""
 
     def _may_enter(self) -> bool:
         return self._access.is_token(self.get_query_argument("token", "")) or super()._may_enter()
 
     def get(self) -> None:
-        """Give the page, or the cookie and the way to it."""
+        """Send the page, or set the cookie and redirect to it."""
         if self.get_query_argument("token", None) is None:
             self.set_header("Content-Type", TYPES["html"])
             self.finish(file_of_page("page.html"))
             return
         is_tls = "https" in (self.request.protocol, self.request.headers.get("X-Forwarded-Proto"))
-        # Without a path the cookie belongs to the folder of this address, also where a proxy has put the page into one.
+        # Without a path, the cookie applies to the URL's directory, which also works behind a proxy prefix.
         self.set_cookie(
             self._access.cookie_name,
             self._access.cookie,
@@ -99,10 +99,10 @@ class Start(Guarded):
 
 
 class Files(Guarded):
-    """Scripts and style sheets."""
+    """Serves scripts and style sheets."""
 
     def get(self, name: str) -> None:
-        """Give a file by its name."""
+        """Send a static file."""
         try:
             text = _text(name)
         except FileNotFoundError:

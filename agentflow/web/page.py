@@ -1,6 +1,6 @@
-"""The page of a cluster: what `cluster.serve()` gives.
+"""`Page`: the web server that `cluster.serve()` returns.
 
-Law: it ends with its cluster, after the last state was sent.
+The page closes with its cluster, after sending the final state.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from agentflow.web.shared_view import ViewRegistry
 __all__ = ["Page", "serve"]
 
 PORT: Final = 6768
-"""Where the page is, unless something else is said or the port is taken."""
+"""The default port. If it is in use, a free port is chosen."""
 
 GOODBYE_SECS: Final = 1.0
-"""How long `close` waits for browsers to take the last state."""
+"""How long `close` waits for browsers to receive the final state."""
 
 PING_SECS: Final = 20
 
 
 class Page:
-    """A cluster's live views for browsers.
+    """A web page with a cluster's live views.
 
     Attributes
     ----------
     url : str
-        Its address with the token, for the first visit of each browser.
+        The URL including the token, which each browser needs on its first visit.
     control : bool
         Whether browsers may change the cluster.
     """
@@ -60,7 +60,7 @@ class Page:
     ) -> None:
         self.control = control
         self.asked: Any = None
-        """The arguments that it was made with."""
+        """The arguments that `serve` was called with."""
         self.connections: set[Connection] = set()
         self.views = ViewRegistry(cluster, control=control)
         self._cluster = cluster
@@ -82,22 +82,22 @@ class Page:
             websocket_max_message_size=1 << 16,
         )
         self._server = _server(application, listen)
-        # The feed was told first that the cluster ends, so what is sent last is the last state.
+        # The feed registered its own callback earlier, so it sends the final state before this runs.
         views.at_end(cluster, self.close)
 
     @property
     def url(self) -> str:
-        """Its address on this machine, with the token."""
+        """The local URL, including the token."""
         return f"{self._server.url}/?token={quote(self._access.token, safe='')}"
 
     @property
     def shown_url(self) -> str:
-        """The address as it may stand in a notebook or a log, which others may read: without a token that stays."""
+        """The URL to show in a notebook or log. A user-supplied token is hidden, because it outlives the server."""
         token = quote(self._access.token, safe="") if self._access.is_random else "..."
         return f"{proxied_url(self._server.url)}/?token={token}"
 
     def close(self) -> None:
-        """End it; the cluster goes on. A second time does nothing."""
+        """Stop the server and leave the cluster running. Calling it again has no effect."""
         with _lock:
             if _pages.get(self._cluster) is self:
                 del _pages[self._cluster]
@@ -140,7 +140,7 @@ def _server(application: Application, listen: str | int | None) -> WebServer:
 
 
 def _nothing(_: Any) -> None:
-    """Log no request: whoever is refused is told why, and the log is the notebook's."""
+    """Disable the access log, which would appear in the notebook. Rejected clients get the reason in the response."""
 
 
 _pages: weakref.WeakKeyDictionary[Cluster, Page] = weakref.WeakKeyDictionary()
@@ -149,14 +149,14 @@ in_children(_pages.clear)
 
 
 def serve(cluster: Cluster, listen: str | int | None = None, **settings: Any) -> Page:
-    """Give the page of a cluster: the one that it has, if it was asked for in the same way.
+    """Return the cluster's page. An existing page is reused if its arguments match, and replaced otherwise.
 
     Parameters
     ----------
     cluster : Cluster
-        What it shows.
+        The cluster to show.
     listen, **settings
-        As of `Page`.
+        Passed to `Page`.
     """
     wanted = (listen, settings)
     with _lock:
@@ -176,14 +176,14 @@ def serve(cluster: Cluster, listen: str | int | None = None, **settings: Any) ->
 
 
 def hub_origin() -> str:
-    """Return the scheme and host of the user's Jupyter server; empty if this is no hub, or it does not tell them."""
+    """Return the scheme and host of the user's Jupyter server, or "" if JupyterHub does not provide them."""
     parts = urlsplit(os.environ.get("JUPYTERHUB_PUBLIC_URL", ""))
     return f"{parts.scheme}://{parts.netloc}" if parts.netloc else ""
 
 
 def proxied_url(url: str) -> str:
-    """Return the URL by which a browser reaches a local server: on a hub that of the proxy, which may be only a path."""
+    """Return the URL at which a browser reaches a local server. On JupyterHub this may be only a path."""
     prefix, parts = os.environ.get("JUPYTERHUB_SERVICE_PREFIX"), urlsplit(url)
-    if not prefix or parts.hostname not in ("127.0.0.1", "localhost"):  # the proxy leads only there
+    if not prefix or parts.hostname not in ("127.0.0.1", "localhost"):  # the proxy forwards only to localhost
         return url
     return f"{hub_origin()}{prefix.rstrip('/')}/proxy/{parts.port}"

@@ -1,6 +1,6 @@
-"""What all browsers see of one scene. The feed of the cluster writes it as it writes the widget of a notebook.
+"""The views of a web page. Each is shared by all browsers, and the feed updates it as it would a widget.
 
-Law: however many browsers look, the scene is read once. A browser that comes later gets the newest values at once.
+A scene is read once per update, however many browsers show it. A new browser immediately gets the latest values.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from agentflow.notebook.live.scene import Scene, short
 __all__ = ["Browser", "SharedView", "ViewRegistry"]
 
 PARTS: Final = frozenset({"cluster", "runs", "queue", "workers", "locks", "agents", "messages", "refused"})
-"""The views of a cluster that a browser can ask for."""
+"""The cluster views that a browser can open."""
 
 
 class Browser(Protocol):
-    """A browser that shows the view."""
+    """A subscriber of a view."""
 
     def show(self, address: str, name: str, value: bytes) -> None:
-        """Send it the newest value of an attribute."""
+        """Send the latest value of a view's attribute."""
         ...
 
 
 class Sent:
-    """An attribute that every browser gets when it changes."""
+    """A descriptor for an attribute whose changes are sent to all subscribed browsers."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -50,16 +50,16 @@ class Sent:
 
 
 class SharedView:
-    """A view of the page.
+    """One view of the page.
 
     Parameters
     ----------
     address : str
-        What browsers ask for: `cluster`, `run/run-1`.
+        The name by which browsers open it, such as `cluster` or `run/run-1`.
     scene : Scene
-        What it shows.
+        The scene to show.
     keep : object
-        What must not go while a browser shows it, such as a run that no variable holds.
+        An object to keep alive while the view is open, such as a run that has no other reference.
     """
 
     has_still: Final = False
@@ -79,7 +79,7 @@ class SharedView:
         self._lock = threading.Lock()
 
     def change(self, name: str, value: bytes) -> None:
-        """Send every browser a new value."""
+        """Store a value and, if it changed, send it to every browser."""
         with self._lock:
             if self.values.get(name, b"") == value:
                 return
@@ -88,21 +88,21 @@ class SharedView:
                 browser.show(self.address, name, value)
 
     def enter(self, browser: Browser) -> None:
-        """Have a browser that shows it from now on."""
+        """Subscribe a browser and send it the current values."""
         with self._lock:
             self._browsers.add(browser)
             for name, value in self.values.items():
                 browser.show(self.address, name, value)
 
     def leave(self, browser: Browser, then: Callable[[], None]) -> None:
-        """Have one browser less; call `then` if it was the last."""
+        """Unsubscribe a browser, and call `then` if it was the last."""
         with self._lock:
             self._browsers.discard(browser)
             if not self._browsers:
                 then()
 
     def send(self, content: Any, buffers: Any = None) -> None:
-        """Send nothing: each browser asks for itself, and gets its own answers."""
+        """Do nothing: replies go to the requesting browser, never to all."""
 
 
 class ViewRegistry:
@@ -124,18 +124,18 @@ class ViewRegistry:
         self._lock = threading.Lock()
 
     def facts(self) -> dict[str, Any]:
-        """What a browser is told first."""
-        # The panel is one of masters; of nodes of one's own alone, what they say to each other is worth seeing.
+        """Return the greeting for a new connection."""
+        # The panel shows masters, so a cluster of only custom nodes starts with its messages instead.
         first = ["messages"] if are_alone(self._cluster) else ["cluster", "runs"]
         return {"title": short(self._cluster.name or "cluster"), "control": self.control, "first": first}
 
     def view(self, address: str) -> SharedView:
-        """Return the view of this address, the same for all browsers.
+        """Return the view at an address, creating it if necessary.
 
         Raises
         ------
         InvalidConfig
-            If there is none.
+            If the address is unknown.
         NoSuchTask
             If there is no such run.
         """
@@ -155,20 +155,20 @@ class ViewRegistry:
             return self._views.setdefault(address, made)
 
     def look_again(self, view: SharedView) -> None:
-        """Find out whether a run that had ended goes on: another process may have tried it again."""
+        """Refresh a finished run, which another process may have retried."""
         if view.keep is not None:
             with contextlib.suppress(AgentflowError):
                 self._cluster.attach(view.keep.id)
 
     def enter(self, view: SharedView, browser: Browser) -> None:
-        """Show a view to a browser."""
+        """Subscribe a browser to a view and start updating it."""
         with self._lock:
             self._views[view.address] = view
         view.enter(browser)
         self.feed.add(view)
 
     def leave(self, view: SharedView, browser: Browser) -> None:
-        """Show it no longer; what nobody looks at is forgotten."""
+        """Unsubscribe a browser, and discard the view if it was the last."""
 
         def forget() -> None:
             self.feed.drop(view)

@@ -1,9 +1,14 @@
-"""Answers in words to what people ask.
+"""Plain-language explanations: `cluster.diagnose()`, `run.explain()` and the fate of an agent's message.
 
-Why is there no leader, why did the worker not register, why is my task not moving, where did my message go.
+`snapshot` holds the cluster state that explanations are computed from, and `findings` defines the result
+and lists
+every cause. `cluster_health` diagnoses the whole cluster, using `masters`, `electability` and
+`node_problems`. `tasks`
+explains one task, using `ready_tasks` and `nested_runs`. `messages` explains one message.
 
-Law: an explanation is read from the same state that decides; it never guesses. Every cause that `CAUSES` lists
-is produced by a test, and no other is ever given.
+Invariant: an explanation is computed from the state that the scheduler and Raft act on, and is never a
+guess. Every
+cause in `CAUSES` is produced by a test, and no other cause is reported.
 """
 
 from agentflow.observe.explaining.cluster_health import diagnose

@@ -1,4 +1,4 @@
-"""What is wrong with a cluster: its masters, its workers, its network, its kernel."""
+"""Diagnoses a cluster: its masters, workers, network and kernel."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ WAITS_LONG_SECS: Final = 5.0
 
 
 def diagnose(snapshot: ClusterSnapshot) -> Explanation:
-    """Say what is wrong with the cluster, or that all is well."""
+    """Return the cluster's problems, or a single finding that it is healthy."""
     return Explanation(trouble(snapshot) if snapshot.closed else _findings(snapshot), "\n")
 
 
 def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     leader = snapshot.deployment.leader()
     found = excluded(snapshot.objections)
-    # Masters that take no part are up, but they are the reason why elections fail.
+    # Excluded masters are up, but they are the real reason that elections fail.
     found += [each for each in trouble(snapshot) if not found or each.cause != "no_winner"]
-    if not any(each.cause == "lost_quorum" for each in found):  # which names them
+    if not any(each.cause == "lost_quorum" for each in found):  # that finding already lists them
         found += missed(snapshot, leader)
     if leader is not None:
         found += wires(snapshot)
     found += changing(snapshot)
     found += silent_nodes(snapshot)
-    # Without a master that is up, it is not known which workers had registered.
+    # With all masters down, the list of registered workers is unknown.
     known = any(snapshot.deployment.master(master) is not None for master in snapshot.deployment.master_ids)
     for worker_id in snapshot.deployment.worker_specs:
         found += _worker(snapshot, worker_id, leader) if known or snapshot.state(worker_id) != "up" else []
@@ -68,7 +68,7 @@ def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _led(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
-    """Say that all is well in a cluster with a leader."""
+    """Describe a healthy cluster that has a leader."""
     count = sum(worker.alive for worker in snapshot.plane.workers.values())
     waiting = sum(snapshot.plane.queue.depth)
     retrying = sum(run.counts[StateCode.RETRYING] for run in snapshot.plane.runs.values())
@@ -82,7 +82,7 @@ def _led(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
 
 
 def _with_scope(snapshot: ClusterSnapshot, well: Finding) -> Finding:
-    """Add to "All is well" what else was checked, and what was not."""
+    """Extend the "All is well" finding with what was and was not checked."""
     unreached = (
         f"{each} (the leader hears it, but this client has no connection to it)"
         for each in snapshot.machines.unreached
@@ -97,7 +97,7 @@ def _with_scope(snapshot: ClusterSnapshot, well: Finding) -> Finding:
 
 
 def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
-    """Say whose certificates expire soon: those nodes are shut out then."""
+    """Report certificates that expire soon; their nodes will then be unable to connect."""
     first = min(expiring, key=lambda each: expiring[each])
     day = time.strftime("%Y-%m-%d", time.gmtime(expiring[first]))
     nodes = tuple(sorted(expiring, key=in_order))
@@ -112,7 +112,7 @@ def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
 
 
 def _calm(snapshot: ClusterSnapshot) -> Finding:
-    """Say that all is well in a cluster without masters: it has agents, clients and the user's own nodes."""
+    """Describe a healthy cluster without masters: one of agents, clients or custom nodes."""
     deployment = snapshot.deployment
     host = deployment.host
     count = len(host.nodes)
@@ -127,14 +127,14 @@ def _calm(snapshot: ClusterSnapshot) -> Finding:
 
 
 def _others(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Say which agents, clients and nodes of the user's own are down or paused, and why."""
+    """Report the agents, clients and custom nodes that are down or paused."""
     host, deployment = snapshot.deployment.host, snapshot.deployment
     found = []
     for node_id in host.nodes:
         state = host.state(node_id)
         if state in ("up", "starting") or node_id in (*deployment.master_ids, *deployment.worker_specs):
             continue
-        if not host.incarnation(node_id):  # nodes that are there from the beginning start together, with time
+        if not host.incarnation(node_id):  # the initial nodes start only when the clock first advances
             continue
         raised = host.raised(node_id)
         why = f" because it raised {raised.rstrip('.')}" if raised else ""
@@ -147,11 +147,11 @@ def _others(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None) -> list[Finding]:
-    """Say why a worker does not take tasks."""
+    """Explain why a worker does not accept tasks."""
     state, worker = snapshot.state(worker_id), snapshot.plane.workers.get(worker_id)
     facts = {"worker": worker_id, "state": state}
     if worker_id in snapshot.machines.unanswered:
-        return []  # `silent_nodes` names it
+        return []  # reported by `silent_nodes`
     if _is_out_of_reach(snapshot, worker_id, worker):
         return [no_answer(snapshot, worker_id)]
     if state != "up":
@@ -170,7 +170,7 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
         return [_absent(snapshot, worker_id, worker, mend, leader)]
     if cut:
         if leader is not None and heirs(snapshot, leader):
-            return []  # it is the leader that is cut off, and the workers turn to the next one
+            return []  # the leader is the isolated node; workers will follow its successor
         silence = snapshot.silence(worker_id)
         limit = snapshot.deployment.health.offline_after_secs
         heard = "" if silence is None else f" for {silence:.1f} s"
@@ -184,12 +184,12 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
 
 
 def _went_silent(worker: WorkerState | None) -> bool:
-    """Whether the masters gave a worker up while its connection was open."""
+    """Whether the worker was declared dead while its connection was still open."""
     return worker is not None and not worker.alive and (worker.reason or "").endswith(STILL_CONNECTED)
 
 
 def _is_out_of_reach(snapshot: ClusterSnapshot, worker_id: NodeId, worker: WorkerState | None) -> bool:
-    """Whether this client cannot connect to a worker, and the leader does not hear it either."""
+    """Whether neither this client nor the leader can reach the worker."""
     if worker_id not in snapshot.machines.unreached or worker is None:
         return False
     silence = snapshot.silence(worker_id) or 0.0
@@ -203,7 +203,7 @@ def _absent(
     mend: str,
     leader: NodeId | None,
 ) -> Finding:
-    """Say why a worker that is up is not registered."""
+    """Explain why a worker that is up is not registered."""
     without = "that needs a leader."
     why = mend or ("its registration is under way." if leader is not None else without)
     facts = {"worker": worker_id, "leader": leader, "is_cut": bool(mend)}
@@ -233,7 +233,7 @@ def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Explain the task that has waited longest, if it has waited long or no worker is alive."""
+    """Explain the oldest queued task, if it has waited too long or no worker is alive."""
     kept = keepers(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
     if kept:
         return [slots_kept(snapshot, kept)]

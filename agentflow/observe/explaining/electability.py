@@ -1,8 +1,9 @@
-"""Whether a master could be elected now, and if not, what it takes.
+"""Decides whether a leader could be elected now and, if not, which repairs are needed.
 
-Law: these are Raft's own rules, applied to what the masters know and have on disk. A candidate needs the votes of a
-majority in the newest configuration that it can learn of, and in both halves of it while the membership changes. A
-master votes for it only if the candidate's log is at least as good as its own (Raft paper, 5.4.1; thesis, 4.3).
+These are Raft's own rules, applied to the masters' state in memory and on disk. A candidate needs a
+majority in the
+newest configuration that it can learn of, and in both halves of a joint configuration. A master votes only for a
+candidate whose log is at least as up to date as its own (Raft paper, 5.4.1; thesis, 4.3).
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ Hears = Callable[[NodeId, NodeId], bool]
 
 
 class Voter(msgspec.Struct, frozen=True):
-    """What an election needs to know of one master.
+    """The state of one master that is relevant to an election.
 
     Parameters
     ----------
@@ -45,7 +46,7 @@ class Voter(msgspec.Struct, frozen=True):
 
 
 def voter_of(raft: RaftMachine) -> Voter:
-    """Read what an election needs to know of a master."""
+    """Return the election state of a master."""
     coming = raft.conf
     for entry in raft.log.entries(max(raft.applied, raft.log.base) + 1):
         if entry.kind is not NORMAL:
@@ -54,7 +55,7 @@ def voter_of(raft: RaftMachine) -> Voter:
 
 
 def can_lead(there: Collection[Voter], hears: Hears) -> NodeId | None:
-    """Name a master that could be elected and could then lead; None if there is none."""
+    """Return a master that could win an election and then commit entries, or None."""
     for candidate in there:
         near = [each for each in there if each is candidate or hears(each.id, candidate.id)]
         conf = max(near, key=lambda each: each.since).conf
@@ -71,28 +72,28 @@ def _wins(conf: ConfState, votes: Mapping[NodeId, bool]) -> bool:
 
 
 def missing_half(conf: ConfState, there: Collection[NodeId]) -> tuple[NodeId, ...]:
-    """Return the voters that need a majority; while the membership changes, the half that lacks it."""
+    """Return the voters that must form a majority; in a joint configuration, the half that lacks one."""
     outgoing = conf.voters_outgoing
     has_incoming = vote_result(conf.voters, dict.fromkeys(there, True)) is WON
     return outgoing if outgoing and has_incoming else conf.voters
 
 
 class Remedy(msgspec.Struct, frozen=True):
-    """The least that makes an election possible: masters that must come back, and whether the network must heal."""
+    """The smallest repair that allows an election: the masters to restart, and whether to heal the network."""
 
     back: tuple[NodeId, ...] = ()
     heal: bool = False
 
 
 def remedy(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> Remedy | None:
-    """Find the least that makes an election possible; None if even all masters and a whole network are not enough.
+    """Return the smallest repair that allows an election, or None if repairing everything is not enough.
 
     Parameters
     ----------
     there, away : collection of Voter
-        The masters that take part, and those that do not; if there is a choice, the first of these stay away.
+        The available and the unavailable masters. Given a choice, the first unavailable ones are left out.
     hears : callable
-        Whether the first master hears the second.
+        Whether the first master receives messages from the second.
     """
     found = [
         Remedy(back, heal)
@@ -103,7 +104,7 @@ def remedy(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> R
 
 
 def _least(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> tuple[NodeId, ...] | None:
-    """Start with all masters that could come back, and leave out each one that is not needed."""
+    """Return a minimal set of masters to bring back: start with all, and drop each one that is not needed."""
     back = list(away)
     if can_lead([*there, *back], hears) is None:
         return None

@@ -1,6 +1,6 @@
-"""`Explanation` and its findings: sentences, each with its cause and its facts.
+"""`Explanation`, `Finding`, the list of causes, and helpers for writing findings.
 
-Law: the sentence is for people, the cause and the facts are for programs, and both come from one reading.
+A finding has a sentence for the reader, and a cause and facts for programs. All three describe the same snapshot.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from agentflow.core.control.commands import ErrorReport
 __all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "some", "stopped"]
 
 LETTERS_AT_MOST: Final = 400
-"""A longer error message is cut; the tables have all of it."""
+"""Longer error messages are truncated; the tables keep the full text."""
 
 CAUSES: Final[dict[str, str]] = {
-    # why is my task not moving, and how did it end
+    # tasks
     "dependency": "it waits for tasks before it",
     "other_run": "it waits for a value of another run",
     "grown": "it returned a workflow and waits for that workflow's tasks",
@@ -57,7 +57,7 @@ CAUSES: Final[dict[str, str]] = {
     "rule": "its trigger rule was not met",
     "nothing_to_do": "its function said that there is nothing to do",
     "unknown": "no master that is up knows it",
-    # why is there no leader
+    # masters and the network
     "lost_quorum": "too few masters are up",
     "cut": "the network is cut so that no majority of masters is connected",
     "election": "an election is under way",
@@ -82,7 +82,7 @@ CAUSES: Final[dict[str, str]] = {
     "master_joining": "a new master does not vote yet",
     "master_leaving": "a master that is being removed has not left yet",
     "master_outside": "a master is up and does not vote, and this client is neither adding nor removing it",
-    # why did the worker not register
+    # workers
     "worker_down": "a worker is down",
     "worker_paused": "a worker is paused",
     "worker_cut": "a worker is cut off from the leader",
@@ -90,14 +90,14 @@ CAUSES: Final[dict[str, str]] = {
     "declared_dead": "a worker was declared dead and has not registered again",
     "worker_draining": "a worker is draining",
     "certificate": "certificates expire soon",
-    # what is wrong with the processes and their machines
+    # processes and machines
     "no_answer": "a node's process exists and does not answer",
     "disk_full": "the disk of a home or of a master has no space left",
     "unwritable": "a folder of a home cannot be written to",
     "out_of_files": "a process has reached the limit of open files",
     "node_failed": "a node's process ended with an error",
     "well": "nothing is wrong with what was checked",
-    # where did my message go
+    # messages between agents
     "handled": "its receiver handled it",
     "handler_failed": "its receiver's handler raised",
     "waits_in_mailbox": "it has arrived and has not been handled yet",
@@ -128,7 +128,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Explanation(str):
-    """An answer in plain words; the facts in it are attributes.
+    """A plain-language explanation: a string whose facts are also available as attributes.
 
     Attributes
     ----------
@@ -174,7 +174,7 @@ class Explanation(str):
 
     @property
     def facts(self) -> dict[str, Any]:
-        """The facts of all findings; if two findings have a fact of the same name, the first one counts."""
+        """The facts of all findings. For a name that occurs twice, the first finding takes precedence."""
         found: dict[str, Any] = {}
         for each in reversed(self.findings):
             found.update(each.facts)
@@ -191,7 +191,7 @@ class Explanation(str):
 
 
 def some(names: Iterable[str], limit: int = 5) -> str:
-    """List the first few names, and count the others.
+    """Quote the first `limit` names and count the rest.
 
     Examples
     --------
@@ -204,7 +204,7 @@ def some(names: Iterable[str], limit: int = 5) -> str:
 
 
 def listed(names: Iterable[str]) -> str:
-    """Join names that need no quotes, such as those of nodes.
+    """Join names with commas and "and", without quotes.
 
     Examples
     --------
@@ -216,7 +216,7 @@ def listed(names: Iterable[str]) -> str:
 
 
 def error_words(error: ErrorReport | None) -> str:
-    r"""Write an error in one line, without a full stop.
+    r"""Format an error as one line, without a final full stop.
 
     Examples
     --------

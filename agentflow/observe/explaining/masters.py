@@ -1,4 +1,4 @@
-"""Why there is no leader, and which masters are missing while there is one."""
+"""Explains why there is no leader, and reports unavailable masters and network faults."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NO_ROOM: Final = ("no space left", "disk is full")
 
 
 def trouble(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Say why commands are not decided, or only slowly; nothing if a leader serves."""
+    """Explain why commands commit slowly or not at all. Return no findings if the leader is working normally."""
     if snapshot.closed:
         return [Finding("closed", snapshot.closed)]
     found = [*_pace(snapshot), *shortages(snapshot), *last_errors(snapshot)]
@@ -54,7 +54,7 @@ def _pace(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _leaderless(snapshot: ClusterSnapshot) -> Finding:
-    """Say which masters are missing and the least that helps, or that an election is under way."""
+    """Report the missing masters and the smallest repair, or that an election is in progress."""
     there, away = _muster(snapshot)
     needed = remedy(there, away, lambda one, other: not snapshot.is_cut(one, other))
     founding = ConfState(voters=snapshot.deployment.voters)
@@ -85,12 +85,12 @@ def _leaderless(snapshot: ClusterSnapshot) -> Finding:
 
 
 def _missing(snapshot: ClusterSnapshot, masters: tuple[NodeId, ...]) -> str:
-    """Say which masters take no part, and how each is."""
+    """Describe the state of each unavailable master."""
     found: dict[str, list[NodeId]] = {}
     for each in masters:
         state = snapshot.state(each)
         if failure := _disk_failure(snapshot, each):
-            # In one process the only faults of disks are injected ones, which their author knows.
+            # In a single process, disk faults are always injected, so the user knows the reason.
             state = "silent with a failed disk" + ("" if snapshot.deployment.holds_nodes else f" ({failure})")
         found.setdefault(state, []).append(each)
     return " ".join(
@@ -99,7 +99,7 @@ def _missing(snapshot: ClusterSnapshot, masters: tuple[NodeId, ...]) -> str:
 
 
 def _muster(snapshot: ClusterSnapshot) -> tuple[list[Voter], list[Voter]]:
-    """Read what an election needs to know of the masters: those that take part, and those that do not."""
+    """Return the election state of the available masters and of the unavailable ones."""
     deployment = snapshot.deployment
     there, away = list[Voter](), list[Voter]()
     for node_id in deployment.master_ids:
@@ -111,14 +111,14 @@ def _muster(snapshot: ClusterSnapshot) -> tuple[list[Voter], list[Voter]]:
 
 
 def _way_back(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
-    """Write the call or the step that brings a master back."""
+    """Return the call or step that brings a master back."""
     failure = _disk_failure(snapshot, node_id)
     if snapshot.state(node_id) == "paused" and not failure:
         return f"cluster.resume({node_id!r})"
     is_full = any(words in failure for words in NO_ROOM)
     if (
         failure and not snapshot.deployment.holds_nodes
-    ):  # such a master opens its disk again every few seconds
+    ):  # a master process reopens its disk every few seconds
         repair = "" if is_full else ", or repairing it"
         return f"making room on the disk of {node_id}{repair} (it retries by itself)"
     room = " (once its disk has room)" if is_full else ""
@@ -126,7 +126,7 @@ def _way_back(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
 
 
 def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
-    """Say how the election goes: enough masters are up and connected, so it fails only if votes come too late."""
+    """Describe the election. A quorum is up and connected, so it can fail only because votes arrive too late."""
     deployment = snapshot.deployment
     machines = [machine for each in facts["up"] if (machine := deployment.master(each)) is not None]
     term = max((machine.raft.term for machine in machines), default=0)
@@ -160,7 +160,7 @@ def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
 
 
 def _next_election(snapshot: ClusterSnapshot, masters: list[Master], round_s: float) -> str:
-    """Say that an election is under way, or when the next one begins."""
+    """Describe the election in progress, or when the next one starts."""
     rafts = [each.raft for each in masters]
     terms = [each.term + (each.role is Role.PRE_CANDIDATE) for each in rafts if each.role in STANDING]
     if terms:
@@ -172,14 +172,14 @@ def _next_election(snapshot: ClusterSnapshot, masters: list[Master], round_s: fl
 
 
 def _disk_failure(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
-    """Return why the disk of a master failed, which silences the master; empty if the disk works."""
+    """Return the error of a master's failed disk, or "" if the disk works. Such a master stops responding."""
     machine = snapshot.deployment.master(node_id)
     failure = "" if machine is None else machine.raft.failure or ""
     return failure.rpartition("; ")[0] or failure  # without the error's general advice
 
 
 def wires(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Say what is wrong with the network as a whole."""
+    """Report network faults: message loss, slow links and held messages."""
     facts = snapshot.deployment.host.network.describe()
     found = []
     if loss := facts.get("loss"):
@@ -214,7 +214,7 @@ def wires(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
-    """Name the masters that are missing; while there is a leader, say how many more may fail."""
+    """Report the unavailable masters and, if there is a leader, how many more failures the cluster tolerates."""
     deployment = snapshot.deployment
     masters = deployment.voters
     cut = {each for each in masters if leader not in (None, each) and snapshot.is_cut(each, leader)}
@@ -236,7 +236,7 @@ def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
             continue
         state, reason = snapshot.state(node_id), _disk_failure(snapshot, node_id)
         facts = {"master": node_id, "there": len(there), "masters": len(masters), "spare": max(0, spare)}
-        # The first of them says how many are left; for the others that is the same.
+        # The count is the same for every master, so only the first finding states it.
         connected = f"{len(there)} of {len(masters)} masters {'is' if len(there) == 1 else 'are'} connected"
         count = "" if found or leader is None else f"; {connected}, {left}"
         back = f"{_way_back(snapshot, node_id)} brings it back"
@@ -254,7 +254,7 @@ def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
 
 
 def heirs(snapshot: ClusterSnapshot, leader: NodeId) -> list[NodeId]:
-    """Return the masters that a leader is cut off from, if they can elect another; else none."""
+    """Return the masters that are partitioned from the leader, if they can elect a new one; otherwise an empty list."""
     deployment = snapshot.deployment
     away = [each for each in deployment.voters if deployment.is_up(each) and snapshot.is_cut(each, leader)]
     near = max((sum(not snapshot.is_cut(one, other) for other in away) for one in away), default=0)
@@ -262,7 +262,7 @@ def heirs(snapshot: ClusterSnapshot, leader: NodeId) -> list[NodeId]:
 
 
 def _left(spare: int) -> str:
-    """Say how many more masters may fail."""
+    """Describe how many more masters may fail."""
     if spare > 0:
         return f"and {spare} more may fail"
     if spare == 0:
@@ -271,7 +271,7 @@ def _left(spare: int) -> str:
 
 
 def changing(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Name the masters that are joining or leaving, and what they wait for."""
+    """Report the masters that are joining or leaving, and what each is waiting for."""
     deployment = snapshot.deployment
     changes, conf = deployment.changes, deployment.membership()
     found = []

@@ -1,4 +1,4 @@
-"""What happened to an agent's message, read from the trace."""
+"""Explains what happened to an agent's message, using the trace."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ _DEAD: Final = {
 def explain_message(
     records: Iterable[Record], message: AgentMessage | str, pending: Mapping[str, float] | None = None
 ) -> Explanation:
-    """Say what happened to an agent's message.
+    """Explain what happened to an agent's message.
 
     Parameters
     ----------
@@ -121,7 +121,7 @@ def explain_message(
 
 
 class _Timeout(NamedTuple):
-    """When a request timed out, and how many seconds it was allowed."""
+    """When a request timed out, and its timeout in seconds."""
 
     at: float
     secs: float
@@ -130,7 +130,7 @@ class _Timeout(NamedTuple):
 def _read(
     records: Iterable[Record], message_id: str
 ) -> tuple[list[AuditRow], list[AuditRow], _Timeout | None]:
-    """Return the audit rows of a message, those of its answer, and its timeout if it is a request that had one."""
+    """Return the audit rows of a message, the rows of its reply, and its timeout if it timed out."""
     trail, rows, answers = AuditTrail(), [], []
     asked, secs, timeout = None, 0.0, None
     for record in records:
@@ -151,7 +151,7 @@ def _read(
 
 
 def _answer(last: AuditRow, answers: list[AuditRow], timeout: _Timeout | None) -> Iterator[Finding]:
-    """Say why the sender did not get an answer in time; nothing if it did, or still may."""
+    """Explain why no reply arrived in time. Yield nothing if one did, or still may."""
     if last.event == "lost" or (last.event == "dead" and last.reason != Reason.CANCELLED):
         answers = []  # at most a refusal came back, which the first finding explains
     late = next((row for row in answers if row.event == "dead" and row.reason == Reason.LATE_REPLY), None)
@@ -176,12 +176,12 @@ def _answer(last: AuditRow, answers: list[AuditRow], timeout: _Timeout | None) -
 
 
 def arrivals(pending: Iterable[tuple[float, Record]]) -> dict[str, float]:
-    """Return when each agents' message on the wires will arrive, by id."""
+    """Return the arrival time of each agent message in flight, by message id."""
     return {sent.payload.id: time for time, sent in pending if isinstance(sent.payload, AgentMessage)}
 
 
 def _decisive(rows: list[AuditRow]) -> AuditRow | None:
-    """Find the row that says how it ended: a message that one receiver handled counts as handled."""
+    """Return the row that determines the outcome. A message counts as handled if any receiver handled it."""
     for event in ("handled", "failed"):
         for row in rows:
             if row.event == event:
@@ -220,7 +220,7 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
 
 
 def dead_letters(snapshot: ClusterSnapshot, lately_secs: float) -> list[Finding]:
-    """Say which agents have dropped messages lately."""
+    """Report the agents that have dropped messages recently."""
     host, found = snapshot.deployment.host, []
     for node_id in host.nodes:
         machine = host.machine(node_id)

@@ -1,4 +1,4 @@
-"""Tasks whose functions wait for other runs: what holds up those runs, and which tasks find no slot."""
+"""Explains tasks whose functions wait for other runs, including the deadlock in which they hold every slot."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 __all__ = ["first_of", "keepers", "slots_kept", "waits_inside"]
 
 MOVING = (StateCode.READY, StateCode.RETRYING, StateCode.RUNNING, StateCode.PENDING)
-"""The states of tasks that may hold up a run, the first ones first: tasks in later states wait for these."""
+"""The states of tasks that can block a run. Tasks in later states wait for tasks in earlier ones."""
 
 WAY_OUT = (
     "Let such a task return a Workflow instead of waiting for a run: the workflow's tasks then take its place, with "
@@ -22,14 +22,14 @@ WAY_OUT = (
 
 
 def first_of(run: RunState) -> int | None:
-    """Find the task that holds up a run; None if all have ended."""
+    """Return the task that is blocking a run, or None if all tasks have finished."""
     return next((run.state.index(state) for state in MOVING if run.counts[state]), None)
 
 
 def waits_inside(
     snapshot: ClusterSnapshot, attempt: AttemptId, say: Callable[[RunState, int], Finding]
 ) -> list[Finding]:
-    """Say which run an attempt waits for, and what holds up that run; `say` explains one task."""
+    """Report which run an attempt is waiting for, and what blocks that run. `say` explains one task."""
     if attempt not in snapshot.waits:
         return []
     run_id, lends = snapshot.waits[attempt]
@@ -48,7 +48,7 @@ def waits_inside(
 
 
 def _down(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
-    """Follow a chain of tasks that wait for runs; return its last run, and whether the chain is a circle."""
+    """Follow a chain of tasks that wait for runs. Return the last run, and whether the chain is a cycle."""
     plane = snapshot.plane
     seen: set[AttemptId] = set()
     while True:
@@ -63,7 +63,10 @@ def _down(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
 
 
 def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[AttemptId, RunId]:
-    """Find the attempts that wait for runs and keep every slot of these workers; none if another task runs there."""
+    """Return the attempts that hold every slot of these workers while waiting for runs.
+
+    The result is empty if a slot is free or any other task is running there.
+    """
     found: dict[AttemptId, RunId] = {}
     for worker in workers:
         begun = [each for each in worker.running if each not in snapshot.queued]
@@ -78,7 +81,7 @@ def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[A
 def slots_kept(
     snapshot: ClusterSnapshot, kept: dict[AttemptId, RunId], waited: str = "Nothing moves"
 ) -> Finding:
-    """Say that every slot belongs to a task that waits for a run, so that these runs find none."""
+    """Report the deadlock in which every slot is held by a task that waits for another run."""
     live = snapshot.plane.live
     names = ", ".join(
         f"{live[each].run.ids[live[each].task]!r} for {run}" for each, run in [*kept.items()][:4]

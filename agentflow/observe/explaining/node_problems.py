@@ -1,4 +1,6 @@
-"""What is wrong with the processes of a cluster and their machines: silence, full disks, too many open files."""
+"""Problems of individual nodes: unresponsive processes, full disks, too many open files, and exclusion from
+the cluster.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +16,11 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 __all__ = ["excluded", "explained", "last_errors", "no_answer", "shortages", "silent_nodes"]
 
 LEAST_FREE_BYTES: Final = 256 << 10
-"""A disk with less free space counts as full: it cannot take the next few writes."""
+"""A disk with less free space counts as full, because the next few writes would fail."""
 
 
 def shortages(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Name the disks that are full or cannot be written to, and the processes that cannot open a file."""
+    """Report full or unwritable disks, and processes that have run out of file descriptors."""
     machines = snapshot.machines
     found = [_unwritable(folder, error) for folder, error in machines.unwritable.items()]
     full = tuple(node for node, free in machines.free_bytes.items() if free < LEAST_FREE_BYTES)
@@ -47,7 +49,7 @@ def _unwritable(folder: str, error: OSError) -> Finding:
 
 
 def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Quote the errors with which processes have ended."""
+    """Report the errors with which node processes exited."""
     return [
         Finding(
             "node_failed",
@@ -59,12 +61,12 @@ def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def silent_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Name the nodes whose process exists and does not answer."""
+    """Report the nodes whose process exists but does not respond."""
     return [no_answer(snapshot, node) for node in snapshot.machines.unanswered]
 
 
 def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
-    """Say that a node is silent rather than dead, and what can cause that."""
+    """Report that a node is unresponsive rather than dead, with the likely causes."""
     said = f"{node} does not answer, but is not known to have ended"
     if node not in snapshot.deployment.worker_specs:
         why = "its process is busy, stopped or unreachable, so its state could not be checked"
@@ -108,12 +110,12 @@ _WAYS_BACK: Final = {
 
 
 def explained(name: NodeId, objection: Objection) -> str:
-    """Say why a node takes no part, and what to do about it."""
+    """Return why a node is excluded from the cluster, and how to fix it."""
     return f"{name} {objection.text}. {_WAYS_BACK[objection.cause].format(name=name)}"
 
 
 def excluded(objections: Mapping[NodeId, Objection]) -> list[Finding]:
-    """Return a finding for each node that takes no part."""
+    """Return a finding for each node that is excluded because of its history, disk or object store."""
     return [
         Finding(objections[name].cause, explained(name, objections[name]), {"node": name})
         for name in sorted(objections, key=in_order)

@@ -1,4 +1,4 @@
-"""Why a task that is ready does not run: which workers could take it, what is missing, and which tasks come first."""
+"""Explains why a ready task has not started: no suitable worker, no free slot or resource, or a held lock."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["lock_held", "why_ready"]
 
 
 def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bool = True) -> Finding:
-    """Say what keeps a ready task from running; with `placed`, also its place in the queue."""
+    """Explain why a ready task has not started. With `placed`, include its position in the queue."""
     plane = snapshot.plane
     name, options = run.ids[task], run.option(task)
     waited_s = max(0.0, snapshot.now - run.ready_at[task])
@@ -55,7 +55,7 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
 
 
 def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -> Finding:
-    """Say who holds the lock that a task waits for, and until when."""
+    """Report who holds the lock that a task is waiting for, and until when."""
     plane, locks = snapshot.plane, run.option(task).locks
     waits += f" for {'its locks' if len(locks) > 1 else 'the lock'} {some(locks)}"
     facts: dict[str, Any] = {"task": run.ids[task], "locks": locks}
@@ -96,7 +96,7 @@ def _lacking(
     workers: list[WorkerState],
     options: TaskOptions,
 ) -> Finding:
-    """Say what no worker offers, and which worker comes closest."""
+    """Report the requirements that no worker meets, and the closest match."""
     missing: dict[str, Any] = {}
     wants = []
     for resource, amount in options.resources:
@@ -126,7 +126,7 @@ def _lacking(
 
 
 def _short_of(worker: WorkerState, options: TaskOptions) -> tuple[str, ...]:
-    """Return what a worker lacks for a task."""
+    """Return the task's requirements that a worker does not meet."""
     short = [
         f"{name}={amount:g}" for name, amount in options.resources if worker.total.get(name, 0.0) < amount
     ]
@@ -137,7 +137,7 @@ def _short_of(worker: WorkerState, options: TaskOptions) -> tuple[str, ...]:
 
 
 def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
-    """Measure how far a worker is from fitting: the number of things that it lacks, then the share of the amounts."""
+    """Rank a worker by its number of unmet requirements, then by the missing fraction of resources."""
     shares = (
         max(0.0, 1 - worker.total.get(name, 0.0) / amount) for name, amount in options.resources if amount
     )
@@ -145,7 +145,7 @@ def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
 
 
 def _adding(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
-    """Write the call that adds a worker which can take the task; on several machines, the command."""
+    """Return the call, or for separate machines the command, that adds a worker able to run the task."""
     if not snapshot.deployment.starts_nodes:
         group = "" if options.group is None else f" --group {options.group}"
         return f"`agentflow worker ...{group}` on another machine"
@@ -174,7 +174,7 @@ def _occupied(
     able: list[WorkerState],
     placed: bool,
 ) -> Finding:
-    """Say what is busy on the workers that could take the task."""
+    """Explain why none of the suitable workers can start the task now."""
     demand = demand_of(run.option(task), run.level)
     facts |= {"workers": tuple(worker.id for worker in able)}
     place = ""
@@ -199,7 +199,7 @@ def _occupied(
         kept = keepers(snapshot, able)
         if kept:
             return slots_kept(snapshot, kept, waited)
-        # The masters count on a worker until they have missed it; people can see that it is down.
+        # The masters count a dead worker until its heartbeat times out; the user can see that it is down.
         able = [worker for worker in able if snapshot.state(worker.id) == "up"] or able
         slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
         waits = f" ({plural(lent, 'task')} there waiting for other runs)" if lent else ""
@@ -229,7 +229,7 @@ def _occupied(
 
 
 def _ahead(snapshot: ClusterSnapshot, run: RunState, task: int) -> int:
-    """Count the waiting tasks that are served before this one."""
+    """Count the queued tasks that are ahead of this one."""
     ranks = {}
     for entry, priority, retries in snapshot.plane.queue.waiting():
         score = entry_score(priority, retries) - AGEING_PER_SECOND * entry.at
@@ -263,7 +263,7 @@ def _in_use(
 
 
 def _larger(snapshot: ClusterSnapshot, run: RunState, task: int, names: set[str]) -> str:
-    """Name a task that asks for more of the same resources and has waited so long that they are reserved for it."""
+    """Return a larger task that has waited long enough to reserve the same resources, or "" if there is none."""
     plane, mine = snapshot.plane, dict(run.option(task).resources)
     able = [worker for worker in plane.workers.values() if worker.alive and not worker.draining]
 

@@ -1,4 +1,6 @@
-"""`ClusterSnapshot`: the state of the cluster that explanations are read from, taken between two turns of its loop."""
+"""`ClusterSnapshot`: the cluster state that explanations are computed from, taken between two iterations of
+its loop.
+"""
 
 from __future__ import annotations
 
@@ -20,29 +22,29 @@ if TYPE_CHECKING:
 __all__ = ["ClusterSnapshot", "Machines"]
 
 _STIRS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
-"""Changes to nodes and the network; after one of them, elections have a new chance."""
+"""Changes to nodes or the network. Each restarts the count of time without a leader."""
 
 LOOK_BACK = 20_000
-"""A change of leader is searched for in this many of the newest events."""
+"""How many of the newest events are searched for a change of leader."""
 
 
 class Machines(msgspec.Struct, frozen=True):
-    """What a client found out about the processes of a cluster and their machines.
+    """What a client knows about the cluster's processes and their machines.
 
     Attributes
     ----------
     unanswered : collection of str
-        Nodes whose process exists, and which do not answer this client.
+        Nodes whose process exists but does not respond to this client.
     unreached : collection of str
-        Workers that should be listening, and to which this client has no connection.
+        Workers that should be listening, but to which this client has no connection.
     out_of_files : collection of str
-        Processes that have reached the limit of open files.
+        Processes that have reached their limit of open files.
     free_bytes : mapping
-        The free space on the disks of the masters that reported it.
+        Free disk space of each master that reported it.
     unwritable : mapping
         Folders of a home in which a test file could not be written, each with the error.
     last_errors : mapping
-        Nodes of a home that are down, each with the error at the end of its log.
+        Nodes of a home that are down, each with the last error in its log.
     """
 
     unanswered: Collection[NodeId] = ()
@@ -114,19 +116,19 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         return host.state(node_id) if node_id in host.nodes else "removed"
 
     def way_back(self, node_id: NodeId) -> str:
-        """Write what starts a node again."""
+        """Return the call or command that restarts a node."""
         if self.deployment.starts_nodes:
             return f"cluster.restart({node_id!r})"
         kind = "master" if node_id in self.deployment.master_ids else "worker"
         return f"`agentflow {kind} {node_id} ...` on its machine"
 
     def is_cut(self, one: NodeId, other: NodeId) -> bool:
-        """Whether the network is cut between two nodes, in one direction at least."""
+        """Whether messages between two nodes are blocked in at least one direction."""
         blocked = self.deployment.host.network.blocked
         return bool(blocked(one, other) or blocked(other, one))
 
     def leaderless(self) -> float:
-        """Return for how many seconds there has been no leader while no node or wire was changed."""
+        """Return the seconds without a leader since the last change to a node or the network."""
         trace, ended, oldest = self.deployment.trace, dict[NodeId, float](), self.now
         for record in reversed(trace.since(max(0, trace.next - LOOK_BACK))):
             oldest, fact = record.time, record.payload
@@ -139,21 +141,24 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         return self.now - oldest
 
     def silence(self, worker_id: NodeId) -> float | None:
-        """Return the seconds since the leader last heard from a worker; None if it never did."""
+        """Return the seconds since the leader's last heartbeat from a worker, or None if it has had none."""
         leader = self.deployment.leader()
         machine = None if leader is None else self.deployment.master(leader)
         heard = None if machine is None or machine.lead is None else machine.lead.heard.get(worker_id)
         return None if heard is None else max(0.0, self.now - heard)
 
     def follower(self) -> NodeId | None:
-        """Name the follower whose tables are read while there is no leader; None if there is one, or no master is up."""
+        """Return the follower whose state is read while there is no leader.
+
+        None if there is a leader or no master is up.
+        """
         if self.closed or self.deployment.leader() is not None:
             return None
         machines = map(self.deployment.master, self.deployment.master_ids)
         return next((each.id for each in machines if each is not None and each.plane is self.plane), None)
 
     def change_of_leader(self) -> tuple[Reign, Reign] | None:
-        """Return the previous reign and the present one; None without a leader, or if the change is too long ago."""
+        """Return the previous and the current leadership. None if there is no leader or the change is too old."""
         trace = self.deployment.trace
         reigns = reigns_of(trace.since(max(0, trace.next - LOOK_BACK)))
         if len(reigns) < 2 or reigns[-1].leader != self.deployment.leader():

@@ -1,4 +1,4 @@
-"""Why a task has not run yet, and the way to the other answers about tasks."""
+"""Explains the state of one task: why it is waiting, where it is running, or how it finished."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ NOW: Final = {
     StateCode.RUNNING: "is running",
     StateCode.RETRYING: "failed and will be tried again",
 }
-"""What a task that has not ended is doing."""
+"""Descriptions of the states of an unfinished task."""
 
 
 def first_left(snapshot: ClusterSnapshot, run_id: RunId) -> TaskId | None:
-    """Return the task that holds up a run; None if all have ended."""
+    """Return the task that is blocking a run, or None if all tasks have finished."""
     run = snapshot.plane.runs.get(run_id)
     task = None if run is None else first_of(run)
     return None if run is None or task is None else run.ids[task]
 
 
 def locks_of(plane: Plane, run_id: RunId, task_id: TaskId) -> tuple[str, ...]:
-    """Return the locks that a task waits for or holds; none once it has ended."""
+    """Return the locks that a task waits for or holds. A finished task has none."""
     run = plane.runs.get(run_id)
     if run is None or task_id not in run.ids:
         return ()
@@ -58,7 +58,7 @@ def explain_task(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> E
     wrong, knows = trouble(snapshot), snapshot.follower()
     if knows is None:
         return Explanation([*found, *wrong])
-    # A follower's tables may be behind. Why there is no leader matters more, so it comes first.
+    # A follower's state may be stale. The missing leader matters more, so it is reported first.
     first = msgspec.structs.replace(found[0], said=f"As far as {knows} knows: {found[0].said}")
     return Explanation([*wrong, first, *found[1:]])
 
@@ -66,7 +66,7 @@ def explain_task(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> E
 def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list[Finding]:
     run = snapshot.plane.runs.get(run_id)
     if run is None or task_id not in run.ids:
-        # Who waits for a whole run names no task.
+        # A caller that waits for a whole run passes no task id.
         what = f"{task_id!r} of {run_id}" if task_id else run_id
         return [
             Finding(
@@ -85,7 +85,7 @@ def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list
 
 
 def _finding(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
-    """Say the most important thing about a task."""
+    """Return the main finding about a task."""
     match StateCode(run.state[task]):
         case StateCode.PENDING:
             return _pending(snapshot, run, task)
@@ -134,13 +134,13 @@ def _doing(run: RunState, task: int) -> str:
 
 
 def _is_postponed(run: RunState, task: int) -> bool:
-    """Whether a task waits because its function said that it is too early."""
+    """Whether the task is waiting because its function asked to be called again later."""
     last = last_attempt(run, task) if run.state[task] == StateCode.RETRYING else None
     return last is not None and last.state is AttemptState.POSTPONED
 
 
 def _frontier(run: RunState, tasks: list[int]) -> list[int]:
-    """Find the tasks, among these and those before them, that do not wait for another task."""
+    """Return the tasks, among these and their ancestors, that are not waiting for another task."""
     found: list[int] = []
     seen, waiting = set(tasks), list(reversed(tasks))
     while waiting and len(found) < 8:
@@ -241,7 +241,7 @@ def _attempt_of(plane: Plane, run: RunState, task: int) -> tuple[AttemptId, Live
 
 
 def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
-    """Say where a task runs, or which lock it waits for there."""
+    """Report where a task is running, or which lock it is waiting for there."""
     name = run.ids[task]
     attempt, live = _attempt_of(snapshot.plane, run, task)
     if attempt in snapshot.asking:
@@ -264,7 +264,7 @@ def beside(
     task: int,
     explain: Callable[[ClusterSnapshot, RunState, int], Finding],
 ) -> list[Finding]:
-    """Say what slows a running task down; `explain` tells of the tasks that it waits for."""
+    """Report what slows a running task down. `explain` explains the tasks of runs that it waits for."""
     name = run.ids[task]
     attempt, live = _attempt_of(snapshot.plane, run, task)
     silent = _silent(snapshot, name, live)
@@ -273,13 +273,13 @@ def beside(
 
 
 def _is_silent(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
-    """Whether the leader cannot hear a worker."""
+    """Whether the worker is down, paused or partitioned from the leader."""
     leader = snapshot.deployment.leader()
     return snapshot.state(worker) != "up" or (leader is not None and snapshot.is_cut(worker, leader))
 
 
 def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
-    """Say that the worker is gone and has not been declared dead yet."""
+    """Report that the task's worker is unreachable but has not been declared dead yet."""
     worker = live.worker.id
     if worker in snapshot.machines.unanswered:
         return [no_answer(snapshot, worker)]
@@ -303,7 +303,7 @@ def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding
 
 
 def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
-    """Say that tasks in threads of one process share one core for pure Python code."""
+    """Report that tasks in threads of one process compete for the GIL."""
     has_lock = getattr(sys, "_is_gil_enabled", lambda: True)
     if live.worker.id not in snapshot.threads or not has_lock():
         return []
@@ -323,7 +323,7 @@ def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
 
 
 def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
-    """Say that the task was started under an earlier leader."""
+    """Report that the task was started under a previous leader."""
     change = snapshot.change_of_leader()
     if change is None:
         return []
@@ -342,7 +342,7 @@ def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Findi
 
 
 def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]:
-    """Say which attempts were given up and still run in a thread."""
+    """Report abandoned attempts that are still running in a thread."""
     rows = {row.attempt: row for row in run.history if row.task == task and row.attempt in snapshot.overdue}
     if not rows:
         return []
@@ -363,7 +363,7 @@ def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]
 
 
 def completed(run: RunState, task: int) -> Finding:
-    """Say where a task completed, or which run its value is from."""
+    """Report where a task completed, or that its result was reused."""
     name = run.ids[task]
     row = last_attempt(run, task)
     if row is None or row.state is not AttemptState.COMPLETED or task in run.borrowed:
@@ -383,7 +383,7 @@ def completed(run: RunState, task: int) -> Finding:
 
 
 def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
-    """Say why a task failed for good, and what could help."""
+    """Explain why a task failed permanently, and what may help."""
     name, error, last = run.ids[task], run.errors.get(task), last_attempt(run, task)
     tries = sum(row.task == task and row.state is not AttemptState.CANCELLED for row in run.history)
     said = error_words(error)
@@ -410,7 +410,7 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     deaths = run.deaths.get(task, 0)
     if deaths >= POISON_DEATHS or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
-        is_silent = STILL_CONNECTED in said  # the error itself names the cause then
+        is_silent = STILL_CONNECTED in said  # in that case the error names the cause
         ask = "" if is_silent else " Does it use up memory, kill its process, or keep it from answering?"
         why = error.message if error is not None and is_silent else said.removeprefix("TaskFailed: ")
         return Finding(
@@ -435,7 +435,6 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 
 def cancelled(run: RunState, task: int) -> Finding:
-    """Say that a task was cancelled."""
     name = run.ids[task]
     return Finding(
         "cancelled", f"{name!r} was cancelled. run.retry(tasks=[{name!r}]) runs it after all.", {"task": name}
@@ -443,7 +442,7 @@ def cancelled(run: RunState, task: int) -> Finding:
 
 
 def skipped(run: RunState, task: int) -> Finding:
-    """Say why a task never ran."""
+    """Explain why a task never ran."""
     name, root = run.ids[task], run.root.get(task)
     rule = run.option(task).when
     if (told := run.errors.get(task)) is not None:
@@ -478,5 +477,5 @@ def skipped(run: RunState, task: int) -> Finding:
 
 
 def last_attempt(run: RunState, task: int) -> AttemptRow | None:
-    """Return the attempt that ended last; None if none has."""
+    """Return the task's most recently finished attempt, or None."""
     return next((row for row in reversed(run.history) if row.task == task), None)

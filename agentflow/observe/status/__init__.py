@@ -1,6 +1,11 @@
-"""What a cluster and a run show of themselves at one instant: plain data, ready to be drawn.
+"""The state of a cluster or a run as plain data, ready to be drawn.
 
-Law: a status is read in one turn of the loop and never changes. Whoever draws one asks nobody anything.
+`statuses` defines the data, and `clusters`, `runs` and `details` read it. The rest is computed from the trace:
+`milestones` finds faults and elections, `spacetime` builds space-time diagrams, and `narration` writes
+their headlines
+and the captions of films. `message_labels` and `record_labels` describe single messages and events.
+
+Invariant: a status is read in one iteration of the loop and is immutable. Drawing it never queries the cluster.
 """
 
 from agentflow.observe.status.clusters import (

@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 LOG_TAIL: Final = 12
-"""How many of the last entries in a master's log a picture shows."""
+"""How many entries from the end of a master's log a picture shows."""
 
 PATIENCE_SECS: Final = 1.0
-"""How long a display waits for the loop before it shows the last known status."""
+"""How long a display waits for the loop before it falls back to the last known status."""
 
 _last: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
 
 
 def cluster_status(cluster: Facade) -> ClusterStatus:
-    """Read a cluster in one turn of its loop."""
+    """Read the status of a cluster in one iteration of its loop."""
     parts = cluster.read(lambda: parts_of(cluster))
     records = list(cluster.records())  # the trace may be read from any thread, so the loop need not wait
     return ClusterStatus(
@@ -70,7 +70,7 @@ def published(cluster: Facade, patience: float = PATIENCE_SECS) -> ClusterStatus
 
 
 def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
-    """Call `fn` in a thread and return its result; None if it has not ended in time."""
+    """Call `fn` in a thread and return its result, or None if it times out."""
     found: list[_T] = []
     errors: list[Exception] = []
 
@@ -89,7 +89,7 @@ def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
 
 
 def parts_of(cluster: Facade) -> dict[str, Any]:
-    """Read the parts of a status that must belong to the same moment."""
+    """Read the fields of a status that must be consistent with each other."""
     deployment, now, plane = cluster._deployment, cluster.now, cluster.plane()
     hosted = deployment.host.nodes
     state_of = {} if cluster.closed else {node: deployment.host.state(node) for node in hosted}
@@ -102,7 +102,7 @@ def parts_of(cluster: Facade) -> dict[str, Any]:
         _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"))
         for worker in plane.workers.values()
     ]
-    # Without a master that is up, it is not known which workers had registered.
+    # With all masters down, the list of registered workers is unknown.
     word = "STARTING" if any(master.state != "down" for master in masters) else "UNKNOWN"
     unknown = [
         WorkerStatus(name, spec.group, "DOWN" if state_of.get(name) == "down" else word, 0, spec.max_tasks)
@@ -137,7 +137,7 @@ def parts_of(cluster: Facade) -> dict[str, Any]:
 
 
 def _alerts(cluster: Facade) -> tuple[str, ...]:
-    """Say what is wrong, the most important first."""
+    """Return the cluster's problems, the most important first."""
     if cluster.closed:
         return ()
     found = tuple(each.said for each in cluster.diagnose().findings if each.cause != "well")
@@ -176,7 +176,7 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
 
 
 def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
-    # The masters call a worker offline that they do not hear; the host knows that it is down.
+    # To the masters any silent worker is OFFLINE; the host knows whether it is down or paused.
     status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker)
     running = worker.active
     return WorkerStatus(
@@ -188,7 +188,7 @@ def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
 
 
 def queue_of(records: Iterable[Record]) -> list[QueuePoint]:
-    """Return the samples of the queue that leaders took."""
+    """Return the queue samples that leaders recorded in the trace."""
     return [
         QueuePoint(
             record.time,

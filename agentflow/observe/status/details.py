@@ -1,7 +1,4 @@
-"""The statuses of single parts: a queue, agents' mailboxes, locks, a worker registry, a Raft node.
-
-Law: as in `agentflow.observe.status`, a status is plain data that is read once.
-"""
+"""Statuses of individual components: a queue, mailboxes, locks, a worker registry and a Raft node."""
 
 from __future__ import annotations
 
@@ -21,11 +18,11 @@ from agentflow.observe.status.clusters import within
 from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus
 
 HISTORY: Final = 8
-"""How many of its last messages an agent's card lists."""
+"""How many recent messages an agent's card lists."""
 
 
 class WaitingStatus(msgspec.Struct, frozen=True):
-    """The tasks that wait in a queue, each as (priority, score, seconds waited), and some counts."""
+    """A queue: its tasks as (priority, score, seconds waited), and the numbers of delayed and dead tasks."""
 
     title: str
     tasks: tuple[tuple[int, float, float], ...] = ()
@@ -44,7 +41,7 @@ class WaitingStatus(msgspec.Struct, frozen=True):
 
 
 class MailStatus(msgspec.Struct, frozen=True):
-    """One agent; `last` lists its last messages as (direction, type, other agent, content)."""
+    """An agent's mailbox. `last` lists recent messages as (direction, type, other agent, content)."""
 
     id: str
     state: str = "up"
@@ -61,7 +58,7 @@ class MailStatus(msgspec.Struct, frozen=True):
 
 
 class LeaseStatus(msgspec.Struct, frozen=True):
-    """One lock; `left_s` of its `ttl_s` seconds are left, 0 if it has expired."""
+    """A lock's lease. `left_s` of its `ttl_s` seconds remain; 0 if it has expired."""
 
     key: str
     owner: str
@@ -88,7 +85,7 @@ def waiting_in_cluster(cluster: Any) -> WaitingStatus:
 
 
 def waiting_in_queue(queue: TaskQueue) -> WaitingStatus:
-    """Read the tasks that wait in a queue of the user's own."""
+    """Read the tasks that wait in a standalone `TaskQueue`."""
     stats = queue.stats()  # first, because it moves delayed tasks that are due into the queue
     entries = [(int(e.priority), e.retries, e.at) for e in list(queue._entries.values())]
     return WaitingStatus(
@@ -101,7 +98,7 @@ def waiting_in_queue(queue: TaskQueue) -> WaitingStatus:
 
 
 def _scored(entries: Iterable[tuple[int, int, float]], now: float) -> tuple[tuple[int, float, float], ...]:
-    """Add each task's score, by which the queue serves."""
+    """Add the score that determines each task's position in the queue."""
     found = []
     for priority, retries, at in entries:
         waited = max(0.0, now - at)
@@ -141,7 +138,7 @@ def mail_status(agent: Any, *, is_up: bool, capacity: int, topics: tuple[str, ..
 
 
 def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
-    """Read every open agent of a cluster, those of other programs included."""
+    """Read the status of every open agent of a cluster, including those in other processes."""
     if cluster.closed:
         return ()
     found: tuple[MailStatus, ...] = cluster._lay_bus().mailboxes()
@@ -149,7 +146,7 @@ def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
 
 
 def _said(message: AgentMessage) -> str:
-    """Give the subject and the content of a message in a few words."""
+    """Summarize a message's subject and content."""
     if message.subject and message.content is None:
         return message.subject
     return f"{message.subject} {short_repr(message.content, 80)}".strip()
@@ -171,7 +168,7 @@ def leases(infos: Iterable[Any]) -> tuple[LeaseStatus, ...]:
 
 
 def held(lock: Any) -> tuple[LeaseStatus, ...]:
-    """Return the locks that a `DistributedLock` holds, as far as it knows; the database is not read."""
+    """Return the leases that a `DistributedLock` believes it holds, without querying the database."""
     from agentflow.locks.lock import own_leases
 
     known = leases(own_leases(lock))
@@ -184,7 +181,7 @@ def held(lock: Any) -> tuple[LeaseStatus, ...]:
 
 
 def registered(registry: WorkerRegistry) -> tuple[WorkerStatus, ...]:
-    """Read the workers in a registry of the user's own."""
+    """Read the workers of a standalone `WorkerRegistry`."""
     return tuple(
         WorkerStatus(
             info.id,
@@ -201,7 +198,7 @@ def registered(registry: WorkerRegistry) -> tuple[WorkerStatus, ...]:
 
 
 def member(node: Any) -> MasterStatus:
-    """Read one `RaftNode`; it counts as down if it is stopped or its loop does not answer in time."""
+    """Read the status of a `RaftNode`. It counts as down if it is stopped or its loop times out."""
 
     def look() -> MasterStatus | None:
         try:

@@ -1,6 +1,6 @@
-"""One fact of many things, which a person chose to see in a diagram: a field, or what a function says of each.
+"""Selects the value that a diagram shows for each message or node: a named field, or the result of a function.
 
-Law: a thing that lacks it is no error; if all lack it, that is one.
+An item may lack the value. It is an error only if all items lack it.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from agentflow.errors import InvalidConfig
 __all__ = ["MISSING", "ChosenFact"]
 
 MISSING: Final[Any] = object()
-"""Stands for the fact of a thing that lacks it."""
+"""Returned for an item that lacks the selected value."""
 
 
 class ChosenFact:
-    """Reads the fact of each thing.
+    """Reads the selected value from each item.
 
     Parameters
     ----------
     asked : str or callable
-        The name of a field, or a function of a thing.
+        The name of a field, or a function of an item.
     argument : str
-        The argument that it came from, for errors.
+        The name of the user's argument, for error messages.
     what : str
-        What it must be, in words.
+        What the argument must be, for error messages.
     field_of : callable
-        `field_of(thing, name)` reads a field; it raises if there is none.
+        `field_of(item, name)` returns a field, or raises if there is none.
     none_has_it : str
-        What is wrong if all lack it, in words.
+        The error text for when all items lack the value.
 
     Examples
     --------
@@ -55,7 +55,7 @@ class ChosenFact:
         self._is_known = False
 
     def __call__(self, thing: Any) -> Any:
-        """Return the fact, or `MISSING`."""
+        """Return the selected value, or `MISSING`."""
         asked = self.asked
         try:
             found = self._field_of(thing, asked) if isinstance(asked, str) else asked(thing)
@@ -66,7 +66,7 @@ class ChosenFact:
         return found
 
     def check(self) -> None:
-        """Raise if things were asked and all lacked it."""
+        """Raise `InvalidConfig` if items were read and all of them lacked the value."""
         if self._why and not self._is_known:
             raise InvalidConfig(
                 f"{self._argument}={self.asked!r} {self._none_has_it}: {self._why}; choose one that they have",

@@ -1,7 +1,8 @@
-"""What a message is called, what it says in the few words that fit beside an arrow, and the family it belongs to.
+"""Names, short labels and families of messages.
 
-Law: a message has one name wherever people read of it. Nothing here can fail on a message of somebody's own: what is
-not known is called by its type.
+A message type has the same name in every view. User-defined messages never cause an error here: an
+unknown message is
+labelled by its type.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
 
 FAMILIES: Final = ("election", "append", "heartbeat", "client", "work", "agent", "other")
-"""What `kinds=` of a diagram may name, beside the types themselves."""
+"""The groups of message types that a diagram's `kinds=` accepts, in addition to the types themselves."""
 
 NAMES: Final[dict[str, str]] = {
     Raft.VOTE: "vote request",
@@ -52,7 +53,7 @@ NAMES: Final[dict[str, str]] = {
     "Pulse": "worker heartbeat",
     "Report": "report",
 }
-"""What people call the types of message that agentflow sends."""
+"""Display names of agentflow's own message types."""
 
 _RAFT: Final = {
     Raft.VOTE: "election",
@@ -87,10 +88,11 @@ WORDS_AT_MOST: Final = 28
 
 
 class Saying(msgspec.Struct, frozen=True):
-    """One message in words.
+    """The description of one message.
 
-    `label` is empty where an arrow needs none; `said` is a whole phrase. `weight` tells what may be left out
-    first where there is no room for all: the highest.
+    `label` is drawn beside the arrow and may be empty; `said` is the longer text of the tooltip. `trial`
+    marks pre-votes.
+    When a diagram runs out of space, messages with the highest `weight` are omitted first.
     """
 
     family: str
@@ -103,7 +105,7 @@ class Saying(msgspec.Struct, frozen=True):
 
 
 def message_name(type_: str) -> str:
-    """Give the name of a type of message; a type of somebody's own is its own name.
+    """Return the display name of a message type. User-defined types are returned unchanged.
 
     Examples
     --------
@@ -123,7 +125,7 @@ _FAMILY_OF: Final[dict[str, str]] = {
 
 
 def family_of(type_: str) -> str:
-    """Give the family of a type of message, for those who count and do not read.
+    """Return the family of a message type without inspecting a message, as metrics need.
 
     Examples
     --------
@@ -134,7 +136,7 @@ def family_of(type_: str) -> str:
 
 
 def name_of(record: Record) -> str:
-    """Give the name of a message that was sent; what plain values say is their name.
+    """Return the display name of a sent message. A plain value is named by its content.
 
     Examples
     --------
@@ -147,7 +149,7 @@ def name_of(record: Record) -> str:
 
 
 def saying(record: Record) -> Saying:
-    """Say what the message of a record of kind `send` is.
+    """Describe the message of a `send` record.
 
     Examples
     --------
@@ -256,7 +258,7 @@ def _work(message: Any) -> Saying | None:
 
 
 def _other(name: str, message: Any) -> Saying:
-    """A message of somebody's own: plain values speak for themselves, others by their type and short fields."""
+    """Describe a user-defined message: a plain value by its content, an object by its type and short fields."""
     kind = type(message).__name__
     if isinstance(message, _PLAIN) or (isinstance(message, dict) and name == kind):
         label = short(message)
@@ -270,16 +272,16 @@ def _other(name: str, message: Any) -> Saying:
 
 
 def short(value: Any) -> str:
-    """Write a value in at most 60 letters of one line."""
+    """Format a value as one line of at most 60 characters. Strings are not quoted."""
     try:
         words = value if isinstance(value, str) else repr(value)
         return brief(" ".join(words.split()) if "\n" in words else words, 60)
-    except Exception:  # a repr of somebody's own may do anything
+    except Exception:  # a user-defined repr may raise
         return type(value).__name__
 
 
 def brief(words: str, most: int = WORDS_AT_MOST) -> str:
-    """The words, or as many letters as are allowed.
+    """Truncate text to `most` characters without splitting a number.
 
     Examples
     --------
@@ -290,9 +292,9 @@ def brief(words: str, most: int = WORDS_AT_MOST) -> str:
 
 
 def before_number(words: str, end: int) -> str:
-    """Return the words up to an index, or up to the number that it would split: a part of a number reads as another.
+    """Return `words[:end]`, or less if that would split a number, which would then be misread.
 
-    A run of more than 15 digits is cut like any word.
+    A sequence of more than 15 digits is cut like any other word.
 
     Examples
     --------

@@ -1,7 +1,6 @@
-"""What changed the course of a run: nodes that went and came back, leaders elected, and the time without one.
+"""The key events of a trace: nodes that stopped or returned, elected leaders, and intervals without a leader.
 
-Law: read from the trace alone and told in order, so that every picture with time marks the same instants with the
-same words.
+All pictures with a time axis use these, so they mark the same events with the same labels.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ WORDS: Final = {
     "resume": "resumed",
     "restart": "restarted",
 }
-"""The kinds of record that tell that a node went or came back."""
+"""The record kinds in which a node stops or returns, each with its label."""
 
 _CRASHES: Final = {
     "": "crashed",
@@ -35,10 +34,11 @@ _CRASHES: Final = {
 
 
 class Milestone(msgspec.Struct, frozen=True):
-    """One such instant, or stretch: only `leaderless` has an end, which is None while it lasts.
+    """A key event. `kind` is a key of `WORDS`, `elected` or `leaderless`.
 
-    `kind` is a key of `WORDS`, `elected` or `leaderless`. `said` fits beside a mark that stands on the node's own
-    line; `sentence` names the node.
+    Only `leaderless` has a duration; its `ended` is None while it lasts. `said` is a label for a mark on
+    the node's own
+    line, and `sentence` also names the node.
     """
 
     time: float
@@ -50,12 +50,12 @@ class Milestone(msgspec.Struct, frozen=True):
 
     @property
     def sentence(self) -> str:
-        """The whole fact, for a tooltip or a caption."""
+        """The label with the node's name, for a tooltip or a caption."""
         return sentence(self.node, self.said)
 
 
 def milestones(records: Iterable[Record], now: float, closed: bool = False) -> list[Milestone]:
-    """Tell what changed the course of a run, in order.
+    """Return the key events of a trace, in time order.
 
     Parameters
     ----------
@@ -87,7 +87,7 @@ def milestones(records: Iterable[Record], now: float, closed: bool = False) -> l
 
 
 def during(found: Iterable[Milestone], begin: float, end: float) -> list[Milestone]:
-    """Keep what happened between two instants, and what lasted into that time.
+    """Return the milestones between two times, including leaderless intervals that began earlier.
 
     Examples
     --------
@@ -104,7 +104,7 @@ def during(found: Iterable[Milestone], begin: float, end: float) -> list[Milesto
 
 
 def end_of(found: Iterable[Milestone], node: NodeId, begin: float, end: float) -> float:
-    """Return when what ran on a node between two instants ended: with the node, if that went down meanwhile.
+    """Return when the node first went down between `begin` and `end`, or `end` if it stayed up.
 
     Examples
     --------
@@ -116,7 +116,7 @@ def end_of(found: Iterable[Milestone], node: NodeId, begin: float, end: float) -
 
 
 def vacancies(found: Iterable[Milestone], begin: float, end: float) -> list[tuple[float, float]]:
-    """Give the times without a leader between two instants.
+    """Return the intervals without a leader, clipped to `begin` and `end`.
 
     Examples
     --------
@@ -131,7 +131,7 @@ def vacancies(found: Iterable[Milestone], begin: float, end: float) -> list[tupl
 
 
 def leaderless(reigns: Sequence[Reign], now: float, closed: bool = False) -> list[tuple[float, float]]:
-    """Give the times without a leader, between two and after the last.
+    """Return the intervals without a leader: between leaderships, and after the last one.
 
     Examples
     --------
@@ -148,7 +148,7 @@ def leaderless(reigns: Sequence[Reign], now: float, closed: bool = False) -> lis
 
 
 def sentence(node: NodeId, said: str) -> str:
-    """Say what happened to a node, with its name.
+    """Combine a node's name and an event's label into a sentence.
 
     Examples
     --------
@@ -160,7 +160,7 @@ def sentence(node: NodeId, said: str) -> str:
 
 
 def went(record: Record) -> str:
-    """Say what happened to a node in a record whose kind is a key of `WORDS`.
+    """Return the label for a record whose kind is a key of `WORDS`.
 
     Examples
     --------

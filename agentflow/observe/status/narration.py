@@ -1,6 +1,7 @@
-"""What a stretch of a run comes to, in a sentence that is read before the picture.
+"""Describes an interval of the trace in words: the headline of a diagram, and the script of a film.
 
-Law: told from the stretch alone, in the order of time: who stood and who won, what went down, what was cut.
+A headline uses only the interval itself. A film's script also reads earlier records to find the masters' initial
+state, so the interval may start anywhere in the trace.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from agentflow.observe.status.statuses import MasterStatus
 
 
 def headline(story: SpaceTime) -> str:
-    """Tell what happened, or nothing where nothing changed.
+    """Summarize the elections, faults and violations in time order. Return "" if there were none.
 
     Examples
     --------
@@ -47,7 +48,7 @@ def _violation(story: SpaceTime, mark: Incident) -> str:
 
 
 def cuts_told(story: SpaceTime) -> list[tuple[float, str]]:
-    """When the network was cut and made whole, in words.
+    """Return the time and description of each network partition and of its healing.
 
     Examples
     --------
@@ -95,7 +96,7 @@ _STATES = {"crash": "down", "stop": "down", "pause": "paused", "resume": "up", "
 
 
 class MasterPhase(msgspec.Struct, frozen=True):
-    """A time during which a master looked like this."""
+    """An interval during which a master's status did not change."""
 
     start: float
     end: float
@@ -103,7 +104,7 @@ class MasterPhase(msgspec.Struct, frozen=True):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """A time during which a master had an entry, and knew it to be committed or not."""
+    """An interval during which a master stored a log entry, either committed or not."""
 
     start: float
     end: float
@@ -114,7 +115,7 @@ class Held(msgspec.Struct, frozen=True):
 
 
 class Course(msgspec.Struct, frozen=True):
-    """A stretch of a run as a film shows it; `lines` are instants with what happened then."""
+    """The script of a film: the masters' states, their logs, and the captions as (time, text) in `lines`."""
 
     phases: tuple[MasterPhase, ...]
     held: tuple[Held, ...]
@@ -122,7 +123,7 @@ class Course(msgspec.Struct, frozen=True):
 
 
 def course(records: Iterable[Record], story: SpaceTime) -> Course:
-    """Follow the masters through the time of a story.
+    """Build the script of a film for the interval of a diagram.
 
     Examples
     --------
@@ -199,7 +200,7 @@ def _held(records: Iterable[Record], end: float) -> list[Held]:
 
 
 def _spoken(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
-    """What the nodes did, in the words of a commentator."""
+    """Return the captions: what the nodes did, and when."""
     found: list[tuple[float, str]] = []
     votes: dict[NodeId, str] = {}
     roles: dict[NodeId, Role] = {}

@@ -1,7 +1,4 @@
-"""A record of the trace in words, for those who look at one event after the other.
-
-Law: a message has the name that it has everywhere; a kind that is not known here is told by its own word.
-"""
+"""Describes one trace record, for stepping through events in the player."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ FIELDS_AT_MOST: Final = 9
 VALUE_AT_MOST: Final = 60
 
 _INNER: Final = frozenset({"number", "floor", "sending", "epoch", "follow", "known", "have", "op", "process"})
-"""Fields by which the nodes find what belongs together; nobody learns anything from them."""
+"""Bookkeeping fields that match replies to requests. They mean nothing to the reader and are hidden."""
 
 _KINDS: Final[dict[str, str]] = {
     "start": "starts",
@@ -77,7 +74,7 @@ _RAFT_FIELDS: Final[dict[str, tuple[tuple[str, str], ...]]] = {
 
 
 def in_few_words(record: Record) -> str:
-    """Say what happened.
+    """Describe a record in a short sentence. An unknown kind of record is described by its name.
 
     Examples
     --------
@@ -106,7 +103,7 @@ def in_few_words(record: Record) -> str:
 
 
 def fields_of(record: Record) -> list[tuple[str, str]]:
-    """Give the facts of an event, by name.
+    """Return the fields of a record's payload as (name, text) pairs.
 
     Examples
     --------
@@ -173,10 +170,10 @@ def _value(value: Any) -> str:
             ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in value), VALUE_AT_MOST
         )
     if isinstance(value, list | tuple) and all(isinstance(each, list) for each in value):
-        return brief(" | ".join(map(_value, value)), VALUE_AT_MOST)  # the sides of a cut network
+        return brief(" | ".join(map(_value, value)), VALUE_AT_MOST)  # the groups of a partition
     if isinstance(value, list | tuple):
         return str(len(value))
     try:
         return brief(value if isinstance(value, str) else repr(value), VALUE_AT_MOST)
-    except Exception:  # a repr of somebody's own may do anything
+    except Exception:  # a user-defined repr may raise
         return type(value).__name__

@@ -1,4 +1,4 @@
-"""Reads a run's status, and finds the chain of tasks that took longest."""
+"""Reads a run's status and finds its critical path."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def run_status(run: Run) -> RunStatus:
-    """Read a run in one turn of the loop; if no master knows it any more, use what the run itself knows."""
+    """Read a run's status in one iteration of the loop. If no master has the run, use the client's own record."""
     home: Any = run._home
     now, parts = home.read(lambda: (home.now, _run_parts(home.plane(), run.id)))
     errors = tuple(
@@ -28,7 +28,7 @@ def run_status(run: Run) -> RunStatus:
     if parts is None:
         parts = _own_parts(run)
     elif run.done and not parts["done"]:
-        # The masters that are up are behind: the run already knows how it ended.
+        # The available masters are stale: the client already has the final states.
         parts = {**parts, **_own_parts(run), "note": ""}
     told = milestones(home.records(), now, getattr(home, "closed", False))
     if "tries" in parts:
@@ -43,14 +43,14 @@ def run_status(run: Run) -> RunStatus:
 
 
 def _as_it_ended(each: Try, told: Sequence[Milestone]) -> Try:
-    """Let a lost attempt end with its worker, which the masters miss only later."""
+    """End a lost attempt when its worker went down, not when the masters noticed."""
     if each.state != "LOST" or each.finished is None:
         return each
     return msgspec.structs.replace(each, finished=end_of(told, each.worker, each.started, each.finished))
 
 
 def published_run(run: Run, patience: float = PATIENCE_SECS) -> RunStatus:
-    """Return the run's status, or what the run itself knows if the loop does not answer in time."""
+    """Return the run's status, or the client's own record if the loop does not respond in time."""
     home: Any = run._home
     if getattr(home, "moves_time", True) or getattr(home, "closed", True):
         return run_status(run)
@@ -91,7 +91,7 @@ def _live_tries(plane: Any, run: RunState) -> Iterable[Try]:
 
 
 def _own_parts(run: Run) -> dict[str, Any]:
-    """Read what a run knows without the masters: its tasks, and how those that have ended did so."""
+    """Read what the client knows without the masters: the tasks, and the states of those that have finished."""
     ids, needs, _ = run.flow.parts()
     position = {task: i for i, task in enumerate(run.tasks)}
     by_id: Mapping[str, Sequence[str]] = dict(zip(ids, needs, strict=False))
@@ -112,7 +112,7 @@ def critical_of(run: RunStatus) -> tuple[int, ...]:
 
 
 def longest_chain(needs: Sequence[Sequence[int]], took: Sequence[float]) -> tuple[int, ...]:
-    """Find the longest-running chain of tasks in which each waits for the one before.
+    """Return the dependency chain with the largest total duration.
 
     Examples
     --------

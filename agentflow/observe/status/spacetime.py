@@ -1,7 +1,7 @@
-"""What happened where and when: lines of nodes, ways of messages, faults; ready to be drawn.
+"""The data of a space-time diagram: the nodes' lines, messages, faults and partitions.
 
-Law: read from the trace and nothing else, so the simulator, the live cluster and a counterexample of a model
-checker are told alike.
+It is computed from the trace alone, so simulations, live clusters and counterexamples are all drawn the same way.
+Drawing a `SpaceTime` does not need the trace.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ __all__ = ["Change", "Cut", "Hop", "Incident", "Phase", "SpaceTime", "Stretch", 
 
 
 class Hop(msgspec.Struct, frozen=True):
-    """One message on its way; `ended` is None while it is still under way.
+    """One message from sender to receiver. `ended` is None while it is in flight.
 
-    `sent_seq` and `ended_seq` are the numbers of its records, which order it among the events of the same instant.
+    `sent_seq` and `ended_seq` are the sequence numbers of its records, which order simultaneous events.
     """
 
     number: int
@@ -44,7 +44,7 @@ class Hop(msgspec.Struct, frozen=True):
 
 
 class Stretch(msgspec.Struct, frozen=True):
-    """A time during which a node was one thing: up as `role` in `term`, `down` or `paused`."""
+    """An interval in which a node's state did not change: `up` with a `role` and `term`, `down` or `paused`."""
 
     node: NodeId
     start: float
@@ -55,10 +55,7 @@ class Stretch(msgspec.Struct, frozen=True):
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """Something that happened at an instant; `node` is empty if it happened to the network.
-
-    `seq` is the number of its record.
-    """
+    """An event that is drawn as a mark. `node` is empty for a network event; `seq` identifies its record."""
 
     node: NodeId
     time: float
@@ -68,7 +65,7 @@ class Incident(msgspec.Struct, frozen=True):
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """A time during which the network was cut; `apart` are those that the fewest can hear."""
+    """An interval in which the network was partitioned. `apart` lists the nodes outside the largest group."""
 
     start: float
     end: float | None
@@ -77,7 +74,7 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class Phase(msgspec.Struct, frozen=True):
-    """A time during which something that a node holds was the same; `number` tells different values apart."""
+    """An interval in which a node's selected state had one value. Equal values have the same `number`."""
 
     node: NodeId
     start: float
@@ -87,7 +84,7 @@ class Phase(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """From the record with this number on, a node held something else, in words; nothing if they are empty."""
+    """A node's selected state from record `seq` on, as text. Empty text means that it has no value."""
 
     seq: int
     node: NodeId
@@ -95,11 +92,13 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class SpaceTime(msgspec.Struct, frozen=True):
-    """A stretch of a run.
+    """The content of a space-time diagram.
 
-    `hidden` counts messages that are not shown, by family; `vacant` are the times without a leader, of which the last
-    may reach to the end. Where events are laid out in their order, all times are numbers of events, from 1, `clock`
-    has the time of each, and `events` the number of the record that begins it.
+    `hidden` counts the omitted messages by family. `vacant` lists the intervals without a leader.
+
+    In a diagram laid out by events, all times are event numbers starting at 1. `clock` then holds the
+    time of each event,
+    and `events` the sequence number of its first record.
     """
 
     title: str
@@ -118,14 +117,14 @@ class SpaceTime(msgspec.Struct, frozen=True):
     events: tuple[int, ...] = ()
 
     def when(self, place: float) -> float:
-        """Return the second at which something is."""
+        """Convert a position on the diagram's axis to seconds."""
         if not self.clock:
             return place
         return self.clock[min(max(round(place), 1), len(self.clock)) - 1]
 
     @property
     def stands_still(self) -> bool:
-        """Whether things happen and no message takes time, so that they would stand above one another."""
+        """Whether there are events but no message takes time, so that a time axis would overlap them."""
         took = any(hop.ended is not None and hop.ended > hop.sent for hop in self.hops)
         return bool(self.hops or self.marks) and not took and not any(each.role for each in self.stretches)
 
@@ -138,10 +137,10 @@ class SpaceTime(msgspec.Struct, frozen=True):
 # --- building a diagram from the trace ----------------------------------------------------------------------
 
 HOPS_AT_MOST: Final = 400
-"""Messages that one diagram shows; the least telling are left out first, and it says so."""
+"""The maximum number of messages in a diagram. The least important are omitted first, with a note."""
 
 HOPS_IN_ORDER: Final = 150
-"""The same where each event has a place of its own."""
+"""The same limit for a diagram laid out by events."""
 
 
 def spacetime(
@@ -159,40 +158,41 @@ def spacetime(
     label: Callable[[Record], str | None] | None = None,
     changes: Iterable[Change] = (),
 ) -> SpaceTime:
-    """Tell a stretch of a run from its trace.
+    """Build the space-time diagram of an interval of a trace.
 
     Parameters
     ----------
     records : iterable of Record
-        In the order of the trace.
+        The trace, oldest first.
     now : float
-        When it was last looked at.
+        The current time.
     title : str
-        What it is a diagram of.
+        The diagram's title.
     start, end : float, optional
-        Seconds; by default all of it.
+        The interval, in seconds. By default the whole trace.
     nodes : iterable of str, optional
-        Whose lines, in which order; by default everybody's who said or heard something.
+        The nodes to show, in order. By default all that sent or received a message.
     kinds : str or iterable of str, optional
-        Which messages: families or types; by default all but heartbeats. `"all"` for these too.
+        The message families or types to show. By default all but heartbeats; `"all"` includes those.
     wires : mapping, optional
-        What the wires were like at the beginning, as `Network.describe` says it.
+        The initial network settings, as returned by `Network.describe`.
     most : int
-        How many messages are shown, and how many marks. A run that is too long shows its beginning; where events have
-        places of their own, its end, for there a run that was made by hand has what it was made for.
+        The maximum number of messages, and of marks. A longer trace is cut at the end. If laid out by
+        events, it is
+        cut at the start instead, because a scripted run ends with the events of interest.
     by : {"time", "events"}
-        Whether events stand at their time, or in their order with a place each.
+        Whether the axis is time, or event order with equal spacing.
     label : callable, optional
-        Gives the words beside a message that was sent; None for the usual ones.
+        Returns the label for a `send` record, or None for the default label.
     changes : iterable of Change
-        What nodes held, and since when.
+        The changes of the nodes' selected state.
 
     Examples
     --------
     >>> sent = Record(0, 1.0, "a", "send", message=0, source="a", destination="b", type="ADD")
     >>> came = Record(1, 1.5, "b", "deliver", cause=0, message=0, source="a", destination="b", type="ADD")
-    >>> told = spacetime([sent, came], 2.0)
-    >>> told.nodes, told.hops[0].sent, told.hops[0].ended
+    >>> diagram = spacetime([sent, came], 2.0)
+    >>> diagram.nodes, diagram.hops[0].sent, diagram.hops[0].ended
     (('a', 'b'), 1.0, 1.5)
     """
     begin, finish = _limits(start, end, now)
@@ -244,7 +244,7 @@ def spacetime(
 
 
 def _phases(changes: Iterable[Change], kept: Sequence[Record], finish: float) -> list[Phase]:
-    """How long nodes held what they held; what they begin with, they hold from the beginning."""
+    """Convert state changes to intervals. A node's initial state starts at time 0."""
     times = {record.seq: 0.0 if record.kind == "start" else record.time for record in kept}
     numbers: dict[str, int] = {}
     found: list[Phase] = []
@@ -263,7 +263,7 @@ def _phases(changes: Iterable[Change], kept: Sequence[Record], finish: float) ->
 
 
 def _ranked(story: SpaceTime, order: EventOrder) -> SpaceTime:
-    """Number the events that are shown, so that each has as much room as the next."""
+    """Renumber the visible events so that they are evenly spaced."""
     begin = story.start
     shown = [at for hop in story.hops for at in (hop.sent, hop.ended) if at is not None and at >= begin]
     shown += [mark.time for mark in story.marks]
@@ -321,7 +321,7 @@ def _known(nodes: Iterable[NodeId], order: Sequence[NodeId]) -> list[NodeId]:
 
 
 def _wanted(kinds: str | Iterable[str] | None, types: Iterable[str]) -> frozenset[str]:
-    """What is shown, as families and types in small letters."""
+    """Return the families and types to show, in lower case."""
     if kinds is None:
         return frozenset(FAMILIES) - {"heartbeat"}
     given = {str(kind).lower() for kind in ([kinds] if isinstance(kinds, str) else kinds)}
@@ -341,9 +341,11 @@ def _wanted(kinds: str | Iterable[str] | None, types: Iterable[str]) -> frozense
 def _chosen(
     hops: list[Hop], wanted: frozenset[str], most: int, *, late: bool
 ) -> tuple[list[Hop], dict[str, int], bool, bool]:
-    """The messages to show, how many of which family are not, and whether there was no room for some.
+    """Select at most `most` messages, from the end if `late`.
 
-    At last, whether only the first are shown, or the late ones.
+    Return them, the omitted counts by family, whether any were omitted for lack of space, and whether the
+    interval had
+    to be shortened.
     """
     shown = [hop for hop in hops if hop.saying.family in wanted or hop.type.lower() in wanted]
     hidden = collections.Counter(
@@ -365,11 +367,11 @@ def _chosen(
 
 
 def _rows(lines: NodeLines, hops: Sequence[Hop]) -> list[NodeId]:
-    """Clients above, those with roles next, the rest below; each in the order of their start."""
+    """Order the nodes: clients first, then masters, then the rest, each group in order of starting."""
     busy = {hop.source for hop in hops} | {hop.destination for hop in hops}
     busy |= {mark.node for mark in lines.marks}
     asking = {hop.source for hop in hops if hop.saying.family == "client" and not hop.saying.answer}
-    # Masters belong to what is told of them; among agents of theirs they would be empty lines.
+    # In a diagram of only agent or custom messages, masters would be empty lines.
     theirs = not hops or any(hop.saying.family not in ("agent", "other") for hop in hops)
     rows = [node for node in lines.order if node in busy or (theirs and node in lines.roles)]
 
@@ -380,7 +382,7 @@ def _rows(lines: NodeLines, hops: Sequence[Hop]) -> list[NodeId]:
 
 
 class _Ways:
-    """Messages, from where they were sent to where they ended."""
+    """Matches `send` records with their `deliver` or `drop` records."""
 
     def __init__(self, begin: float, label: Callable[[Record], str | None] | None) -> None:
         self.begin = begin
@@ -419,7 +421,7 @@ class _Ways:
         if hop.ended is None:
             self.found[record.message] = ended
         elif record.kind == "deliver":
-            # A second copy has a way of its own; negative numbers are not given to messages.
+            # A duplicate gets its own arrow. Real messages never have negative numbers.
             number = -len(self.found) - 1
             self.found[number] = msgspec.structs.replace(ended, number=number)
 
@@ -431,7 +433,7 @@ _ENDS: Final = {"crash": "down", "stop": "down", "remove": "gone", "pause": "pau
 
 
 class NodeLines:
-    """What each node is, and since when; and what was done to it."""
+    """Collects the nodes' states, their marks and the partitions from records in trace order."""
 
     def __init__(self, finish: float, wires: Mapping[str, Any] | None) -> None:
         self.finish = finish
@@ -460,10 +462,10 @@ class NodeLines:
             self._become(node, record.time, _ENDS[kind])
             said = went(record)
             if self.marks and (self.marks[-1].kind, self.marks[-1].node) == ("error", node):
-                said = f"raised {self.marks.pop().said}"  # one mark for the error and its end
+                said = f"raised {self.marks.pop().said}"  # one mark for the error and the crash that it caused
             self._mark(record, said)
         elif kind in ("restart", "resume"):
-            # A crash ends a reign; who was only paused still believes in it.
+            # A restarted master is a follower; a resumed one keeps the role that it had.
             begins_anew = kind == "restart" and node in self.roles
             self._become(node, record.time, "up", "follower" if begins_anew else None)
             self._mark(record, went(record))
@@ -476,7 +478,7 @@ class NodeLines:
         elif kind in RANKS and (said := self._own.said(record)):
             before = self.marks[-1] if self.marks else None
             if kind == "timer" and before and before.node == node and before.said.startswith("timeout"):
-                self.marks.pop()  # it rings because somebody let it
+                self.marks.pop()  # the timer was fired by `sim.timeout`, so one mark is enough
             self._mark(record, said)
 
     def _mark(self, record: Record, said: str) -> None:
@@ -501,7 +503,7 @@ class NodeLines:
         self._now[node] = after
 
     def ended(self) -> list[Stretch]:
-        """All stretches, the last of each node reaching to the end."""
+        """Return all stretches; the last one of each node extends to the end."""
         return [*self._done, *(each for each in self._now.values() if each.state != "gone")]
 
     def _fault(self, record: Record) -> None:
@@ -509,7 +511,7 @@ class NodeLines:
             self._mark(record, _fault_words(record))
             return
         after = dict(record.payload or {})
-        # Who does not know what they were like before says nothing but what is cut.
+        # Without the initial settings, changes other than partitions cannot be detected.
         before = {**after, **dict.fromkeys(_CUTS)} if self._wires is None else self._wires
         self._wires = after
         cut = {name: after[name] for name in _CUTS if name in after}
@@ -528,7 +530,7 @@ class NodeLines:
 
 
 def _apart(cut: dict[str, Any]) -> tuple[NodeId, ...]:
-    """All but the largest group."""
+    """Return the nodes outside the largest group."""
     groups = sorted(cut.get("partition", ()), key=len, reverse=True)
     return (*(node for group in groups[1:] for node in group), *cut.get("isolated", ()))
 
@@ -556,17 +558,17 @@ def _error(fact: Any) -> str:
 # --- marks of custom nodes ----------------------------------------------------------------------------------
 
 RANKS: Final = {"decide": 1, "ask": 2, "answer": 3, "timer": 4, "log": 5}
-"""The kinds of these marks; where there is no room for all, the highest are left out first."""
+"""The kinds of marks of custom nodes. When space runs out, those with the highest rank are omitted first."""
 
 
 class OwnMarks:
-    """Reads the marks of a trace, record after record."""
+    """Labels the decisions, log lines, timers, requests and replies of custom nodes."""
 
     def __init__(self) -> None:
         self._asked: set[tuple[str, str]] = set()
 
     def said(self, record: Record) -> str:
-        """Return the words of a record's mark, or nothing if it has none.
+        """Return the label of a record's mark, or "" if it has no mark.
 
         Examples
         --------
@@ -593,7 +595,7 @@ class OwnMarks:
 
 
 def _is_ours(value: Any) -> bool:
-    """Whether agentflow's own nodes ask one another this."""
+    """Whether the value is one of agentflow's internal requests."""
     return type(value).__module__.partition(".")[0] == "agentflow"
 
 
@@ -602,24 +604,27 @@ def _is_ours(value: Any) -> bool:
 BEGINNING: Final = frozenset(
     {"start", "restart", "crash", "stop", "remove", "pause", "resume", "deliver", "ask", "timer", "fault"}
 )
-"""Kinds of records that begin an event; others belong to the last event of their node."""
+"""The record kinds that start an event. Other records belong to their node's latest event."""
 
 
 class EventOrder:
-    """Gives the records of a trace places instead of times.
+    """Replaces the times of records with event numbers.
+
+    An event is one input to one node, together with everything that the node sent, logged and decided in
+    response.
 
     Attributes
     ----------
     clock : list of float
-        The time of each place.
+        The time of each event.
     events : list of int
-        The number of the record that begins each.
+        The sequence number of each event's first record.
 
     Examples
     --------
     >>> order = EventOrder()
-    >>> told = [Record(0, 0.0, "a", "start"), Record(1, 0.0, "a", "log"), Record(2, 0.0, "b", "start")]
-    >>> [record.time for record in order.placed(told)]
+    >>> trace = [Record(0, 0.0, "a", "start"), Record(1, 0.0, "a", "log"), Record(2, 0.0, "b", "start")]
+    >>> [record.time for record in order.placed(trace)]
     [0.0, 0.0, 1.0]
     """
 
@@ -630,13 +635,13 @@ class EventOrder:
         self._sent: dict[int, int] = {}
 
     def placed(self, records: Iterable[Record]) -> list[Record]:
-        """Return the records with the number of their place as their time."""
+        """Return the records with their event number as their time."""
         return [msgspec.structs.replace(record, time=float(self._place(record))) for record in records]
 
     def _place(self, record: Record) -> int:
         here = len(self.clock) - 1
         if record.kind == "drop":
-            # What never leaves its sender has no event of its own.
+            # A message that is dropped as it is sent belongs to the sender's event.
             if self._sent.get(record.message, -1) == here >= 0:
                 return here
         elif record.kind not in BEGINNING or (record.kind == "crash" and record.type == "error"):
@@ -651,7 +656,7 @@ class EventOrder:
 
 
 class Ranks:
-    """Places that are shown, numbered from 1 without gaps."""
+    """Numbers the visible events from 1, without gaps."""
 
     def __init__(self, shown: Iterable[float], order: EventOrder) -> None:
         self._shown = sorted(set(shown))
@@ -659,7 +664,7 @@ class Ranks:
         self.events = tuple(order.events[int(place)] for place in self._shown)
 
     def of(self, place: float) -> float:
-        """Return the number of a place; of one that is not shown, what lies between its neighbours."""
+        """Return the number of an event. A hidden event lies halfway between its visible neighbours."""
         at = bisect.bisect_left(self._shown, place)
         is_shown = at < len(self._shown) and self._shown[at] == place
         return at + 1.0 if is_shown else at + 0.5

@@ -1,4 +1,4 @@
-"""The data of a status, ready to be drawn."""
+"""The immutable data that describes clusters and runs."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from agentflow.observe.tables.elections import Candidacy, Reign
 
 
 class MasterStatus(msgspec.Struct, frozen=True):
-    """One master: its role, its log, and the votes that it has as a candidate.
+    """A master's role and log, and the votes that it has received as a candidate.
 
-    `tail` lists (index, term) of the last entries in its log; `fuse` is the share of its election time-out that has
-    passed, from 0 to 1.
+    `tail` lists the last log entries as (index, term). `fuse` is the elapsed fraction of its election timeout.
     """
 
     id: str
@@ -33,7 +32,7 @@ class MasterStatus(msgspec.Struct, frozen=True):
 
 
 class WorkerStatus(msgspec.Struct, frozen=True):
-    """One worker; `status` is the column of the table `workers`, or `STARTING`, `UNKNOWN`, `DOWN` or `PAUSED`."""
+    """A worker. `status` is as in the `workers` table, or `STARTING`, `UNKNOWN`, `DOWN` or `PAUSED`."""
 
     id: str
     group: str = "default"
@@ -46,7 +45,7 @@ class WorkerStatus(msgspec.Struct, frozen=True):
 
     @property
     def absent(self) -> bool:
-        """Whether the masters can give it nothing."""
+        """Whether the worker is unavailable for tasks."""
         return self.status in ("OFFLINE", "DOWN", "PAUSED", "STARTING", "UNKNOWN")
 
 
@@ -67,7 +66,7 @@ class QueuePoint(msgspec.Struct, frozen=True):
 
 
 class RunBrief(msgspec.Struct, frozen=True):
-    """A run in one line; `counts` has the number of tasks in each state."""
+    """The summary of a run. `counts` holds the number of tasks in each state."""
 
     id: str
     name: str
@@ -78,7 +77,7 @@ class RunBrief(msgspec.Struct, frozen=True):
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
-    """A cluster at one instant; `milestones` tell what changed its course until then."""
+    """The state of a cluster at one moment. `milestones` lists the key events so far."""
 
     title: str
     now: float
@@ -98,12 +97,12 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     @property
     def term(self) -> int:
-        """The highest term that any master is in."""
+        """The highest term of any master."""
         return max((master.term for master in self.masters), default=0)
 
     @property
     def commit(self) -> int:
-        """The highest commit index that any master knows."""
+        """The highest commit index of any master."""
         return max((master.commit for master in self.masters), default=0)
 
     @property
@@ -113,7 +112,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     @property
     def vacant(self) -> list[tuple[float, float]]:
-        """The times without a leader."""
+        """The intervals without a leader."""
         return leaderless(self.reigns, self.now, self.closed)
 
     @property
@@ -125,7 +124,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 def cut_off(
     masters: Sequence[MasterStatus], cuts: Sequence[tuple[str, str]], leader: str | None = None
 ) -> tuple[str, ...]:
-    """Name the masters that are up but do not belong to the largest side of a cut network.
+    """Return the masters that are up but outside the largest side of a partition.
 
     A side is a master and all that it can reach. Of equal sides the leader's counts.
 
@@ -145,7 +144,7 @@ def cut_off(
 
 
 class Try(msgspec.Struct, frozen=True, gc=False):
-    """One attempt at a task, by the task's position; `finished` is None while it runs."""
+    """One attempt at a task. `task` is the task's position in the run; `finished` is None while it runs."""
 
     task: int
     number: int
@@ -158,9 +157,11 @@ class Try(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunStatus(msgspec.Struct, frozen=True):
-    """A run at one instant. Tasks are positions in `ids`; `needs` lists what each waits for.
+    """The state of a run at one moment.
 
-    `milestones` tell what happened to the cluster meanwhile.
+    Tasks are identified by their position in `ids`, and `needs` lists the dependencies of each.
+    `milestones` lists the
+    cluster's key events during the run.
     """
 
     id: str
@@ -194,5 +195,5 @@ class RunStatus(msgspec.Struct, frozen=True):
 
     @property
     def elapsed(self) -> float:
-        """Seconds since it was submitted, to its end or to now."""
+        """Seconds from submission until the run finished, or until now."""
         return max(0.0, (self.now if self.finished is None else self.finished) - self.submitted)

@@ -1,6 +1,8 @@
-"""The tables of a cluster and of a run: their columns, their rows, and the files they are exported to.
+"""The tables of a cluster and of a run: their columns, their rows, and their export to files.
 
-`schemas` lists every table with the meaning of each column. `rows` and `elections` read the rows from the control plane,
-the masters and the trace. `frames` makes DataFrames of them. `export` writes these to files and reads them back, with
-`cell_text` for text that a spreadsheet would take for a formula.
+`schemas` defines every table and describes each column. `rows` and `elections` read the rows from the
+control plane, the
+masters and the trace, and `frames` turns them into DataFrames. `export` writes these to files and reads
+them back,
+using `cell_text` to escape text that a spreadsheet would treat as a formula.
 """

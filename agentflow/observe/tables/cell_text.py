@@ -1,13 +1,16 @@
-r"""Writes any text into a cell of a csv or xlsx file, and reads it back.
+r"""Escapes text for the cells of CSV and XLSX files, reversibly.
 
-Law: `unguarded(guarded(text)) == text` and `unescaped(escaped(text)) == text`, for every text.
+Invariant: `unguarded(guarded(text)) == text` and `unescaped(escaped(text)) == text` for every text.
 
-csv: a spreadsheet takes text that begins with `=`, `+`, `-`, `@`, a tab or a carriage return for a formula, and may run
-it. Such text gets an apostrophe in front, unless it is a number. So that the apostrophe can be removed again, text that
-already has apostrophes before such a beginning gets one more.
+CSV: a spreadsheet treats text that starts with `=`, `+`, `-`, `@`, a tab or a carriage return as a
+formula, and may
+execute it. Such text is prefixed with an apostrophe, unless it is a number. To keep this reversible, text
+that already
+has apostrophes before such a character gets one more.
 
-xlsx: XML cannot hold control characters, and reads `\r` as `\n`. Spreadsheets write them as `_x000D_` (ECMA-376, part 1,
-22.9.2.19), and text that looks like this as `_x005F_x000D_`.
+XLSX: XML cannot contain control characters, and reads `\r` as `\n`. Spreadsheets write them as `_x000D_`
+(ECMA-376,
+part 1, 22.9.2.19), and literal text of that form as `_x005F_x000D_`.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from typing import Final
 __all__ = ["CELL_UNITS", "escaped", "fitting", "guarded", "is_formula", "printable", "unescaped", "unguarded"]
 
 CELL_UNITS: Final = 32_767
-"""The longest text in a cell of a spreadsheet, in units of UTF-16."""
+"""The maximum length of a spreadsheet cell, in UTF-16 code units."""
 
 _FORMULA = re.compile(r"'*(?![+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?\Z)[=+\-@\t\r\n＝＋－＠]")
 _UNFIT = re.compile(r"[\x00-\x08\x0b-\x1f\ufffe\uffff]|_(?=x[0-9A-Fa-f]{4}_)")
@@ -26,7 +29,7 @@ _ESCAPE = re.compile(r"_x([0-9A-Fa-f]{4})_")
 
 
 def printable(text: str) -> str:
-    r"""Escape what some files cannot hold, NUL and surrogates, as Python writes them.
+    r"""Escape NUL and surrogate characters as Python does; some file formats cannot store them.
 
     Examples
     --------
@@ -37,12 +40,12 @@ def printable(text: str) -> str:
 
 
 def is_formula(text: str) -> bool:
-    """Whether a spreadsheet would take it for a formula, or its apostrophes for ours."""
+    """Whether a spreadsheet would treat the text as a formula, ignoring leading apostrophes."""
     return _FORMULA.match(text) is not None
 
 
 def guarded(text: str) -> str:
-    """Add an apostrophe to text that a spreadsheet would take for a formula.
+    """Prefix an apostrophe to text that a spreadsheet would treat as a formula.
 
     Examples
     --------
@@ -74,7 +77,7 @@ def unescaped(text: str) -> str:
 
 
 def fitting(text: str) -> str:
-    """Escape a text and cut it to what a cell holds; a text that was cut ends with an ellipsis.
+    """Escape text and truncate it to the size of a cell, ending with an ellipsis if truncated.
 
     Examples
     --------
@@ -86,7 +89,7 @@ def fitting(text: str) -> str:
         return made
     keep = min(len(text), CELL_UNITS - 1)
     while (over := _units(made := escaped(text[:keep])) - (CELL_UNITS - 1)) > 0:
-        keep -= max(1, over // 7)  # no character takes more
+        keep -= max(1, over // 7)  # an escaped character takes at most 7 units
     return f"{made}…"
 
 

@@ -1,7 +1,8 @@
-"""Elections and who led when, read from what the masters wrote to the trace.
+"""Reconstructs elections and leaderships from the trace.
 
-Law: a candidacy begins when a node becomes a candidate in a term. It ends when the node leads that term, takes
-another role or crashes. A reign ends when the leader changes its role, crashes or is paused, or a successor wins.
+A candidacy starts when a node becomes a candidate, and ends when it wins, changes role or crashes. A
+leadership ends
+when the leader changes role, crashes or is paused, or when a successor wins.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from agentflow.ids import NodeId, Term
 __all__ = ["Candidacy", "Reign", "candidacies", "elections_of", "reigns_of"]
 
 _TOLD = frozenset({"count", "role", "crash"})
-"""The kinds of record that tell of candidacies."""
+"""The record kinds that affect a candidacy."""
 
 
 class Candidacy(msgspec.Struct, frozen=True):
@@ -35,7 +36,7 @@ class Candidacy(msgspec.Struct, frozen=True):
 
 
 class Reign(msgspec.Struct, frozen=True):
-    """One leader's time in office; `ended` is None while it lasts."""
+    """The interval in which one master was leader. `ended` is None while it still is."""
 
     term: Term
     leader: NodeId
@@ -44,7 +45,7 @@ class Reign(msgspec.Struct, frozen=True):
 
 
 def candidacies(records: Iterable[Record]) -> list[Candidacy]:
-    """Every candidacy of a trace, in the order they began."""
+    """Return every candidacy in a trace, in order of starting."""
     found: list[Candidacy] = []
     open_at: dict[NodeId, int] = {}
     why: dict[NodeId, str] = {}
@@ -75,7 +76,7 @@ def candidacies(records: Iterable[Record]) -> list[Candidacy]:
 
 
 def reigns_of(records: Iterable[Record]) -> list[Reign]:
-    """Every reign of a trace, in order."""
+    """Return every leadership in a trace, in order."""
     found: list[Reign] = []
     open_at: dict[NodeId, int] = {}
 
@@ -98,7 +99,7 @@ def reigns_of(records: Iterable[Record]) -> list[Reign]:
 
 
 def elections_of(records: Iterable[Record]) -> list[tuple[Any, ...]]:
-    """Rows of the table `elections`."""
+    """Return the rows of the `elections` table."""
     return [
         (
             *(each.term, each.candidate, each.outcome, each.votes, each.voters),

@@ -1,9 +1,16 @@
-r"""Writes tables to files and reads them back: csv, parquet, xlsx and sqlite.
+r"""Writes tables to CSV, Parquet, XLSX and SQLite files, and reads them back.
 
-Law: nothing is written before everything has been checked, and a file is either complete or not there. Tables come back
-with the dtypes of their schemas. Files cannot hold everything: a column of arbitrary objects becomes text, NUL and
-surrogate characters are escaped (`\x00`), in csv and xlsx an empty text comes back as a missing one, and an xlsx cell
-ends after 32,767 characters. `cell_text` says how other text is written.
+Everything is validated before anything is written, and each file is replaced atomically.
+
+Tables are read back with the dtypes of their schemas, even after a spreadsheet has saved them. A cell
+that cannot be
+converted raises an error that names its row; it never silently becomes missing or False.
+
+Some information is lost: arbitrary objects become text, NUL and surrogate characters are escaped
+(`\x00`), CSV and XLSX
+return an empty string as a missing value, and XLSX cells are truncated to 32,767 characters. See
+`cell_text` for other
+escaping.
 """
 
 from __future__ import annotations
@@ -37,18 +44,18 @@ if TYPE_CHECKING:
 FORMATS: Final = ("csv", "parquet", "xlsx", "sqlite")
 NEEDS: Final = {"parquet": "pyarrow", "xlsx": "openpyxl"}
 BOOKS: Final = ("xlsx", "sqlite")
-"""The formats that hold all tables in one file."""
+"""The formats that store all tables in one file."""
 BOOK: Final = "agentflow"
-"""What that file is called in a directory."""
+"""The default name of that file."""
 SHEET_ROWS: Final = 1_048_575
 WRITTEN_OUT: Final = 10_000
-"""Python shortens the text of arrays and tables with more elements than this."""
+"""The repr of an array or table with more elements than this is assumed to be truncated."""
 
 CRLF: Final = "\r\n"
 
 
 class ShortenedResults(UserWarning):
-    """Arrays or tables among the results were written as shortened text."""
+    """Warns that arrays or tables among the results were exported as truncated text."""
 
 
 def schemas_of(frames: Any) -> dict[str, Schema]:
@@ -68,7 +75,7 @@ def schemas_of(frames: Any) -> dict[str, Schema]:
 
 
 def export(frames: Any, directory: str | os.PathLike[str], format: str) -> list[Path]:  # noqa: A002
-    """Write every table of `frames` to a directory, or to the one file that is named; return the files."""
+    """Write every table of `frames` to a directory or a single file, and return the paths written."""
     _check_format(format)
     folder, book = _places(path_of(directory, "dir"), format)
     if folder.exists() and not folder.is_dir():
@@ -164,7 +171,7 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
 
 
 def summary(frames: Any) -> pd.DataFrame:
-    """Return one row for each table: how many rows and columns it has, and what a row is."""
+    """Return one row for each table, with its size and description."""
     import pandas as pd
 
     rows = []
@@ -180,7 +187,7 @@ def summary(frames: Any) -> pd.DataFrame:
 
 
 def flat(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
-    """Turn the objects in a table into text, and escape text that cannot be written."""
+    """Convert the objects in a table to text, and escape characters that files cannot store."""
     import pandas as pd
 
     kinds = {column.name: column.kind for column in schema.columns}
@@ -193,7 +200,7 @@ def flat(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
 
 
 def _warn_of_shortened(written: pd.DataFrame, results: pd.DataFrame) -> None:
-    """Warn of arrays and tables whose text leaves out most of what they hold: somebody may count on the file."""
+    """Warn about truncated arrays and tables, because the user may rely on the file as a complete copy."""
     pairs = zip(results["task"], results["value"], written["value"], strict=False)
     short = [task for task, value, text in pairs if _is_shortened(value, text)]
     if short:
@@ -207,14 +214,14 @@ def _warn_of_shortened(written: pd.DataFrame, results: pd.DataFrame) -> None:
 
 
 def _is_shortened(value: Any, text: str) -> bool:
-    """Whether the text of an array or a table leaves something out. What it holds may have dots of its own."""
+    """Whether the text of an array or table omits data. Looking for "..." is not enough: the data may contain it."""
     import numpy as np
     import pandas as pd
 
     shape = getattr(value, "shape", None)
     if not isinstance(shape, tuple):
         return False
-    # A table that is computed later, as by dask, may not know its length.
+    # A lazy table, such as Dask's, may not know its length.
     if all(isinstance(length, int) for length in shape) and math.prod(shape) > WRITTEN_OUT:
         return True
     if not isinstance(value, np.ndarray | pd.DataFrame | pd.Series):
@@ -229,7 +236,7 @@ def _categorical(schema: Schema, name: str) -> bool:
 
 
 def _text(value: Any) -> str | None:
-    """Write a value as text that can be encoded as UTF-8."""
+    """Convert a value to text that can be encoded as UTF-8."""
     import pandas as pd
 
     if value is None or value is pd.NA:
@@ -243,7 +250,7 @@ def _text(value: Any) -> str | None:
 
 
 def _cells(frame: pd.DataFrame) -> Iterator[tuple[Any, ...]]:
-    """Yield rows of None, numbers and text; instants are ISO 8601, which keeps their microseconds."""
+    """Yield rows of None, numbers and text. Timestamps are written in ISO 8601 to keep their microseconds."""
     import pandas as pd
 
     def plain(value: Any) -> Any:
@@ -258,7 +265,7 @@ def _cells(frame: pd.DataFrame) -> Iterator[tuple[Any, ...]]:
 
 
 def _each_text(frame: pd.DataFrame, change: Callable[[str], str]) -> pd.DataFrame:
-    """Apply a function to every text in a table, except the fixed ones of categories."""
+    """Apply a function to every string in a table, except in categorical columns."""
     changed = {
         name: frame[name].map(lambda value: change(value) if isinstance(value, str) else value)
         for name in frame.columns
@@ -271,9 +278,10 @@ def _each_text(frame: pd.DataFrame, change: Callable[[str], str]) -> pd.DataFram
 
 
 class _Newlines:
-    r"""A text file that ends each row with `\n`, though pandas writes `\r\n`.
+    r"""Wraps a text file and replaces the `\r\n` at the end of each row with `\n`.
 
-    pandas quotes fields that contain a character of the line end, so it must be told both characters.
+    pandas quotes only fields that contain a character of its line terminator, so the terminator must
+    include both.
     """
 
     def __init__(self, file: TextIO) -> None:
@@ -300,7 +308,7 @@ def _xlsx(path: Path, data: Mapping[str, pd.DataFrame]) -> None:
             if not isinstance(value, str):
                 return value
             made = cells.WriteOnlyCell(sheet, fitting(value))
-            # Text that begins with "=" is not a formula, and must not become one when somebody edits the cell.
+            # Text that starts with "=" is not a formula, and must not become one when the cell is edited.
             made.data_type = "s"
             if is_formula(value):
                 made.quotePrefix = True
@@ -324,7 +332,7 @@ def _sqlite(path: Path, data: Mapping[str, pd.DataFrame]) -> None:
 
 @contextlib.contextmanager
 def _whole(target: Path) -> Iterator[Path]:
-    """Open a file beside the target, and put it in the target's place once it is complete."""
+    """Yield a temporary path beside the target, and rename it to the target on success."""
     part = target.with_name(f".{target.stem}.part{target.suffix}")
     try:
         part.unlink(missing_ok=True)
@@ -335,9 +343,9 @@ def _whole(target: Path) -> Iterator[Path]:
 
 
 def _places(path: Path, format: str) -> tuple[Path, Path]:  # noqa: A002
-    """Return the directory of the tables and the one file that may hold them all.
+    """Return the export directory and the path of the single-file formats.
 
-    "results.xlsx" is that file if the format is xlsx, unless a directory has this name.
+    A path such as "results.xlsx" names that file, unless a directory of that name exists.
     """
     if format in BOOKS and path.suffix.lower() == f".{format}" and not path.is_dir():
         return path.parent, path
@@ -345,7 +353,7 @@ def _places(path: Path, format: str) -> tuple[Path, Path]:  # noqa: A002
 
 
 def _check_format(format: str) -> None:  # noqa: A002
-    """Raise if there is no such format, or if the package that it needs is missing."""
+    """Raise if the format is unknown or its package is not installed."""
     if format not in FORMATS:
         raise InvalidConfig(
             f"format={format!r} must be one of {', '.join(map(repr, FORMATS))}", field="format"
@@ -365,7 +373,7 @@ _FLAGS: Final = {"true": True, "1": True, "1.0": True, "false": False, "0": Fals
 
 
 def read_csv(path: Path, schema: Schema) -> pd.DataFrame:
-    """Read the cells of a csv file as text, whatever its separator and Unicode encoding."""
+    """Read the cells of a CSV file as text, detecting its separator and Unicode encoding."""
     import pandas as pd
 
     text = decode(path.read_bytes(), str(path), field="directory")
@@ -393,13 +401,13 @@ def read_csv(path: Path, schema: Schema) -> pd.DataFrame:
 
 
 def restored(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
-    """Give a table that was read the dtypes of its schema."""
+    """Convert a table that was read from a file to the dtypes of its schema."""
     import pandas as pd
 
     if tuple(frame.columns) == schema.names:
         with contextlib.suppress(
             InvalidConfig
-        ):  # The table was edited; if cleaning does not help, it raises again.
+        ):  # An edited table is cleaned below, which raises if the error remains.
             return _typed(frame.dropna(how="all").reset_index(drop=True), schema)
     grid = grid_of(frame)
     assert grid is not None

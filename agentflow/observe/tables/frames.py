@@ -1,6 +1,6 @@
 """The tables as DataFrames: `cluster.frames` and `run.frames`.
 
-Law: a table is read in one turn of the loop, so its rows belong to the same moment.
+Each table is read in one iteration of the loop, so its rows are consistent with each other.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ __all__ = ["ClusterFrames", "Frames", "RunFrames", "Source"]
 
 
 class Frames:
-    """What the tables of a cluster and of a run have in common."""
+    """The methods shared by the tables of a cluster and of a run."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -80,13 +80,26 @@ class Frames:
         return export(self, dir, format)
 
     def summary(self) -> pd.DataFrame:
-        """Return one row for each table: how many rows it has, and what a row is."""
+        """Return one row for each table, with its size and description.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> int(Simulation(masters=3, seed=7).frames.summary().loc["nodes", "rows"])
+        3
+        """
         from agentflow.observe.tables.export import summary
 
         return summary(self)
 
     def styled(self, table: str) -> Styler:
-        """Return a table in colour, as a pandas Styler: states, terms and durations stand out."""
+        """Return a table as a pandas Styler that highlights states, terms and durations.
+
+        Parameters
+        ----------
+        table : str
+            The table's name, such as "tasks".
+        """
         # Imported on first use, because it needs the notebook layer.
         draw = find("styled", type(self))
         assert draw is not None, "registered by the provider of views"
@@ -112,12 +125,17 @@ class ClusterFrames(Frames, Advising):
 
     @staticmethod
     def docs(table: str) -> pd.DataFrame:
-        """Explain the columns of a table.
+        """Return the name, dtype and meaning of each column of a table.
 
         Parameters
         ----------
         table : str
-            Its name: `tasks`, `attempts`, ...
+            The table's name, such as "tasks" or "attempts".
+
+        Examples
+        --------
+        >>> list(ClusterFrames.docs("results")["meaning"])
+        ['id of the task', 'return value of the task']
         """
         import pandas as pd
 
@@ -132,43 +150,67 @@ class ClusterFrames(Frames, Advising):
         return pd.DataFrame(rows, columns=["column", "dtype", "kind", "meaning"])
 
     def tasks(self) -> pd.DataFrame:
-        """Every task of every run that has not been released."""
+        """Return one row for each task of every run that has not been released.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation, Workflow
+        >>> sim, flow = Simulation(masters=3, workers=1, seed=7), Workflow("etl")
+        >>> _ = flow.add(abs, -1, id="load")
+        >>> _ = sim.submit(flow).wait()
+        >>> sim.frames.tasks()[["task", "state"]].values.tolist()
+        [['load', 'COMPLETED']]
+        """
         return self._frame(schemas.TASKS, lambda: task_rows(self._source, None))
 
     def attempts(self) -> pd.DataFrame:
-        """Every attempt at a task, including those that run now."""
+        """Return one row for each attempt at a task, including running attempts."""
         return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), None))
 
     def workers(self) -> pd.DataFrame:
-        """Every worker that ever registered."""
+        """Return one row for each worker that has ever registered."""
         return self._frame(schemas.WORKERS, lambda: worker_rows(self._source))
 
     def nodes(self) -> pd.DataFrame:
-        """Every master, with its role, term and log, and every node of your own."""
+        """Return one row for each master, with its role, term and log position, and for each custom node.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sorted(Simulation(masters=3, seed=7).run_for(2).frames.nodes()["role"])
+        ['follower', 'follower', 'leader']
+        """
         return self._frame(schemas.NODES, lambda: node_rows(self._source))
 
     def refused(self) -> pd.DataFrame:
-        """Whom the nodes did not let in or did not hear, and why; empty where all nodes share a process."""
+        """Return the peers that nodes rejected, and why. Empty if all nodes run in one process."""
         return self._frame(schemas.REFUSED, lambda: refused_rows(self._source))
 
     def log(self) -> pd.DataFrame:
-        """Every entry in every master's log; if a master is down, its disk is read."""
+        """Return every entry of every master's log. The log of a master that is down is read from its disk."""
         return self._frame(schemas.LOG, lambda: log_rows(self._source))
 
     def elections(self) -> pd.DataFrame:
-        """Every candidacy, won or lost."""
+        """Return one row for each candidacy, won or lost.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> list(Simulation(masters=3, seed=7).run_for(2).frames.elections()["outcome"])
+        ['won']
+        """
         return self._frame(schemas.ELECTIONS, lambda: elections_of(self._source.records()))
 
     def queue(self) -> pd.DataFrame:
-        """The depth of the queue over time."""
+        """Return the depth of the queue over time."""
         return self._frame(schemas.QUEUE, lambda: queue_rows(self._source.records()))
 
     def messages(self) -> pd.DataFrame:
-        """Every message sent, and whether it arrived."""
+        """Return one row for each message between nodes, with its outcome."""
         return self._frame(schemas.MESSAGES, lambda: message_rows(self._source.records()))
 
     def mail(self, conversation: str | None = None) -> pd.DataFrame:
-        """What agents said to one another, and what became of it.
+        """Return one row for each message between agents, with its content and outcome.
 
         Parameters
         ----------
@@ -178,7 +220,7 @@ class ClusterFrames(Frames, Advising):
         return self._frame(schemas.MAIL, lambda: mail_rows(self._source.records(), conversation))
 
     def events(self, *, vector_clocks: bool = False) -> pd.DataFrame:
-        """Every event that the trace still has.
+        """Return one row for each event that is still in the trace.
 
         Parameters
         ----------
@@ -195,19 +237,19 @@ class ClusterFrames(Frames, Advising):
         return table
 
     def requests(self) -> pd.DataFrame:
-        """What users asked of your own nodes, and what it took to answer: time, message delays and messages."""
+        """Return the requests to custom nodes, each with its latency, message delays and message count."""
         return self._frame(schemas.REQUESTS, lambda: self._consequences().requests())
 
     def decisions(self) -> pd.DataFrame:
-        """What your own nodes decided, and how long after the request that led to it."""
+        """Return the decisions of custom nodes, each with its latency since the request that caused it."""
         return self._frame(schemas.DECISIONS, lambda: self._consequences().decisions())
 
     def _consequences(self) -> Consequences:
         return Consequences(self._source.records(), self._source.own_nodes())
 
     def locks(self) -> pd.DataFrame:
-        """Every lock that is held now, by tasks, notebook cells and other users of the database."""
-        # Read outside the cluster's turn: a slow database must not delay an election.
+        """Return the locks that are currently held by tasks, notebook cells and other users of the database."""
+        # Not read on the cluster's loop: a slow database must not delay an election.
         began = self._source.began
         data = [
             (
@@ -247,17 +289,28 @@ class RunFrames(Frames):
         return f"<frames of {self._run}: tasks(), attempts(), results(), errors(), summary(), export(dir)>"
 
     def tasks(self) -> pd.DataFrame:
-        """Every task of the run."""
+        """Return one row for each task of the run."""
         return self._frame(schemas.TASKS, lambda: task_rows(self._source, self._run))
 
     def attempts(self) -> pd.DataFrame:
-        """Every attempt at one of its tasks."""
+        """Return one row for each attempt at a task of the run."""
         return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), self._run))
 
     def results(self) -> pd.DataFrame:
-        """Every completed task's value."""
+        """Return the result of each completed task.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation, Workflow
+        >>> sim, flow = Simulation(masters=3, workers=1, seed=7), Workflow("etl")
+        >>> _ = flow.add(abs, -1, id="load")
+        >>> run = sim.submit(flow)
+        >>> _ = run.wait()
+        >>> run.frames.results().values.tolist()
+        [['load', 1]]
+        """
         return Rows(schemas.RESULTS, self._values().items(), self._source.began).to_pandas()
 
     def errors(self) -> pd.DataFrame:
-        """The exceptions that made tasks fail, and how many tasks failed with each."""
+        """Return the exceptions that tasks failed with, and the number of tasks for each."""
         return self._frame(schemas.ERRORS, lambda: error_rows(self._source.plane().runs.get(self._run)))

@@ -1,4 +1,4 @@
-"""The numbers of `cluster.queue_stats()`, read from the control plane."""
+"""Computes `cluster.queue_stats()` from the control plane."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ __all__ = ["queue_stats"]
 
 
 def queue_stats(plane: Plane, now: float) -> QueueStats:
-    """Count the tasks that wait, and those that have left the queue.
+    """Return statistics of the queued and dequeued tasks.
 
-    The waiting time of a task runs from its latest entry into the queue until a worker got it.
+    A task's waiting time runs from its latest entry into the queue until its assignment to a worker.
     """
     waiting = [
         (each.run.option(each.task).group or "any", priority) for each, priority, _ in plane.queue.waiting()

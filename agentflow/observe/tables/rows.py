@@ -1,6 +1,6 @@
 """Reads the rows of the tables from the control plane, the masters and the trace.
 
-Law: call these functions inside `Source.read`, where nothing changes meanwhile.
+Call these functions inside `Source.read`, which keeps the cluster's state from changing.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 class Source(Protocol):
-    """What the tables need of a cluster or a simulation."""
+    """The interface through which tables read a cluster or a simulation."""
 
     began: float
     """Unix time at which it started."""
@@ -50,48 +50,48 @@ class Source(Protocol):
         ...
 
     def read(self, fn: Callable[[], Any]) -> Any:
-        """Call `fn` where nothing changes meanwhile."""
+        """Call `fn` while the cluster's state cannot change, and return its result."""
         ...
 
     def plane(self) -> Plane:
-        """The control plane to read from."""
+        """Return the control plane to read from."""
         ...
 
     def records(self) -> Iterable[Record]:
-        """The trace."""
+        """Return the trace."""
         ...
 
     def own_nodes(self) -> Mapping[NodeId, bool]:
-        """The nodes that a user wrote, and whether each is alive."""
+        """Return the custom nodes, each with whether it is alive."""
         ...
 
     def masters_up(self) -> dict[NodeId, Master | None]:
-        """Every master's machine; None if it is down."""
+        """Return each master's state machine, or None for a master that is down."""
         ...
 
     def stored(self, master: NodeId) -> Stored | None:
-        """The log on a master's disk; None if it cannot be read."""
+        """Return the log on a master's disk, or None if it cannot be read."""
         ...
 
     def refusals(self) -> Mapping[NodeId, Sequence[Tally]]:
-        """Whom each node refused, where nodes are processes."""
+        """Return the peers that each node process has rejected."""
         ...
 
     def heartbeat_ages(self) -> dict[NodeId, float]:
-        """Seconds since the leader last heard from each worker."""
+        """Return the seconds since the leader's last heartbeat from each worker."""
         ...
 
     def names_of(self, run: RunId) -> Mapping[TaskId, str]:
-        """The names of a run's tasks whose names are not their ids."""
+        """Return the names of a run's tasks, where they differ from the ids."""
         ...
 
     def lock_rows(self) -> list[LockInfo]:
-        """The locks that are held now; reads them from a database."""
+        """Query the database for the locks that are currently held."""
         ...
 
 
 def refused_rows(source: Source) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `refused`."""
+    """Yield the rows of the `refused` table."""
     for node, tallies in source.refusals().items():
         for each in tallies:
             last_s = each.time - source.began
@@ -117,7 +117,7 @@ def _runs(plane: Plane, only: RunId | None) -> list[RunState]:
 
 
 def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `tasks`."""
+    """Yield the rows of the `tasks` table."""
     plane = source.plane()
     live = {(each.run.id, each.task): each for each in plane.live.values()}
     for run in _runs(plane, only):
@@ -151,7 +151,7 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
 
 
 def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `attempts`: those that have ended, in that order, then those that run now."""
+    """Yield the rows of the `attempts` table: finished attempts in order of finishing, then running ones."""
     for run in _runs(plane, only):
         for row in run.history:
             yield (
@@ -179,7 +179,7 @@ def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
 
 
 def error_rows(run: RunState | None) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `errors`, the most frequent first."""
+    """Yield the rows of the `errors` table, the most frequent first."""
     if run is None:
         return
     counts: Counter[tuple[str, str]] = Counter()
@@ -193,7 +193,7 @@ def error_rows(run: RunState | None) -> Iterator[tuple[Any, ...]]:
 
 
 def standing_of(worker: WorkerState) -> str:
-    """Return whether a worker takes tasks: `OFFLINE`, `DRAINING`, `BUSY` or `ACTIVE`."""
+    """Return a worker's status: `OFFLINE`, `DRAINING`, `BUSY` or `ACTIVE`."""
     if not worker.alive:
         return "OFFLINE"
     if worker.draining:
@@ -202,7 +202,7 @@ def standing_of(worker: WorkerState) -> str:
 
 
 def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `workers`."""
+    """Yield the rows of the `workers` table."""
     ages = source.heartbeat_ages()
     for worker in sorted(source.plane().workers.values(), key=lambda each: in_order(each.id)):
         yield (
@@ -223,7 +223,7 @@ def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
 
 
 def node_rows(source: Source) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `nodes`: the masters, then the user's own nodes."""
+    """Yield the rows of the `nodes` table: the masters, then the custom nodes."""
     for node_id, master in source.masters_up().items():
         if master is None:
             yield (node_id, False, None, None, None, None, None, None)
@@ -244,7 +244,7 @@ def node_rows(source: Source) -> Iterator[tuple[Any, ...]]:
 
 
 def log_rows(source: Source) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `log`."""
+    """Yield the rows of the `log` table."""
     for node_id, master in source.masters_up().items():
         entries: Iterable[Entry] = ()
         commit = applied = 0
@@ -260,7 +260,7 @@ def log_rows(source: Source) -> Iterator[tuple[Any, ...]]:
 
 
 def describe(entry: Entry) -> tuple[str, str]:
-    """Return an entry's kind, and its contents in a few words."""
+    """Return a log entry's kind and a summary of its contents."""
     if entry.kind is not EntryKind.NORMAL:
         return "configuration", "membership change"
     if not entry.data:
@@ -284,7 +284,7 @@ def describe(entry: Entry) -> tuple[str, str]:
 
 
 def event_row(record: Record) -> tuple[Any, ...]:
-    """A row of the table `events`."""
+    """Return one row of the `events` table."""
     return (
         record.time,
         record.node,
@@ -302,7 +302,7 @@ def event_row(record: Record) -> tuple[Any, ...]:
 
 
 def event_columns(records: Sequence[Record]) -> list[list[Any]]:
-    """The columns of the table `events`, which has more rows than all others."""
+    """Return the `events` table by column, which is faster than by row for this largest table."""
     times = [record.time for record in records]
     return [
         times,
@@ -321,7 +321,7 @@ def event_columns(records: Sequence[Record]) -> list[list[Any]]:
 
 
 def message_rows(records: Iterable[Record]) -> list[tuple[Any, ...]]:
-    """Rows of the table `messages`; if a message was duplicated, its first copy decides the outcome."""
+    """Return the rows of the `messages` table. The first copy of a duplicated message determines its outcome."""
     sent: dict[int, Record] = {}
     fate: dict[int, tuple[str, float, str | None]] = {}
     for record in records:
@@ -339,7 +339,7 @@ def message_rows(records: Iterable[Record]) -> list[tuple[Any, ...]]:
 
 
 def queue_rows(records: Iterable[Record]) -> Iterator[tuple[Any, ...]]:
-    """Rows of the table `queue`: the samples that leaders took."""
+    """Yield the rows of the `queue` table from the samples that leaders recorded."""
     before: tuple[float, int, int] | None = None
     for record in records:
         sample = record.payload
@@ -364,7 +364,7 @@ MEMORY_COLUMNS = {"run": "str", "name": "str", "values": "int64", "bytes": "int6
 
 
 def memory_rows(plane: Plane, is_gone: Callable[[RunId, AttemptId], bool]) -> Iterator[tuple[Any, ...]]:
-    """Yield one row for each run: how many values it keeps, their bytes, and how many were released."""
+    """Yield one row for each run: the number and size of its stored results, and the number released."""
     for run in plane.runs.values():
         sizes = {row.attempt: row.bytes for row in run.history}
         made = [
@@ -391,7 +391,10 @@ class _Request:
 
 
 class Consequences:
-    """Follows the causes in a trace from each request to what came of it.
+    """Follows the causal chains in a trace from each request to its reply, messages and decisions.
+
+    An event belongs to the request at the start of its chain. A timer starts a new chain, so heartbeats and
+    retransmissions belong to no request.
 
     Parameters
     ----------
@@ -420,17 +423,17 @@ class Consequences:
         self._by_token: dict[str, _Request] = {}
         self._decisions: list[_Row] = []
         self._chains: dict[int, tuple[_Request, int]] = {}
-        """For each event that a request led to: the request, and how many messages in a row lie between them."""
+        """For each event caused by a request: the request, and the number of message delays since."""
         self._writes: dict[tuple[NodeId, str], int] = {}
         for record in records:
             self._take(record)
 
     def requests(self) -> list[_Row]:
-        """Rows of the table `requests`."""
+        """Return the rows of the `requests` table."""
         return [self._request_row(each) for each in self._requests.values()]
 
     def decisions(self) -> list[_Row]:
-        """Rows of the table `decisions`."""
+        """Return the rows of the `decisions` table."""
         return self._decisions
 
     def _take(self, record: Record) -> None:
@@ -456,7 +459,7 @@ class Consequences:
             self._chains[record.seq] = request, delays + (kind == "deliver" and is_between)
 
     def _cause(self, record: Record) -> int:
-        """Return the number of the event that led to this one; a finished write goes back to where it began."""
+        """Return the sequence number of a record's cause. A completed disk write is caused by its start."""
         if record.kind == "persist":
             self._writes[record.node, record.type] = record.seq
         elif record.kind == "persisted" and record.cause < 0:
@@ -478,7 +481,7 @@ class Consequences:
 
 
 class _Letter:
-    """A row in the making."""
+    """A row of the `mail` table under construction."""
 
     __slots__ = ("began", "content", "ended", "message", "outcome", "reason")
 
@@ -501,7 +504,7 @@ class _Letter:
 
 
 def mail_rows(records: Iterable[Record], conversation: str | None = None) -> list[tuple[Any, ...]]:
-    """Return the rows in the order in which the messages were sent.
+    """Return one row for each agent message and receiver, in order of sending. A streamed reply is one row.
 
     Parameters
     ----------
@@ -527,7 +530,8 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
             assert message is not None
             question = latest.get((message.in_reply_to or "", message.from_))
             if question is not None and question.outcome in ("sent", "delivered") and not message.more:
-                # Its agent's own record is missing, as after the end of its process; but it has answered.
+                # The receiver's record is missing, perhaps because its process exited; the reply shows the
+                # outcome.
                 question.outcome = "failed" if message.msg_type is MessageType.ERROR else "handled"
                 question.ended = step.time
             if key not in latest or not message.part:
@@ -542,7 +546,7 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
 
 
 def _go_on(letter: _Letter, step: AuditRow) -> None:
-    """Note the next step of a message."""
+    """Update a row with the next stage of its message."""
     if step.event == "delivered" and step.message is not None and step.message.more:
-        return  # other parts of the answer follow
+        return  # more parts of the reply will follow
     letter.outcome, letter.ended, letter.reason = step.event, step.time, step.reason or None

@@ -1,7 +1,8 @@
-"""The columns of every table, and what they mean.
+"""The columns of every table, and their meanings.
 
-Law: a column keeps its name, kind and meaning in every release. An empty table has the same columns as a full one. What
-people look for comes first; numbers that only programs need come last.
+A column keeps its name, kind and meaning across releases, and an empty table has the same columns as a
+full one. The
+most useful columns come first, and internal identifiers last.
 """
 
 from __future__ import annotations
@@ -203,7 +204,7 @@ HAPPENED: Final = (
     Column("type", TEXT, "type of the message, or more detail on the kind"),
     Column("payload", ANY, "the message, write or note itself"),
 )
-"""What people look for in an event."""
+"""The columns that describe an event."""
 
 NUMBERED: Final = (
     Column("seq", COUNT, "number of the event"),
@@ -212,7 +213,7 @@ NUMBERED: Final = (
     Column("time_at", INSTANT, "time of the event, by the calendar"),
     Column("message", COUNT, "number of the message it is about"),
 )
-"""What tells events apart and puts them in order."""
+"""The columns that identify and order events."""
 
 EVENTS: Final = Schema("events", "one row for each event in the trace", (*HAPPENED, *NUMBERED))
 

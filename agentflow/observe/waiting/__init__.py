@@ -1,9 +1,10 @@
-"""The line that shows how far a run is while somebody waits for it.
+"""The progress line that is shown while a caller waits for a run.
 
-`watcher` looks at the run now and then, `time_left` guesses how long it will still take, `wait_status` says it in words,
-and `terminal_line` writes it to a terminal. `agentflow.notebook.waiting` shows the same in a notebook.
+`watcher` polls the run, `wait_status` formats its progress and estimates the time left, and
+`terminal_line` writes the
+line to a terminal. `agentflow.notebook.waiting` shows the same line in a notebook.
 
-Law: the line never delays or breaks the waiting. What is over in half a second shows nothing.
+The line never delays the wait or makes it fail. A wait shorter than half a second shows nothing.
 """
 
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus, said

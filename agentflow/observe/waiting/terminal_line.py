@@ -1,6 +1,6 @@
-"""The line in a terminal: it is written over itself on stderr, and wiped away at the end.
+"""The progress line in a terminal. It is redrawn in place on stderr and erased at the end.
 
-Law: only a person sees it: nothing is written to a file or a pipe, in CI or under pytest.
+Nothing is written to a file or a pipe, in CI, or under pytest.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ COLOURS: Final = {
     StateCode.RETRYING: "\x1b[33m",
     StateCode.FAILED: "\x1b[31m",
 }
-"""From the left; the other states are grey."""
+"""The states in the bar, from left to right. All others are grey."""
 
 
 def terminal() -> TextIO | None:
-    """Return the terminal of a person who may be watching; None if there is none."""
+    """Return stderr if it is an interactive terminal, otherwise None."""
     stream = sys.stderr
     unattended = "CI" in os.environ or "PYTEST_CURRENT_TEST" in os.environ or os.environ.get("TERM") == "dumb"
     return None if unattended or stream is None or not stream.isatty() else stream
 
 
 class TerminalLine:
-    """Writes how far a run is to one line of a terminal."""
+    """Shows the progress of a run on one line of a terminal."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
 
     def show(self, status: WaitStatus) -> None:
-        """Write it over what stood there."""
+        """Redraw the line, or erase it when the wait is over."""
         if status.over:
             self._write(WIPE)
         else:
@@ -56,7 +56,7 @@ class TerminalLine:
 
 
 def line(status: WaitStatus, width: int) -> str:
-    """Write name, bar and words in at most `width` columns; if nothing moves, the reason needs all of them.
+    """Format the name, bar and progress in at most `width` columns. A stalled run shows only the reason.
 
     Examples
     --------
@@ -70,12 +70,12 @@ def line(status: WaitStatus, width: int) -> str:
 
 
 def _fitted(text: str, room: int) -> str:
-    """Cut a text to so many columns; what is not to be printed could end the line."""
+    """Truncate text to `room` columns, and replace control characters, which could break the line."""
     return shorten("".join(each if each.isprintable() else "?" for each in text), room)
 
 
 def _bar(status: WaitStatus) -> str:
-    """Draw the states as lengths; one that occurs has one column at least."""
+    """Draw the progress bar. Every state that occurs gets at least one column."""
     parts, left = [], BAR
     for state, colour in COLOURS.items():
         if status.counts[state]:

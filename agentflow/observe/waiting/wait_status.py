@@ -1,4 +1,4 @@
-"""What is shown of a run while somebody waits for it, and the same in words."""
+"""The progress of a run that a caller is waiting for, its text, and the estimate of the time left."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ __all__ = ["TimeLeft", "WaitStatus", "rough", "said", "spent"]
 
 
 class WaitStatus(msgspec.Struct, frozen=True):
-    """A run at one moment of a wait for it.
+    """The progress of a run at one moment.
 
-    `counts` has the number of tasks in each state, in the order of `StateCode`. `goal` names the task that is waited for;
-    it is empty if that is the whole run. `why` says what holds the run up if nothing of it moves.
+    `counts` holds the number of tasks in each state, in the order of `StateCode`. `goal` is the awaited
+    task, or empty for
+    the whole run. `why` explains what blocks a stalled run.
     """
 
     name: str
@@ -30,7 +31,7 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     @property
     def title(self) -> str:
-        """What is waited for."""
+        """The name of the awaited task or run."""
         return f"{self.goal} of {self.name}" if self.goal else self.name
 
     @property
@@ -40,12 +41,12 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     @property
     def ended(self) -> int:
-        """How many of them have ended, one way or another."""
+        """The number of finished tasks, successful or not."""
         return sum(self.counts[state] for state in SETTLED)
 
 
 def said(status: WaitStatus) -> str:
-    """Say how far a run is.
+    """Format the progress of a run.
 
     Examples
     --------
@@ -75,7 +76,7 @@ def said(status: WaitStatus) -> str:
 
 
 def spent(seconds: float) -> str:
-    """Write a time that has passed.
+    """Format an elapsed time.
 
     Examples
     --------
@@ -89,7 +90,7 @@ def spent(seconds: float) -> str:
 
 
 def rough(seconds: float) -> str:
-    """Write a guess as exactly as it is worth: never 0, and coarser the longer it is.
+    """Format an estimated time, rounded up more coarsely the longer it is.
 
     Examples
     --------
@@ -104,13 +105,13 @@ def rough(seconds: float) -> str:
 
 TASKS_LEAST: Final = 3
 SECS_LEAST: Final = 1.0
-"""Fewer ends or less time say nothing about the rest."""
+"""No estimate is made from fewer finished tasks or less time than this."""
 
 SAMPLES_MOST: Final = 1024
 
 
 class TimeLeft:
-    """Counts the tasks of a run as they end, and guesses when the last one will.
+    """Estimates a run's remaining time from the rate at which its tasks have finished.
 
     Parameters
     ----------
@@ -135,8 +136,8 @@ class TimeLeft:
         self._ended = [ended]
 
     def note(self, now: float, ended: int) -> None:
-        """Take note of how many tasks have ended."""
-        if ended < self._ended[-1]:  # some run again, so the rest begins here
+        """Record the number of tasks that have finished so far."""
+        if ended < self._ended[-1]:  # tasks are being retried, so start over
             self._times, self._ended = [now], [ended]
         elif ended > self._ended[-1]:
             self._times.append(now)
@@ -145,13 +146,16 @@ class TimeLeft:
                 del self._times[1:-1:2], self._ended[1:-1:2]
 
     def guess(self, now: float, left: int) -> float | None:
-        """Return the seconds that the tasks which are left may take; None if there is no telling."""
+        """Return the estimated seconds for `left` more tasks.
+
+        None if there is too little data or the estimate has passed.
+        """
         began, last = self._times[0], self._times[-1]
         made = self._ended[-1] - self._ended[0]
         if not left or made < TASKS_LEAST or last - began < SECS_LEAST:
             return None
         whole = left * (last - began) / made
-        # The last ones may go slower than the first: as many as are left took this long.
+        # Later tasks may be slower, so also use the rate of the most recent `left` tasks.
         at = bisect_right(self._ended, self._ended[-1] - min(left, made)) - 1
         recent = left * (last - self._times[at]) / (self._ended[-1] - self._ended[at])
         guess = max(whole, recent) - (now - last)

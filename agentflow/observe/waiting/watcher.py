@@ -1,4 +1,4 @@
-"""Looks at a run now and then while somebody waits for it, and shows how far it is."""
+"""Polls a run while a caller waits for it, and shows its progress."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 __all__ = ["Line", "Watcher"]
 
 FIRST_LOOK_SECS: Final = 0.5
-"""A wait that is shorter shows nothing."""
+"""A shorter wait shows nothing."""
 
 LOOK_SECS: Final = 0.25
 PATIENCE_SECS: Final = 0.1
-"""How long a look waits for the cluster's loop."""
+"""How long a poll waits for the cluster's loop."""
 
 STUCK_SECS: Final = 3.0
-"""After this long without a task that runs or ends, the line says why."""
+"""After this long with no task running or finishing, the line shows the reason."""
 
 
 ASK_SECS: Final = 1.0
@@ -41,15 +41,15 @@ _log = logging.getLogger("agentflow")
 
 
 class Line(Protocol):
-    """A place where one line can be written over itself."""
+    """A line of output that can be redrawn in place."""
 
     def show(self, status: WaitStatus) -> None:
-        """Write how far the run is; once it is over, leave what may stay."""
+        """Show the progress of a run, or the final state once the wait is over."""
         ...
 
 
 class Watcher:
-    """Shows how far a run is, from half a second after its beginning until its end.
+    """Shows the progress of a run, from half a second into a wait until its end.
 
     Parameters
     ----------
@@ -73,7 +73,7 @@ class Watcher:
     # --- three ways to wait -----------------------------------------------------------------------------------
 
     def wait(self, signal: Waitable, done: Callable[[], bool], timeout: float | None) -> bool:
-        """Wait as the run's cluster does, and look at the run meanwhile."""
+        """Block until `done()` or the timeout, polling the run meanwhile. Return whether it is done."""
         home = self._run._home
         if home.moves_time:
             return home.wait(signal, lambda: self._look_if_due() or done(), timeout)
@@ -87,7 +87,7 @@ class Watcher:
         return True
 
     def follow(self) -> None:
-        """Look at the run from the event loop that runs here, until the end of the `with` block."""
+        """Poll the run from the running event loop until the `with` block ends."""
         self._timer = asyncio.get_running_loop().call_later(FIRST_LOOK_SECS, self._look_again)
 
     def _look_again(self) -> None:
@@ -114,7 +114,10 @@ class Watcher:
     # --- one look ---------------------------------------------------------------------------------------------
 
     def _look(self, *, over: bool = False) -> None:
-        """Show how far the run is. If that fails, as when the terminal is gone, the waiting goes on without it."""
+        """Update the line.
+
+        If that fails, for example because the terminal is closed, the wait continues without it.
+        """
         if self._has_failed:
             return
         try:
@@ -146,7 +149,7 @@ class Watcher:
         )
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
-        """Count the tasks by state: how they ended as the run was told, and what the others do as the masters know."""
+        """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""
         run, home = self._run, self._run._home
         known: Sequence[int] | None = None
         if home.moves_time:
@@ -166,7 +169,7 @@ class Watcher:
 
 
 def line_for(run: Any) -> Line | None:
-    """Return the line where a person sees this wait; None if nobody does, or not yet."""
+    """Return the line on which to show progress, or None if there is no interactive output yet."""
     if threading.current_thread() is not threading.main_thread() or is_in_task():
         return None
     module = sys.modules.get("IPython")
