@@ -1,27 +1,31 @@
-"""What people see: text, pictures and live views of clusters, runs and everything else that they hold.
+"""Text, pictures and live views of clusters, runs and other objects.
 
-`agentflow._util.views` imports this package when something is first displayed. Nothing below it does, so that a script
-never loads it. Read `reprs` first: it lists for each class how it is shown. `pictures` draws SVG, `live` holds the
-views that move and take clicks, `static` their JavaScript, `labextension` what keeps their pictures in saved
-notebooks. `html`, `terminal` and `styling` show the same facts as
-HTML, in a terminal and as coloured tables.
+`agentflow._util.views` imports this package the first time an object is displayed. No lower layer imports it, so
+scripts never load it. Start with `reprs`, which registers the displays of each class. `pictures` draws
+SVG. `live`
+contains the interactive views, `static` their JavaScript, and `labextension` the JupyterLab extension
+that saves their
+pictures in notebooks. `html` builds HTML, `terminal` formats for rich, and `styling` colours DataFrames.
 
-An event on its way to a pixel: a master wins an election, and its disc in the panel of the cluster fills.
+How an event reaches the screen, for example when a master wins an election:
 
-1. The host records the change of role in its trace: `Trace.append`.
-2. Up to ten times a second `Feed._look` reads the cluster once for all its views: `Tail.look` takes the new records,
-   `Reading.facts` the state of masters, workers and runs.
-3. `ClusterScene.snapshot` makes plain data of both. `Feed._send` writes it into the trait `snapshot` of the
-   `LiveView`, and anywidget carries it to the browser.
-4. In `static/kernel.js` the function `view` hears of the change and calls `draw` in `static/cluster.js`. There `ring`
-   describes the masters, and `patch` changes only the elements that differ.
+1. The host records the change of role with `Trace.append`.
+2. Up to ten times a second, `Feed._look` reads the cluster once for all its views: `Tail.look` reads the
+   new records,
+   and `Reading.facts` the state of the masters, workers and runs.
+3. `ClusterScene.snapshot` converts both to plain data. `Feed._send` writes it to the `snapshot` trait of the
+   `LiveView`, and anywidget sends it to the browser.
+4. The function `view` in `static/kernel.js` observes the change and calls `draw` in `static/cluster.js`.
+   There `ring`
+   describes the masters, and `patch` updates only the elements that changed.
 
-A click on its way to the cluster: `view` sends the name of the action, `Feed.hear` queues it for the `ActionThread`, and
-`ClusterScene.action` gives the line of Python that the panel shows and the function that does the same.
+How a click reaches the cluster: `view` sends the action's name, `Feed.hear` queues it on the `ActionThread`, and
+`ClusterScene.action` returns the function to call and the equivalent line of Python, which the panel displays.
 
-A picture of a cluster: `cluster_html` takes the last `published` status and `cluster_svg` draws it, without a view,
-a feed or a browser. This is the still that stays in a saved notebook: `Feed._draw` sends it to the browser every few
-seconds, and `labextension/static/keep.js` puts it in the place of the widget whenever JupyterLab saves.
+A "still" is the static picture that remains in a saved notebook. `cluster_html` draws it with
+`cluster_svg` from the
+`published` status, and needs no widget or browser. `Feed._draw` sends it to the browser every few seconds, and
+`labextension/static/keep.js` substitutes it for the widget whenever JupyterLab saves.
 """
 
 from agentflow.notebook import reprs

@@ -1,7 +1,4 @@
-"""Nodes of one's own as text and as a still: the messages between them, and what each holds.
-
-Law: as for every display, nothing is changed, and what the nodes hold is escaped.
-"""
+"""Static displays of custom nodes: the messages between them, and each node's state."""
 
 from __future__ import annotations
 
@@ -22,12 +19,12 @@ Row = tuple[str, str, str, str]
 
 
 def are_alone(cluster: Facade) -> bool:
-    """Whether a cluster has nodes of one's own and no masters."""
+    """Whether a cluster has custom nodes and no masters."""
     return bool(cluster._deployment.own.makers) and not cluster._deployment.master_ids
 
 
 def rows(cluster: Facade) -> list[Row]:
-    """One row for each node: id, state, what it holds, what it decided.
+    """Return one row for each node: its id, status, attributes and decisions.
 
     Examples
     --------
@@ -61,14 +58,14 @@ def rows(cluster: Facade) -> list[Row]:
         return look()
     found = within(PATIENCE_SECS, lambda: cluster.read(look))  # a busy loop must not keep a cell from ending
     return (
-        [(name, "no answer", "", ", ".join(decided.get(name, [])[-3:])) for name in names]
+        [(name, "not responding", "", ", ".join(decided.get(name, [])[-3:])) for name in names]
         if found is None
         else found
     )
 
 
 def own_text(cluster: Facade) -> str:
-    """One line, then one for each node."""
+    """Return a summary line, followed by a line for each node."""
     verdict = violation_of(cluster)
     lines = [repr(cluster), *([] if verdict is None else [f"  {_headline(verdict)}"])]
     for name, state, held, decided in rows(cluster):
@@ -79,7 +76,7 @@ def own_text(cluster: Facade) -> str:
 
 
 def own_html(cluster: Facade) -> str:
-    """The diagram, and what the nodes hold as a table; a violated property comes first."""
+    """Return the space-time diagram and a table of the nodes' state. A violation, if any, comes first."""
     verdict = violation_of(cluster)
     if verdict is not None:
         return block(f"<h4>{escape(_headline(verdict))}</h4>", violation_html(cluster, verdict))
@@ -87,7 +84,7 @@ def own_html(cluster: Facade) -> str:
 
 
 def violation_html(sim: Facade, verdict: Verdict | None) -> str:
-    """Draw a run with the nodes' values and the event that violated a property, and list the final values."""
+    """Return a diagram that marks the violating event, and a table of the nodes' final state."""
     if verdict is None:
         picture = diagram(sim, state=True)
     elif sum(record.kind == "send" for record in sim.records()) <= HOPS_IN_ORDER:
@@ -98,7 +95,7 @@ def violation_html(sim: Facade, verdict: Verdict | None) -> str:
 
 
 def violation_of(cluster: Facade) -> Verdict | None:
-    """Return the verdict on a simulation that has violated a property; None otherwise, and for long runs."""
+    """Return a simulation's verdict if it violated a property. Long runs are not checked and give None."""
     if not isinstance(cluster, Simulation) or cluster.is_moving or len(cluster.trace) > RECORDS:
         return None
     try:
@@ -109,7 +106,7 @@ def violation_of(cluster: Facade) -> Verdict | None:
 
 
 def in_a_line(verdict: Verdict) -> str:
-    """Say what is wrong, or why it is not known; of a promise that was kept, what it means."""
+    """Return the first line of a verdict's explanation or, if it has none, the meaning of its property."""
     return verdict.explanation.partition("\n")[0] or MEANINGS.get(verdict.promise, "")
 
 

@@ -1,7 +1,6 @@
-"""Pieces of HTML: escaped, readable without scripts, in both themes.
+"""Builds HTML fragments that need no scripts and work in light and dark themes.
 
-Law: everything that came from a user is escaped here and nowhere else, so nothing else may build markup
-from text.
+All user-supplied text must be escaped by this module before it enters markup.
 """
 
 from __future__ import annotations
@@ -15,19 +14,22 @@ from typing import Any, Final
 from agentflow._util.text import shorten
 
 PHONE: Final = 360
-"""How wide a picture is drawn for a phone, in pixels."""
+"""The width in pixels at which pictures are drawn for phones."""
 
 PHONE_MEDIA: Final = "(max-width:600px)"
 SECOND_AT_MOST: Final = 60_000
-"""Characters of a second drawing: a larger one is not worth its place in the notebook, and the first scrolls."""
+"""The maximum size, in characters, of a picture's phone variant.
+
+A larger one is left out, and the picture scrolls.
+"""
 
 LEAST: Final = 0.65
-"""A picture is shrunk to this share of its width and scrolls in a narrower place: its letters would be too small."""
+"""The smallest scale at which a picture's text is legible. In a narrower space the picture scrolls instead."""
 
 DARK_PAGES: Final = (
     "[data-jp-theme-light='false'],.vscode-dark,.dark,[data-theme='dark'],[data-bs-theme='dark']"
 )
-"""How pages say that they are dark: JupyterLab and what nbconvert makes for it, VS Code, marimo, Sphinx, Quarto."""
+"""The selectors for dark themes in JupyterLab and nbconvert, VS Code, marimo, Sphinx and Quarto."""
 
 STYLE = (
     "<style>"
@@ -37,17 +39,17 @@ STYLE = (
     ".agentflow .sub{color:var(--jp-content-font-color2,inherit);margin:0 0 6px}"
     ".agentflow table{border-collapse:collapse;margin:4px 0 8px;font-variant-numeric:tabular-nums}"
     ".agentflow caption{text-align:left;font-variant:small-caps;color:var(--jp-content-font-color2,inherit)}"
-    # The class stands twice to outdo JupyterLab's own rule, which sets everything to the right.
+    # The class is repeated to override JupyterLab's rule, which right-aligns all cells.
     ".agentflow.agentflow table th,.agentflow.agentflow table td{text-align:left;padding:2px 12px 2px 0;border:0;"
     "border-bottom:1px solid var(--jp-border-color2,#8884);background:none}"
     ".agentflow th{font-weight:600}"
-    # The classic notebook and what nbconvert makes for it take the triangle away that says that there is more.
+    # The classic notebook and its nbconvert template hide the disclosure triangle.
     ".agentflow summary{display:list-item;cursor:pointer;outline-offset:-2px;color:var(--jp-content-font-color2,inherit)}"
     ".agentflow img{max-width:100%;min-width:var(--af-least,0);height:auto;display:block;margin:4px 0}"
     f"@media {PHONE_MEDIA}{{.agentflow [media*=width]~img{{min-width:0}}}}"
     "@media print{.agentflow{overflow:visible}.agentflow img{min-width:0}}"
-    # An SVG in an <img> follows the colour scheme of the image element, not of the page it cannot see: so the theme
-    # of the page is handed on here. A page that names none is white, whatever the system of its reader prefers.
+    # An SVG in an <img> follows the element's colour scheme and cannot see the page, so the page's theme is
+    # passed on here. A page without a theme is white, whatever the system preference.
     ".agentflow img{color-scheme:light}"
     f":is({DARK_PAGES}) .agentflow img{{color-scheme:dark}}"
     "</style>"
@@ -57,11 +59,11 @@ _WIDTH: Final = re.compile(r"<svg [^>]*?\bwidth='([\d.]+)'")
 _UNPRINTABLE: Final = re.compile(
     "[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]"
 )
-"""What XML forbids, lone surrogates, and marks that turn the direction of the text around them."""
+"""Characters that XML forbids, lone surrogates, and bidirectional control characters."""
 
 
 def clean(value: Any) -> str:
-    """Remove characters that would break a document or hide text.
+    """Replace characters that would break a document or hide text.
 
     Examples
     --------
@@ -72,7 +74,7 @@ def clean(value: Any) -> str:
 
 
 def escape(value: Any) -> str:
-    """Text as HTML text, and as XML text.
+    """Escape a value for use as HTML or XML text.
 
     Examples
     --------
@@ -83,17 +85,17 @@ def escape(value: Any) -> str:
 
 
 def block(*parts: str) -> str:
-    """What one output holds, with the style of all of ours."""
+    """Wrap the parts of one output in agentflow's container and style sheet."""
     return f"{STYLE}<div class='agentflow'>{''.join(parts)}</div>"
 
 
 def card(title: str, subtitle: str, *parts: str) -> str:
-    """A titled block."""
+    """Return a block with a title and a subtitle."""
     return block(f"<h4>{escape(title)}</h4><p class='sub'>{escape(subtitle)}</p>", *parts)
 
 
 def table(caption: str, columns: Sequence[str], rows: Iterable[Sequence[Any]], limit: int = 20) -> str:
-    """A table that a screen reader can read; past `limit` rows it says how many more there are."""
+    """Return an accessible table. Rows beyond `limit` are only counted."""
     head = "".join(f"<th scope='col'>{escape(column)}</th>" for column in columns)
     lines: list[str] = []
     left = 0
@@ -108,26 +110,26 @@ def table(caption: str, columns: Sequence[str], rows: Iterable[Sequence[Any]], l
 
 
 def folded(summary: str, *parts: str) -> str:
-    """Hide parts behind a summary that opens on a click, without scripts."""
+    """Return a collapsed `<details>` element."""
     return f"<details><summary>{escape(summary)}</summary>{''.join(parts)}</details>"
 
 
 def data_uri(svg: str) -> str:
-    """An SVG as an address that holds all of it."""
+    """Encode an SVG as a data URI."""
     return f"data:image/svg+xml;base64,{base64.b64encode(svg.encode('utf-8', 'replace')).decode()}"
 
 
 def image(svg: str, description: str, narrow: str = "") -> str:
-    """An SVG as an image: it survives an untrusted notebook, where inline SVG does not.
+    """Return an SVG as an `<img>`, which an untrusted notebook displays, unlike inline SVG.
 
     Parameters
     ----------
     svg : str
         The picture.
     description : str
-        What it shows, for those who do not see it.
+        The alternative text.
     narrow : str
-        The same drawn for the window of a phone.
+        A variant of the picture for phones.
     """
     wide = _WIDTH.match(svg)
     least = f" style='--af-least:{LEAST * float(wide[1]):.0f}px'" if wide else ""
@@ -138,17 +140,17 @@ def image(svg: str, description: str, narrow: str = "") -> str:
 
 
 def source(media: str, svg: str) -> str:
-    """What a `<picture>` shows in the place of its image under a condition."""
+    """Return a `<source>` element that replaces a picture's image when a media query matches."""
     return f"<source media='{media}' srcset='{data_uri(svg)}'>"
 
 
 def fitting(draw: Callable[..., str], description: str) -> str:
-    """Draw a picture for windows of the usual width and for a phone's: `draw` takes a `width`."""
+    """Return an image drawn at both the default and the phone width. `draw` must accept `width`."""
     return image(draw(), description, draw(width=PHONE))
 
 
 def shown(cell: Any) -> str:
-    """Return the text of a cell of a table, cut if it is long.
+    """Format a table cell, truncating long text.
 
     Examples
     --------

@@ -1,7 +1,4 @@
-"""The magics of `%load_ext agentflow`: `%%workflow` and `%agentflow status`.
-
-Law: a magic does what a few lines of Python do, and stores nothing itself.
-"""
+"""The magics of `%load_ext agentflow`: `%%workflow` and `%agentflow status`. They keep no state of their own."""
 
 from __future__ import annotations
 
@@ -15,10 +12,11 @@ from agentflow.errors import CycleInWorkflow, InvalidConfig
 
 
 def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
-    r"""Make a workflow of the functions that a cell defines.
+    r"""Build a workflow from the functions that a cell defines.
 
-    A parameter that is named like another function of the cell is that function's result; one that is named
-    like a variable of the notebook is its value.
+    A parameter named after another function in the cell receives that function's result. A parameter
+    named after a
+    notebook variable receives its value.
 
     Parameters
     ----------
@@ -27,7 +25,7 @@ def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
     code : str
         Source of the cell.
     space : dict
-        The variables of the notebook; the cell runs there.
+        The notebook's namespace, in which the cell is executed.
 
     Examples
     --------
@@ -51,7 +49,7 @@ def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
         if each in under:
             circle = [*under[under.index(each) :], each]
             raise CycleInWorkflow(
-                f"these functions wait for one another: {' -> '.join(circle)}", cycle=circle
+                f"these functions depend on each other in a cycle: {' -> '.join(circle)}", cycle=circle
             )
         under.append(each)
         given: dict[str, Any] = {}
@@ -83,7 +81,7 @@ def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
 
 
 def status_text() -> str:
-    """Every open cluster and its runs, in words."""
+    """Describe every open cluster and its runs."""
     from agentflow.cluster.cluster import open_clusters
 
     parts = []
@@ -93,7 +91,7 @@ def status_text() -> str:
 
 
 def load(shell: Any) -> None:
-    """Register the magics with a shell of IPython."""
+    """Register the magics with an IPython shell."""
 
     def workflow(line: str, cell: str) -> Workflow:
         """Make a workflow of the functions in this cell, under the name given: `%%workflow etl`."""

@@ -1,6 +1,6 @@
-"""What each object looks like at the end of a cell: its text and its HTML.
+"""Registers how each class is displayed: as text, as HTML, and as a live view.
 
-Law: showing an object reads what is already known. It waits for no node and works after `close` too.
+Displaying an object only reads existing state. It never waits for a node, and it also works after `close`.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ from agentflow.simulation.determinism import Difference, said
 from agentflow.simulation.simulation import Simulation
 
 LINES: Final = 24
-"""A screenful: text shows no more rows than this."""
+"""The maximum number of rows in a text display."""
 
 TABLE_ROWS: Final = 20
 
@@ -77,7 +77,7 @@ def _some(lines: Iterable[str], limit: int) -> list[str]:
 
 @view("text", Facade)
 def cluster_text(cluster: Facade) -> str:
-    """One line, then one for each node."""
+    """Return a summary line, followed by a line for each node."""
     if are_alone(cluster):
         return own_text(cluster)
     status = published(cluster)
@@ -105,7 +105,7 @@ def _master_line(row: Sequence[Any]) -> str:
 
 
 def master_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
-    """One row for each master: id, role or state, term, commit, applied, last."""
+    """Return (id, role or state, term, commit, applied, last) for each master."""
     return [
         (m.id, "down", None, None, None, None)
         if m.state == "down"
@@ -115,17 +115,17 @@ def master_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
 
 
 def worker_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
-    """One row for each worker: id, status, group, running, slots, load."""
+    """Return (id, status, group, running, slots, load) for each worker."""
     return [(w.id, w.status.lower(), w.group, w.running, w.slots, w.load) for w in status.workers]
 
 
 def run_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
-    """One row for each run: id, workflow, tasks, how many are in each state."""
+    """Return (id, workflow, number of tasks, counts by state) for each run."""
     return [(r.id, r.name, sum(r.counts), states_said(r.counts)) for r in status.runs]
 
 
 def states_said(counts: Sequence[int]) -> str:
-    """The counts in words."""
+    """Format task counts by state."""
     return (
         ", ".join(f"{count:,} {WORDS[name]}" for name, count in zip(STATES, counts, strict=True) if count)
         or "no tasks"
@@ -134,7 +134,7 @@ def states_said(counts: Sequence[int]) -> str:
 
 @view("html", Facade)
 def cluster_html(cluster: Facade) -> str:
-    """The panel, and the same facts as tables; of nodes of one's own alone, the messages between them."""
+    """Return the panel and equivalent tables. A cluster of only custom nodes shows their messages instead."""
     if are_alone(cluster):
         return own_html(cluster)
     status = published(cluster)
@@ -155,16 +155,16 @@ def cluster_html(cluster: Facade) -> str:
 
 @view("html", Simulation)
 def simulation_html(sim: Simulation) -> str:
-    """The panel, or the nodes of one's own; of agents alone, the messages between them."""
+    """Return the same as for a cluster. A simulation of only agents shows their messages instead."""
     return cluster_html(sim) if sim.masters or are_alone(sim) else diagram(sim).html()
 
 
 @view("html", Difference)
 def difference_html(found: Difference) -> str:
-    """The first event that differs, in both runs, after the last ones that they have in common."""
+    """Show the first event that differs between two runs, after the last events that they share."""
     if not found:
         return block(f"<p>{escape(found.explanation)}</p>")
-    ends = ["it has ended" if each is None else said(each) for each in (found.left, found.right)]
+    ends = ["end of trace" if each is None else said(each) for each in (found.left, found.right)]
     rows = [(each.seq, said(each), "the same") for each in found.before]
     columns = ("event", "in the first run", "in the second run")
     return block(f"<p>{escape(found.explanation)}</p>", table("events", columns, [*rows, (found.seq, *ends)]))
@@ -175,7 +175,7 @@ def difference_html(found: Difference) -> str:
 
 @view("text", Run)
 def run_text(run: Run) -> str:
-    """One line, then what runs, what is retried and what failed."""
+    """Return a summary line, followed by the failed, running and retrying tasks."""
     status = published_run(run)
     lines = [runs.describe(status) + (f" ({status.note})" if status.note else "")]
     lines += _some((f"  ✗ {task}: {kind}: {message}" for task, kind, message in status.errors), 6)
@@ -191,7 +191,7 @@ def run_text(run: Run) -> str:
 
 
 def task_rows(status: RunStatus) -> list[tuple[str, str, str]]:
-    """One row for each task: id, the name of its state, the state in words."""
+    """Return (id, state name, state label) for each task."""
     return [
         (task, STATES[state], WORDS[STATES[state]])
         for task, state in zip(status.ids, status.states, strict=False)
@@ -200,7 +200,7 @@ def task_rows(status: RunStatus) -> list[tuple[str, str, str]]:
 
 @view("html", Run)
 def run_html(run: Run) -> str:
-    """Bar, graph and Gantt, and the tasks as a table."""
+    """Return the progress bar, graph and Gantt chart, and a table of the tasks."""
     status = published_run(run)
     tables = []
     if status.errors:
@@ -218,7 +218,7 @@ def run_html(run: Run) -> str:
 
 @view("text", Workflow)
 def workflow_text(flow: Workflow) -> str:
-    """One line, then one for each task."""
+    """Return a summary line, followed by a line for each task."""
     ids, needs = flows.workflow_parts(flow)
     lines = (
         f"  {task}" + (f" after {', '.join(ids[n] for n in before[:6])}" if before else "")
@@ -231,7 +231,7 @@ def workflow_text(flow: Workflow) -> str:
 
 @view("html", Workflow)
 def workflow_html(flow: Workflow) -> str:
-    """The graph and the tasks."""
+    """Return the graph and a table of the tasks."""
     ids, needs, others = flow.parts()
     usual, special = TaskNode("usual"), dict(others)
     rows = (
@@ -247,7 +247,7 @@ def workflow_html(flow: Workflow) -> str:
 @view("html", MasterHandle)
 @view("html", WorkerHandle)
 def node_html(handle: Any) -> str:
-    """The card of a node, or one line if the node was removed."""
+    """Return a node's card, or one line if the node was removed."""
     status = published(handle._home)
     known = {*(m.id for m in status.masters), *(w.id for w in status.workers)}
     return (
@@ -257,23 +257,23 @@ def node_html(handle: Any) -> str:
     )
 
 
-# --- parts used on their own ------------------------------------------------------------------------------------
+# --- standalone components ------------------------------------------------------------------------------------
 
 
 @view("html", TaskQueue)
 def queue_html(queue: TaskQueue) -> str:
-    """The distributions of scores and ages, and the numbers."""
+    """Return histograms of the tasks' scores and ages, and the queue's statistics."""
     status = waiting_in_queue(queue)
     stats = queue.stats()
     names = ("enqueued", "dequeued", "retried", "dead_letters", "wait_mean_s", "wait_p99_s", "oldest_s")
-    numbers = table("numbers", ("what", "how much"), [(name, getattr(stats, name)) for name in names])
+    numbers = table("statistics", ("name", "value"), [(name, getattr(stats, name)) for name in names])
     picture = image(details.waiting_svg(status), details.waiting_said(status))
     return block(picture, folded("as a table", numbers))
 
 
 @view("html", WorkerRegistry)
 def registry_html(registry: WorkerRegistry) -> str:
-    """The workers, by group where there are many."""
+    """Return a picture and a table of the workers."""
     found = registered(registry)
     status = ClusterStatus("registry", 0.0, workers=found)
     rows = table(
@@ -284,16 +284,16 @@ def registry_html(registry: WorkerRegistry) -> str:
 
 @view("html", AgentCommunication)
 def agent_html(agent: AgentCommunication) -> str:
-    """Its mailbox and its last messages."""
+    """Return the agent's mailbox and recent messages."""
     box = status_of(agent)
-    rows = table("last messages", ("", "type", "other", "what"), box.last, TABLE_ROWS)
+    rows = table("last messages", ("", "type", "agent", "content"), box.last, TABLE_ROWS)
     said = f"agent {box.id}, {box.state}, {box.waiting} messages waiting"
     return block(image(details.agent_svg(box), said), folded("as a table", rows))
 
 
 @view("html", RaftNode)
 def member_html(node: RaftNode) -> str:
-    """Its card."""
+    """Return the card of a Raft node."""
     master = member(node)
     rows = master_rows(ClusterStatus(node.id, 0.0, masters=(master,)))
     facts = table("node", ("id", "role", "term", "commit", "applied", "last"), rows)
@@ -304,7 +304,7 @@ def member_html(node: RaftNode) -> str:
 
 @view("html", DistributedLock)
 def lock_html(lock: DistributedLock) -> str:
-    """The leases that this object holds, without asking the database."""
+    """Return the leases that the lock holds, without querying the database."""
     found = held(lock)
     columns = ("key", "owner", "token", "left [s]")
     rows = table("leases", columns, [(each.key, each.owner, each.token, each.left_s) for each in found])
@@ -314,13 +314,13 @@ def lock_html(lock: DistributedLock) -> str:
 
 # --- verdicts -----------------------------------------------------------------------------------------------
 
-SAID: Final = {Outcome.VIOLATED: "broken", Outcome.UNKNOWN: "unknown", Outcome.OK: "kept"}
-"""The worst first."""
+SAID: Final = {Outcome.VIOLATED: "violated", Outcome.UNKNOWN: "unknown", Outcome.OK: "satisfied"}
+"""The label of each outcome, the worst first."""
 
 
 @view("text", Verdict)
 def verdict_text(verdict: Verdict) -> str:
-    """One line, and then the rest of the explanation if it has more."""
+    """Return a summary line, followed by the explanation if that is longer."""
     said = repr(verdict)
     return (
         said
@@ -331,7 +331,7 @@ def verdict_text(verdict: Verdict) -> str:
 
 @view("html", Verdict)
 def verdict_html(verdict: Verdict) -> str:
-    """The same words, a table of the promises, and the diagram of a run that broke one."""
+    """Return the text, a table of the properties, and a diagram if one was violated."""
     words = f"<pre>{escape(verdict_text(verdict))}</pre>"
     if verdict.parts:
         words += _promises(verdict)
@@ -342,15 +342,17 @@ def verdict_html(verdict: Verdict) -> str:
 
 
 def _promises(verdict: Verdict) -> str:
-    """Every promise that was judged, folded away behind their number."""
+    """Return a collapsed table of all checked properties."""
     order = list(SAID)
     single = sorted(verdict.promises(), key=lambda each: order.index(each.outcome))
     counts = Counter(each.outcome for each in single)
     summary = ", ".join(
-        f"{plural(counts[each], 'promise')} {said}" for each, said in SAID.items() if counts[each]
+        f"{plural(counts[each], 'property', 'properties')} {said}"
+        for each, said in SAID.items()
+        if counts[each]
     )
     rows = [(each.promise, SAID[each.outcome], in_a_line(each)) for each in single]
-    promises = table("promises", ("promise", "was", ""), rows, len(rows))
+    promises = table("properties", ("property", "outcome", ""), rows, len(rows))
     return block(folded(summary, promises))
 
 
@@ -359,7 +361,7 @@ def _promises(verdict: Verdict) -> str:
 
 @view("exploring", Exploration)
 def exploring_line(found: Exploration) -> Callable[[str], None] | None:
-    """Return a function that updates the progress line below the cell; None if nobody watches."""
+    """Return a function that updates the progress line below the cell, or None if the session is not interactive."""
     if not session.attended():
         return None
     display, lines = session.Display(found), count()
@@ -368,7 +370,7 @@ def exploring_line(found: Exploration) -> Callable[[str], None] | None:
 
 @view("text", Exploration)
 def exploration_text(found: Exploration) -> str:
-    """The sentence, and the steps."""
+    """Return the result and the steps of the counterexample."""
     return str(found)
 
 
@@ -394,31 +396,31 @@ def exploration_html(found: Exploration) -> str:
 
 @view("html", Algorithm)
 def algorithm_html(algorithm: Algorithm) -> str:
-    """The class, and its rules and assumptions in a fold."""
+    """Return the algorithm's code, with a collapsed list of its rules and assumptions."""
     assumed = [(each.name, each.meaning) for each in algorithm.assumes]
-    tables = [table("rules", ("rule", "what it is for"), algorithm.rules.items())]
+    tables = [table("rules", ("rule", "purpose"), algorithm.rules.items())]
     if assumed:
-        tables.append(table("assumptions", ("it assumes", "that is"), assumed))
+        tables.append(table("assumptions", ("assumption", "meaning"), assumed))
     return card(
         algorithm.name,
         str(algorithm.source),
         _code(algorithm),
-        folded("its rules, and what it assumes", *tables),
+        folded("rules and assumptions", *tables),
     )
 
 
 @view("html", Lesson)
 def lesson_html(lesson: Lesson) -> str:
-    """What was taken away, what that was for, and the code without it."""
+    """Return the removed rule, its purpose, and the code without it."""
     return card(lesson.name, lesson.why, _code(lesson))
 
 
 def _code(shown: Experiment) -> str:
-    # Within a card JupyterLab gives letters of equal width to `code`, and not to `pre`.
+    # Inside a card, JupyterLab uses a monospace font for `code` but not for `pre`.
     return f"<pre><code>{escape(shown.code)}</code></pre>"
 
 
-# --- pictures asked for by name ----------------------------------------------------------------------------
+# --- named views ----------------------------------------------------------------------------
 
 view("plot", Facade)(ClusterPlots)
 view("plot", Run)(RunPlots)
@@ -437,13 +439,13 @@ view("report", Run)(lambda run: partial(report.run_report, run))
 
 
 HAS_THREADS: Final = sys.platform != "emscripten"
-"""Live views are fed by a thread, and the Python of a browser has none: there one sees stills."""
+"""Live views need a thread. Pyodide has none, so it shows static pictures."""
 
 
 def _live(kind: str, subject: Any) -> Any:
     if not HAS_THREADS:
         raise Refused(
-            "a live view needs a thread, which a browser's Python does not have; show the object itself"
+            "a live view needs a thread, which Python in a browser does not support; display the object itself"
         )
     from agentflow.notebook.live import kinds
 
@@ -451,7 +453,7 @@ def _live(kind: str, subject: Any) -> Any:
 
 
 def _displayed(kind: str, subject: Any) -> bool:
-    if not HAS_THREADS or (kind == "cluster" and are_alone(subject)):  # the live panel is one of masters
+    if not HAS_THREADS or (kind == "cluster" and are_alone(subject)):  # the live panel needs masters
         return False
     from agentflow.notebook.live import kinds
 

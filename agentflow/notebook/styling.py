@@ -1,7 +1,4 @@
-"""Tables in colour: the same colours as in the pictures, for those columns where they help.
-
-Law: a style adds to what a cell says and never replaces it; the words and numbers stay.
-"""
+"""Colours DataFrames to match the pictures. Styles never replace a cell's text."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ if TYPE_CHECKING:
     from pandas.io.formats.style import Styler
 
 ROWS_AT_MOST: Final = 1000
-"""A styled cell costs a line of style sheet: longer tables are shown by their first rows."""
+"""Each styled cell adds a CSS rule, so longer tables are truncated."""
 
 CHARS_AT_MOST: Final = 200
 INK: Final = "#1b2430"
@@ -43,13 +40,13 @@ STATES: Final = {
     "dropped": "#fbe0db",
 }
 BAR: Final = "#4a78b073"
-"""See-through, because the numbers on it have the ink of the notebook's theme: dark or light."""
+"""Translucent, because the numbers on the bar may be dark or light, depending on the theme."""
 
 BARS: Final = ("run_s", "wait_s", "duration_s", "depth", "load")
 
 
 def of_state(value: Any) -> str:
-    """The style of a state.
+    """Return the CSS for a state.
 
     Examples
     --------
@@ -61,7 +58,7 @@ def of_state(value: Any) -> str:
 
 
 def of_term(value: Any) -> str:
-    """The style of a term: the colour that everything of it wears."""
+    """Return the CSS for a term, in the colour that the term has in all pictures."""
     try:
         fill, ink = TERMS[term_class(int(value))]
     except (TypeError, ValueError):
@@ -70,7 +67,7 @@ def of_term(value: Any) -> str:
 
 
 def said(value: Any) -> str:
-    """Any object as text that is safe in a page.
+    """Return the escaped and truncated repr of a value.
 
     Examples
     --------
@@ -90,14 +87,14 @@ CELLS: Final[dict[str, Callable[[Any], str]]] = {
 
 
 def styled(frames: Any, table: str) -> Styler:
-    """One table of `frames`, in colour.
+    """Return one table of `frames` as a Styler.
 
     Parameters
     ----------
     frames : ClusterFrames or RunFrames
-        Whose.
+        The object that has the table.
     table : str
-        The name of its method.
+        The table's name.
     """
     names = [name for name in dir(type(frames)) if not name.startswith("_")]
     if table not in names:

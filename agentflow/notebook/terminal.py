@@ -1,7 +1,4 @@
-"""The same facts for a terminal, as in `rich.print(cluster)`.
-
-Law: markup in a name is shown as text.
-"""
+"""Displays for `rich.print(cluster)` and `rich.print(run)`. Markup in names is shown literally."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ from agentflow.observe.status import ClusterStatus, MasterStatus, RunStatus, pub
 ROWS_AT_MOST: Final = 16
 BAR: Final = 60
 COLOURS: Final = ("blue", "yellow", "magenta", "cyan", "green")
-"""Of the terms, in the order of the pictures."""
+"""The colours of terms, in the same order as in pictures."""
 
 STATE_COLOURS: Final = {
     "COMPLETED": "green",
@@ -39,7 +36,7 @@ STATE_COLOURS: Final = {
 
 
 def cluster_rich(cluster: Facade) -> RenderableType:
-    """A sentence, the masters, the workers, and what is wrong."""
+    """Return a summary, the masters, the workers and any problems."""
     status = published(cluster)
     parts: list[RenderableType] = [Text(clean(panel.describe(status)), style="bold")]
     if status.masters:
@@ -67,13 +64,13 @@ def _masters(status: ClusterStatus) -> Table:
 
 
 def role_of(master: MasterStatus, status: ClusterStatus) -> str:
-    """What a master is; one that was cut off goes on as leader until it notices."""
+    """Return a master's role. A partitioned leader keeps its role until it notices, and is labelled as outdated."""
     word = said_of(master)
     return "outdated leader" if word == "leader" and status.leader not in (None, master.id) else word
 
 
 def run_rich(run: Run) -> RenderableType:
-    """A sentence, a bar of the states, and what failed."""
+    """Return a summary, a progress bar and the failed tasks."""
     status = published_run(run)
     parts: list[RenderableType] = [Text(clean(runs.describe(status)), style="bold"), bar(status)]
     parts += [
@@ -84,7 +81,7 @@ def run_rich(run: Run) -> RenderableType:
 
 
 def bar(status: RunStatus) -> Text:
-    """Tasks by state as a bar and in words; a state that occurs has one cell at least."""
+    """Return the task counts as a bar and as text. Every state that occurs gets at least one cell."""
     counts = dict(zip(STATES, status.counts, strict=True))
     total = sum(counts.values())
     line, words = Text(), Text()

@@ -1,7 +1,8 @@
-"""The line that shows how far a run is while a cell waits for it.
+"""The progress line that is shown while a cell waits for a run.
 
-Law: it is one display that changes in place, and ends as a quiet sentence. There is none while the live view of the run
-is in sight, which shows the same.
+It is a single output that updates in place and ends as a short summary. It is omitted while the run's
+live view is
+visible.
 """
 
 from __future__ import annotations
@@ -29,26 +30,26 @@ STYLE = (
 
 
 class NotebookLine:
-    """A display of the running cell."""
+    """A progress line in the output of the running cell."""
 
     def __init__(self, run: Any) -> None:
         self._display = session.Display(run)
         self._is_shown = False
 
     def show(self, status: WaitStatus) -> None:
-        """Write how far the run is over what stood there."""
+        """Create or update the output."""
         bundle = {"text/plain": f"{status.title}: {said(status)}", "text/html": line_html(status)}
         self._display.publish(bundle, update=self._is_shown)
         self._is_shown = True
 
 
 def waiting_line(run: Any) -> NotebookLine | None:
-    """Return a line for the wait of the running cell; None if nobody watches, or the run's own live view is in sight."""
+    """Return a progress line, or None if the session is not interactive or the run's live view is visible."""
     return NotebookLine(run) if session.attended() and not is_in_sight(run) else None
 
 
 def line_html(status: WaitStatus) -> str:
-    """Draw name, bar and words; of a wait that is over, the words alone."""
+    """Return the name, bar and progress as HTML. A finished wait has no bar."""
     if status.over:
         return f"{STYLE}<div class='agentflow-wait'>{escape(f'{status.title}: {said(status)}')}</div>"
     parts = bar_html(status.counts, [state for state in BAR_ORDER if state not in ("PENDING", "READY")])

@@ -123,7 +123,7 @@ def _read_public_host(given: object) -> tuple[str, int | None]:
             if _is_numeric(name) or re.fullmatch(r"[\w.-]+", name):
                 return name.encode("idna").decode(), parts.port
     raise InvalidConfig(
-        f"public_host={given!r} is not the name of a host; write it as in the browser's address bar, such as "
+        f"public_host={given!r} is not a host name; write it as in the browser's address bar, such as "
         '"af.lab" or "af.lab:8443"',
         field="public_host",
     )

@@ -71,7 +71,7 @@ class Connection(WebSocketHandler, Guarded):
         """Whether the request comes from this server's own page. `prepare` has already checked this."""
         return self._access.is_own_page(origin, self.request.headers.get("Host", ""))
 
-    # --- what it is sent ------------------------------------------------------------------------------------
+    # --- sending ------------------------------------------------------------------------------------
 
     def open(self, *args: str, **kwargs: str) -> None:
         """Start the sender task and send the greeting."""
@@ -112,7 +112,7 @@ class Connection(WebSocketHandler, Guarded):
         self._news.set()
         await self._sending
 
-    # --- what it says ---------------------------------------------------------------------------------------
+    # --- receiving ---------------------------------------------------------------------------------------
 
     async def on_message(self, message: str | bytes) -> None:
         """Open a view, close a view, or forward a view's message to the feed."""

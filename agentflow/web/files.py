@@ -52,14 +52,14 @@ class Guarded(RequestHandler):
         host, origin = self.request.headers.get("Host", ""), self.request.headers.get("Origin")
         if not self._access.is_ours(host):
             self._refuse(
-                f"This server is not known as {host!r}. If that is its name, or that of a proxy, tell it so with "
+                f"Unknown host name {host!r}. If it is the name of this server or of its proxy, allow it with "
                 "--public-host or public_host=."
             )
         elif origin is not None and not self._access.is_own_page(origin, host):
-            self._refuse(f"Pages of {origin!r} may not use this server.")
+            self._refuse(f"Requests from the origin {origin!r} are not allowed.")
         elif not self._may_enter():
             self._refuse(
-                "This page asks each browser for its token once. Open the address that was printed when the server "
+                "This page requires a token on the first visit. Open the URL that was printed when the server "
                 "started: it ends in ?token=..."
             )
 
@@ -106,7 +106,7 @@ class Files(Guarded):
         try:
             text = _text(name)
         except FileNotFoundError:
-            self._refuse(f"There is no {name} here.", 404)
+            self._refuse(f"File not found: {name}", 404)
             return
         self.set_header("Content-Type", TYPES[name.rpartition(".")[2]])
         self.finish(text)

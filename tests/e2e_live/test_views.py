@@ -168,7 +168,7 @@ ipywidgets.HBox([sim.watch(), cluster.watch()])""",
     )
     assert len(heights) == 3
     assert len(set(heights)) == 1, "what belongs together is on one line"
-    expect(player).to_contain_text("applies what is committed")
+    expect(player).to_contain_text("applies committed entries")
     book.page.screenshot(path=pictures / f"row-{'dark' if dark else 'light'}.png")
 
 

@@ -1,10 +1,12 @@
-"""Live views: what a cluster, a run and a simulation look like while they go on, and the clicks that act on them.
+"""Live views of clusters, runs and simulations, and the actions behind their buttons.
 
-`scene` says what a view shows, as plain data, and what its buttons do; `cluster`, `run`, `player` and `tables` are
-the kinds of scene. `tail` reads new records of the trace. `feed` reads a cluster for all its views and runs their
-actions. `widget` alone knows anywidget, `frontend` puts the JavaScript together, and `session` shows views and
-replaces those that have ended by their stills.
+A `scene` defines a view's content, as plain data, and its actions. The scenes are in `cluster`, `line`,
+`run`, `tables`,
+`player` (a simulation, by time) and `nodes` (a simulation of custom nodes, by event); `kinds` chooses among them.
+The player uses `play_head` to advance time and `diagram` to draw the events around the cursor.
 
-Of the player, `play_head` moves time, `diagram` draws what happens around the cursor, and `nodes` is the player of a user's own algorithm: it
-goes event by event, and shows what each node holds.
+`feed` reads a cluster once for all its views and runs their actions, using `tail` to read new trace
+records. `widget`
+is the only module that imports anywidget, and `frontend` bundles the JavaScript. `session` displays views in the
+notebook and replaces finished ones with static pictures.
 """

@@ -1,6 +1,6 @@
-"""The panel of a cluster: its state at one instant, and the buttons that break it.
+"""The live cluster panel: the cluster's state, and buttons that inject faults.
 
-Law: a button does what one line of Python does, and the panel shows that line.
+Each button is equivalent to one line of Python, which the panel displays.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ RATE_SECS: Final = 2.0
 
 
 class ClusterScene(Scene):
-    """What the panel of a live cluster shows."""
+    """The scene of the cluster panel."""
 
     module: ClassVar[str] = "cluster.js"
     label: ClassVar[str] = "cluster"
@@ -42,11 +42,11 @@ class ClusterScene(Scene):
 
     @property
     def title(self) -> str:
-        """The cluster's name, or what it is."""
+        """The cluster's name, or its type if it has none."""
         return short(getattr(self.home, "name", None) or type(self.home).__name__)
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """One instant of the cluster."""
+        """Return the current state of the cluster."""
         cluster, facts, tail = reading.home, reading.facts, reading.tail
         now = facts["now"]
         masters: Sequence[MasterStatus] = facts["masters"]
@@ -87,13 +87,13 @@ class ClusterScene(Scene):
         }
 
     def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
-        # The trace of processes comes late, but a cut is not older than the last snapshot without it.
+        # Traces from node processes arrive late, but a partition cannot predate the last snapshot without it.
         began, self._seen_at = max(rewired_at, min(self._seen_at, now)), now
         self._cut_since = {pair: self._cut_since.get(pair, began) for pair in cuts}
         return [[*pair, round(now - since, 1)] for pair, since in list(self._cut_since.items())[:CUTS]]
 
     def _rate(self, runs: Sequence[RunBrief], now: float) -> float:
-        """Tasks that ended per second, over the last moments."""
+        """Return the recent throughput in tasks per second."""
         total = sum(run.counts[state] for run in runs for state in SETTLED)
         if self._done and (total < self._done[-1][1] or now < self._done[-1][0]):
             self._done.clear()
@@ -116,7 +116,7 @@ class ClusterScene(Scene):
         return Action(f"{self.known_as}.{line}", call)
 
     def _checked(self) -> dict[str, Any]:
-        """Have everything judged that has happened; whoever asked is told."""
+        """Check the trace so far and return the verdicts."""
         return {"verdicts": verdict_rows(self.home.check().promises())}
 
 
@@ -132,7 +132,7 @@ def _on_node(method: str) -> Callable[[Any, Mapping[str, Any]], Made]:
 
 
 def _partition(cluster: Any, given: Mapping[str, Any]) -> Made:
-    """Cut off some nodes from all others: masters, or where there are none, the user's own."""
+    """Partition the selected nodes from the other masters or, without masters, from the other custom nodes."""
     side = set(words(given, "side"))
     nodes = list(cluster.masters) or cluster._deployment.host.nodes
     rest = [node for node in nodes if node not in side]
@@ -186,7 +186,7 @@ _ACTIONS: Final[dict[str, Callable[[Any, Mapping[str, Any]], Made]]] = {
 
 
 def master_row(master: MasterStatus) -> dict[str, Any]:
-    """A master as the panel draws it."""
+    """Encode a master for the browser."""
     return {
         "id": short(master.id),
         "state": master.state,
@@ -201,7 +201,7 @@ def master_row(master: MasterStatus) -> dict[str, Any]:
 
 
 def worker_row(worker: WorkerStatus) -> list[Any]:
-    """A worker as the panel draws it."""
+    """Encode a worker for the browser."""
     return [
         short(worker.id),
         short(worker.group),
@@ -213,7 +213,7 @@ def worker_row(worker: WorkerStatus) -> list[Any]:
 
 
 def run_row(run: RunBrief) -> dict[str, Any]:
-    """A run in one line."""
+    """Encode a run's summary for the browser."""
     return {
         "id": run.id,
         "name": short(run.name),
@@ -224,7 +224,7 @@ def run_row(run: RunBrief) -> dict[str, Any]:
 
 
 def flights_of(reading: Reading) -> list[list[Any]]:
-    """List the messages under way, held ones too, and those that arrived since the last snapshot."""
+    """Encode the messages that are in flight or held, and those that arrived since the last snapshot."""
     arrives = {sent.message: at for at, sent in reading.home._deployment.host.driver.pending()[:400]}
     rows = []
     for flight in reading.tail.flights:
@@ -238,7 +238,7 @@ def flights_of(reading: Reading) -> list[list[Any]]:
 
 
 def verdict_rows(single: Iterable[Verdict]) -> list[list[Any]]:
-    """Tell of each promise what a view shows: its name, the outcome, why or what it means, when it was broken."""
+    """Encode each verdict as [property, outcome, explanation, time of the first violation]."""
     return [
         [
             part.promise,

@@ -1,4 +1,4 @@
-"""Several live views in one place."""
+"""`dashboard`: several live views in one widget."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from agentflow.errors import InvalidConfig
 
 
 def dashboard(*subjects: Any) -> Any:
-    """Put live views below one another, as one widget that fits into any ipywidgets layout.
+    """Stack live views vertically in one widget, which can be placed in any ipywidgets layout.
 
     Parameters
     ----------
     *subjects : Cluster, Run, Simulation or widget
-        What to show, in order.
+        The objects to show, from top to bottom.
 
     Examples
     --------
@@ -37,6 +37,6 @@ def dashboard(*subjects: Any) -> Any:
             views.append(subject)
         else:
             raise InvalidConfig(
-                f"{subject!r} has no live view; give clusters, runs, simulations or widgets", field="subjects"
+                f"{subject!r} has no live view; pass clusters, runs, simulations or widgets", field="subjects"
             )
     return Dashboard(views)

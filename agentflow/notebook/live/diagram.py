@@ -1,7 +1,7 @@
-"""The player's space-time diagram: the still one's drawing, of the time around the cursor.
+"""The player's space-time diagram, which shows the time around the cursor.
 
-Law: it tells what the trace knows, later events too; the browser veils what lies after the cursor. A message under
-way is drawn to where it will arrive, as long as nobody interferes.
+It includes events after the cursor, which the browser dims. A message in flight is drawn to its scheduled
+arrival.
 """
 
 from __future__ import annotations
@@ -29,25 +29,25 @@ from agentflow.observe.status.spacetime import NodeLines, SpaceTime, spacetime
 COMMON: Final = frozenset(
     {"send", "deliver", "timer", "persist", "persisted", "commit", "apply", "ask", "answer"}
 )
-"""Kinds of which a diagram needs those of its own time only."""
+"""Frequent record kinds, which the diagram needs only for its visible range."""
 
 TELLING: Final = frozenset(
     {"crash", "stop", "remove", "pause", "resume", "restart", "error", "fault", "role"}
 )
 ROWS: Final = 12
-"""Lines of nodes in the diagram."""
+"""The maximum number of node lines."""
 
 WIDTHS: Final = (340, 1250)
 MARGIN: Final = 16.0
 REDRAW_SECS: Final = 0.3
-"""While time moves. A drawing takes 12 to 23 kB, of the 60 that a view may send in a second."""
+"""The redraw interval during playback. A drawing is 12 to 23 kB, and a view may send 60 kB per second."""
 
 QUIET_REDRAW_SECS: Final = 1.0
-"""While time moves and nothing happens."""
+"""The redraw interval during playback when there are no new events."""
 
 
 class Happenings:
-    """When something happens in a simulation, and to whom; heartbeats count only if they are shown."""
+    """An index of a simulation's visible events and the nodes involved. Heartbeats count only if shown."""
 
     def __init__(self) -> None:
         self.beats = False
@@ -95,14 +95,14 @@ class Happenings:
         return record.kind in TELLING and not started and record.time > 0
 
     def rows(self, masters: Sequence[str]) -> list[str]:
-        """All nodes that take part: clients above, masters next, the rest below."""
+        """Return the nodes involved: clients first, then masters, then the rest."""
         named = [*self._asking, *masters, *self._others]
         return list(dict.fromkeys(node for node in named if node))
 
     def share_at(self, at: float, end: float) -> float:
-        """Which share of all that happens lies before an instant: where a slider stands.
+        """Convert a time to a slider position between 0 and 1.
 
-        Quiet time counts as one more thing that happens, however long it is.
+        The slider spaces events evenly, so an idle interval takes one step however long it is.
         """
         marks = [0.0, *self.instants, end]
         place = min(bisect.bisect_right(marks, at), len(marks) - 1)
@@ -111,7 +111,7 @@ class Happenings:
         return min(1.0, (place - 1 + inside) / (len(marks) - 1))
 
     def at_share(self, share: float, end: float) -> float:
-        """Return the instant at which a slider stands."""
+        """Convert a slider position to a time."""
         marks = [0.0, *self.instants, end]
         place, inside = divmod(share * (len(marks) - 1), 1.0)
         first = marks[int(place)]
@@ -120,7 +120,7 @@ class Happenings:
 
 
 class Diagram:
-    """What the player shows of the time around its cursor."""
+    """Draws the diagram around the player's cursor, and remembers what was drawn last."""
 
     def __init__(self) -> None:
         self.window = TimeWindow()
@@ -130,24 +130,24 @@ class Diagram:
         self._drawn_at = 0.0
 
     def resend(self) -> None:
-        """Draw again even if nothing has changed."""
+        """Force the next call of `draw` to redraw."""
         self._drawn = ()
 
     def draw(
         self, sim: Any, at: float, broken: Sequence[Verdict] = (), *, grows: bool
     ) -> dict[str, Any] | None:
-        """Return the diagram around an instant, or None if it is as it was.
+        """Return the diagram around a time, or None if it has not changed.
 
         Parameters
         ----------
         sim : Simulation
-            What is shown.
+            The simulation to show.
         at : float
-            Where the cursor is.
+            The time of the cursor.
         broken : sequence of Verdict
             The violations to mark.
         grows : bool
-            Whether time is moving at its end.
+            Whether the simulation is playing at its end.
         """
         happened = self.happenings
         happened.look(sim.trace)
@@ -187,7 +187,7 @@ class Diagram:
     def _story(
         self, sim: Any, arrivals: dict[int, float], broken: Sequence[Verdict], start: float, end: float
     ) -> SpaceTime:
-        """Tell the window's time; what is under way ends when it will arrive."""
+        """Build the diagram of the visible range. Messages in flight end at their scheduled arrival."""
         records = sim.trace.since(0)
         first = bisect.bisect_left(records, start, key=lambda record: record.time)
         seq = records[first].seq if first < len(records) else sim.trace.next
@@ -206,12 +206,12 @@ class Diagram:
             hop if hop.ended is not None else msgspec.structs.replace(hop, ended=arrivals.get(hop.number))
             for hop in story.hops
         )
-        # Nodes that come later have their place already, so that no line moves.
+        # Nodes that start later already have a line, so that lines do not shift.
         return msgspec.structs.replace(story, hops=hops, nodes=tuple(rows_of(story, rows)))
 
 
 def rows_of(story: SpaceTime, names: Sequence[str]) -> list[str]:
-    """Return the nodes that have a line; where there are too many, those that have most to do.
+    """Return the nodes that get a line: all of them, or the busiest if there are too many.
 
     Examples
     --------
@@ -227,7 +227,7 @@ def rows_of(story: SpaceTime, names: Sequence[str]) -> list[str]:
 
 
 def usual_secs(sim: Any) -> float:
-    """How long a usual message of a simulation takes."""
+    """Return the mean latency of a simulation's network."""
     low, high = sim.network.latency_ms
     return float(max(1e-4, (low + high) / 2000))
 
@@ -235,14 +235,14 @@ def usual_secs(sim: Any) -> float:
 # --- choosing the visible time range ------------------------------------------------------------------------
 
 MESSAGE_PX: Final = (28.0, 170.0)
-"""What a usual message takes at least and at most, unless somebody zooms."""
+"""The minimum and maximum width of a typical message, before zooming."""
 
 GROWTH: Final = 0.7
-"""The share of the width that is filled at first while more is to come."""
+"""The fraction of the width to fill at first when more events are expected."""
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """A window on time: from `start` to `end`, or to whatever comes, at so many pixels a second."""
+    """A visible time range, and its scale in pixels per second. It grows with the simulation if `end` is None."""
 
     start: float
     end: float | None
@@ -250,12 +250,15 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class TimeWindow:
-    """The window of one diagram.
+    """Chooses the diagram's time range: the burst of messages at the cursor, and its neighbours.
+
+    The scale keeps messages legible however long the run is. The range stays fixed while the cursor and
+    all events fit.
 
     Attributes
     ----------
     zoom : float
-        How much larger than what fits; 1 is what fits.
+        The magnification relative to the automatic scale.
     """
 
     def __init__(self) -> None:
@@ -263,34 +266,34 @@ class TimeWindow:
         self._frame: Frame | None = None
 
     def refit(self) -> None:
-        """Choose anew at the next look."""
+        """Choose a new range at the next call of `band`."""
         self._frame = None
 
     def band(
         self, instants: Sequence[float], usual: float, at: float, horizon: float, room: float, *, grows: bool
     ) -> Band:
-        """Return the axis around an instant.
+        """Return the time axis around the cursor.
 
         Parameters
         ----------
         instants : sequence of float
-            When something happens, in order.
+            The times of events, sorted.
         usual : float
-            How long a usual message takes.
+            The typical message latency.
         at : float
-            Where the cursor is.
+            The time of the cursor.
         horizon : float
-            Up to when anything is known.
+            The latest known time.
         room : float
-            Pixels.
+            The available width in pixels.
         grows : bool
-            Whether more is about to happen at the horizon.
+            Whether more events are expected at the horizon.
         """
         if not instants:
             return Band((Piece(0.0, max(horizon, usual), 0.0, room),))
         if self._frame is not None:
             band = self._strip(self._frame, instants, usual, horizon)
-            # What ends one window begins the next.
+            # The end of a range belongs to the next range.
             inside = band.start <= at and (at < band.end or self._frame.end is None)
             if inside and band.right <= room + 1:
                 return band
@@ -312,7 +315,7 @@ class TimeWindow:
 
 
 def fitted(bursts: Sequence[tuple[float, float]], usual: float, at: float, room: float, zoom: float) -> Frame:
-    """Fit the burst at an instant into the room, and as many of its neighbours as there is room for.
+    """Return the range that shows the burst at time `at`, and as many neighbouring bursts as fit.
 
     Examples
     --------
@@ -322,11 +325,11 @@ def fitted(bursts: Sequence[tuple[float, float]], usual: float, at: float, room:
     focus = max(0, bisect.bisect_right(bursts, at, key=lambda burst: burst[0]) - 1)
     least, most = MESSAGE_PX
     first, last = bursts[focus]
-    # Quiet stretches stand before and after.
+    # Leave space for an idle gap on each side.
     inner = room - 2 * GAP_PX - BURST_PX
     scale = min(most / usual, max(least / usual, inner / max(last - first, 1e-9))) * zoom
     if (last - first) * scale > inner + 1:
-        # It is longer than the picture: a page of it, with more room for what is to come.
+        # The burst is wider than the picture: show one page, with most of it after the cursor.
         span = room / scale
         start = min(max(first, at - 0.3 * span), max(first, last - span))
         return Frame(start, start + span, scale)
@@ -345,5 +348,5 @@ def fitted(bursts: Sequence[tuple[float, float]], usual: float, at: float, room:
 
 
 def _width(burst: tuple[float, float], scale: float) -> float:
-    """A burst with the quiet time beside it."""
+    """Return the width of a burst and its idle gap."""
     return (burst[1] - burst[0]) * scale + BURST_PX + GAP_PX

@@ -1,9 +1,12 @@
-"""Feeds the live views of a cluster: reads it, sends each view what changed, and runs what a click asks for.
+"""Updates the live views of a cluster, and runs the actions that they request.
 
-Law: one thread per cluster writes to its views, at most ten times a second, and less often where that would take
-more than their share of a core or of the connection. While nobody sees a view there is no thread. Actions run in
-a thread of their own, in order, and their errors go to the view. A view that cannot be drawn says why, does not
-disturb the others, and is tried again. What has ended is sent once more and then only answers questions.
+One thread per cluster writes to its views, at most ten times a second, and less often if a view would
+exceed its share
+of CPU time or bandwidth. The thread exits while no view is visible. Actions run in order on a second
+thread, and their
+errors are sent to the view. A view that fails to draw shows the error and is retried, without affecting
+the others. A
+view whose subject has ended gets one final update, and then only answers queries.
 """
 
 from __future__ import annotations
@@ -31,20 +34,20 @@ from agentflow.notebook.live.tail import Tail
 
 
 class Asker(Protocol):
-    """Whoever sent a message to a view, and gets the answer."""
+    """The sender of a message to a view, which receives the reply."""
 
     @property
     def may_change(self) -> bool:
-        """Whether it may do what changes something, and not only look."""
+        """Whether the sender may run actions that change the cluster."""
         ...
 
     def send(self, content: Any, buffers: Any = None) -> None:
-        """Send it a message."""
+        """Send a message to the browser."""
         ...
 
 
 class View(Asker, Protocol):
-    """What the browser has of a scene. Each attribute is sent when it is set."""
+    """A widget or a view of the web page. Setting an attribute sends it to the browser."""
 
     scene: Scene
     fixed: Any
@@ -54,7 +57,7 @@ class View(Asker, Protocol):
 
     @property
     def has_still(self) -> bool:
-        """Whether a picture is to be left of it, once its subject has ended."""
+        """Whether the view needs a static picture once its subject has ended."""
         ...
 
 
@@ -63,44 +66,44 @@ class View(Asker, Protocol):
 TICK_SECS: Final = 0.1
 BYTES_A_SECOND: Final = 60_000
 UNSEEN_SECS: Final = 20.0
-"""A visible view reports every few seconds; after this much silence it counts as hidden."""
+"""A visible view sends a heartbeat every few seconds. After this long without one, it counts as hidden."""
 
 RETRY_SECS: Final = 1.0
-"""How soon a view that could not be drawn is tried again."""
+"""The delay before a view that failed to draw is retried."""
 
 PICTURE_SECS: Final = 5.0
 PICTURE_SHARE: Final = 0.01
-"""How often the picture for the saved notebook is drawn at most, and the share of a core that it may take."""
+"""The minimum interval between pictures for the saved notebook, and the fraction of a core that they may use."""
 
 LINGER_SECS: Final = 0.5
 """How long the action thread waits for another job before it exits."""
 GRACE_SECS: Final = 10.0
-"""How long the browser may take to say whether it keeps the picture of what has ended."""
+"""How long to wait for the browser to report whether it saves the picture of a finished view."""
 
 _log = logging.getLogger("agentflow")
 
 
 class ViewState:
-    """A view and what the feed knows about it."""
+    """The feed's bookkeeping for one view."""
 
     def __init__(self, view: View) -> None:
         self.view = view
         self.seen_at = time.monotonic()
         self.called = 0
-        """How often its browser has reported that it is visible."""
+        """The number of heartbeats received from the browser."""
         self.behind = False
         self.due = 0.0
         self.bytes = 0
         self.kept = False
-        """Whether the front end puts the view's picture into the saved notebook by itself."""
+        """Whether the front end saves the view's picture in the notebook itself."""
         self.picture_due = 0.0
         self.ended_at: float | None = None
         self.still: dict[str, Any] = {}
-        """What is left of it, once it has ended."""
+        """The final static picture, once the subject has ended."""
 
 
 class Feed:
-    """Feeds all views of one cluster."""
+    """Updates all views of one cluster."""
 
     def __init__(self, home: Facade) -> None:
         self._home = weakref.ref(home)
@@ -119,18 +122,18 @@ class Feed:
     # --- views --------------------------------------------------------------------------------------------
 
     def add(self, view: View) -> None:
-        """Feed a view from now on; one of what has ended is sent once more."""
+        """Start updating a view. If its subject has ended, it is updated once."""
         with self._lock:
             self._views.setdefault(id(view), ViewState(view)).seen_at = time.monotonic()
         self.wake()
 
     def drop(self, view: View) -> None:
-        """Feed a view no longer."""
+        """Stop updating a view."""
         with self._lock:
             self._views.pop(id(view), None)
 
     def _home_ended(self) -> None:
-        """The cluster was closed: take its last state before `close` returns."""
+        """Capture the final state of the cluster before its `close` returns."""
         for shown in list(self._views.values()):
             self._finish(shown)
         home = self._home()
@@ -138,12 +141,12 @@ class Feed:
             session.freeze(home)
         self.wake()
 
-    # --- what the browser says ------------------------------------------------------------------------------
+    # --- messages from the browser ------------------------------------------------------------------------------
 
     def hear(self, view: View, content: Any, asker: Asker | None = None) -> None:
-        """Take a message from the browser. It may come on any thread, so this only queues the work.
+        """Handle a message from the browser. It may be called on any thread, so it only queues the work.
 
-        Where several browsers share a view, `asker` is the one that gets the answer.
+        If several browsers share the view, `asker` is the one that receives the reply.
         """
         if not isinstance(content, Mapping):
             return
@@ -151,7 +154,7 @@ class Feed:
         shown = self._views.get(id(view))
         what = content.get("what")
         if what == "ask":
-            # A question changes nothing, so no new snapshot is due; a run that has ended can be asked too.
+            # A query changes nothing, so it needs no new snapshot, and it also works for a finished run.
             self._give(lambda: asker.send({"what": "answer", **self._answer(view.scene, content, asker)}))
             return
         if what == "do":
@@ -167,7 +170,7 @@ class Feed:
         if what == "resync":
             shown.behind = asker is view
         elif what == "seen":
-            # The answer lets a view tell a kernel that has ended from a loop that is blocked.
+            # The reply lets the browser distinguish a dead kernel from a blocked cluster loop.
             self._give(lambda: asker.send({"what": "here"}))
             shown.called += 1
         shown.due = 0.0 if what in ("seen", "resync") else shown.due
@@ -182,24 +185,24 @@ class Feed:
                 self._actions.start()
 
     def _do(self, view: View, content: Mapping[str, Any], asker: Asker) -> None:
-        """Run an action, tell who asked how it went, and refresh the view unless it has ended."""
+        """Run an action, send its outcome, and refresh the view unless it has ended."""
         asker.send({"what": "done", **self._answer(view.scene, content, asker)})
         if (shown := self._views.get(id(view))) is not None:
             shown.due = 0.0
             self.wake()
 
     def _answer(self, scene: Scene, content: Mapping[str, Any], asker: Asker) -> dict[str, Any]:
-        """Run what a view asked for; return its line of Python and how it went."""
+        """Run an action and return its line of Python with its result or error."""
         answer: dict[str, Any] = {"line": "", "error": ""}
         try:
             name = content.get("do")
             if not isinstance(name, str):
                 raise InvalidConfig(f"{name!r} is not a command", field="do")
             if scene.subject is None:
-                raise Closed(f"the {scene.label} that this view shows is gone: no variable holds it")
+                raise Closed(f"the {scene.label} that this view shows is gone: no variable refers to it")
             action = scene.action(name, content)
             if action.changes and not asker.may_change:
-                raise Refused(f"{action.line} was not done: this page is read only")
+                raise Refused(f"{action.line} was not run: this page is read only")
             answer["line"] = action.line
             result = action.call()
             if isinstance(result, Mapping):
@@ -218,7 +221,7 @@ class Feed:
             self._wake.set()
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="agentflow-views", daemon=True)
-                with contextlib.suppress(RuntimeError):  # the interpreter is ending
+                with contextlib.suppress(RuntimeError):  # the interpreter is shutting down
                     self._thread.start()
 
     def _run(self) -> None:
@@ -243,21 +246,24 @@ class Feed:
                 time.sleep(left)
 
     def _finish(self, shown: ViewState) -> None:
-        """Something has ended: send its last snapshot and its last picture."""
+        """Send the final snapshot and picture of a view whose subject has ended."""
         if shown.ended_at is not None:
             return
         shown.view.scene.last_version = shown.view.scene.version
         self._tick([shown], final=True)
         shown.ended_at = time.monotonic()
         if shown.view.scene.subject is None or not shown.view.has_still:
-            return  # What the browser has is the last of it.
+            return  # The browser already has the final state.
         # A picture that fails must not keep a cluster from closing.
         with contextlib.suppress(Exception):
             shown.still = shown.view.scene.still()
             shown.view.picture = shown.still["text/html"]
 
     def _settle(self) -> None:
-        """Leave what has ended to the browser, or put the still in its place if the browser does not keep one."""
+        """Stop updating finished views.
+
+        Replace each with its still, unless the front end saves the picture itself.
+        """
         now = time.monotonic()
         for shown in list(self._views.values()):
             if shown.ended_at is None:
@@ -271,7 +277,7 @@ class Feed:
                 self._views.pop(id(shown.view), None)
 
     def _draw(self, seen: list[ViewState]) -> None:
-        """Draw one picture that is due, for the notebook that may be saved any moment."""
+        """Redraw one picture that is due, because the notebook may be saved at any time."""
         now = time.monotonic()
         due = [each for each in seen if each.kept and each.ended_at is None and each.picture_due <= now]
         if not due or not is_warm():
@@ -290,7 +296,7 @@ class Feed:
             self._look(home, due, final=final)
 
     def _look(self, home: Facade, due: list[ViewState], *, final: bool) -> None:
-        # The processor time of this thread: by the wall clock, views would slow down whenever tasks keep the cores busy.
+        # Measure CPU time: by the wall clock, views would slow down whenever tasks keep the cores busy.
         began = time.thread_time()
         self.ticks += 1
         reading = Reading(home, self.tail)
@@ -307,21 +313,21 @@ class Feed:
             each.due = now + max(pause, RETRY_SECS * (each in failed)) - TICK_SECS / 2
 
     def _sent(self, shown: ViewState, reading: Reading, unread: Exception | None, *, final: bool) -> bool:
-        """Send a view its snapshot, or the reason why there is none; False if it cannot be drawn."""
+        """Send a view its snapshot, or the error that prevented it. Return whether it succeeded."""
         try:
             if unread is not None:
                 raise unread
             self._send(shown, reading, final=final)
             shown.view.failed = ""
         except Exception as error:
-            # If its subject has ended meanwhile, the still in its place shows how.
+            # If the subject has just ended, the still will show its final state.
             if not shown.view.scene.ended:
                 self._report(shown.view, error)
             return False
         return True
 
     def _report(self, view: View, error: Exception) -> None:
-        """Say why a view could not be drawn: in the view, and in the log once for each place in the code."""
+        """Show a drawing error in the view, and log it once for each source location."""
         frames = traceback.extract_tb(error.__traceback__)
         place = (type(error), frames[-1].filename, frames[-1].lineno)
         if place not in self._logged:
@@ -332,7 +338,7 @@ class Feed:
             view.failed = short(f"{type(error).__name__}: {error}")
 
     def _repeat(self, view: View, asker: Asker) -> None:
-        """Send what snapshots no longer repeat."""
+        """Send the earlier rows that snapshots no longer include."""
         for piece in view.scene.history():
             asker.send({"what": "history"}, buffers=[msgspec.json.encode(piece)])
 
@@ -346,8 +352,8 @@ class Feed:
             view.fixed = msgspec.json.encode(fixed)
             if not final:
                 break
-        # An equal snapshot would not be sent. This counter changes with each report of the browser, so a view of an idle
-        # cluster still hears that it is up to date.
+        # An unchanged snapshot is not sent. This counter changes with each heartbeat, so the view of an idle
+        # cluster still learns that it is up to date.
         data = {**scene.snapshot(reading), "called": shown.called}
         if final:
             data["frozen"] = True
@@ -362,7 +368,7 @@ in_children(_feeds.clear)
 
 
 def feed_of(home: Facade) -> Feed:
-    """Return the one feed of a cluster."""
+    """Return the feed of a cluster, creating it on first use."""
     with _feeds_lock:
         feed = _feeds.get(home)
         if feed is None:
@@ -371,7 +377,7 @@ def feed_of(home: Facade) -> Feed:
 
 
 def is_in_sight(subject: Any) -> bool:
-    """Whether somebody has a live view of an object on the screen."""
+    """Whether a live view of the object is visible in a browser."""
     feed = _feeds.get(getattr(subject, "_home", subject))
     now = time.monotonic()
     return feed is not None and any(
@@ -381,7 +387,7 @@ def is_in_sight(subject: Any) -> bool:
 
 
 class ActionThread(threading.Thread):
-    """Runs what views ask for, one action after the other."""
+    """Runs the actions of views in order, and exits when idle."""
 
     def __init__(self) -> None:
         super().__init__(name="agentflow-actions", daemon=True)
@@ -390,7 +396,7 @@ class ActionThread(threading.Thread):
         self.gone = False
 
     def give(self, job: Callable[[], None]) -> bool:
-        """Queue a job; False if this thread has ended."""
+        """Queue a job. Return False if the thread has already exited."""
         with self._change:
             if self.gone:
                 return False
@@ -399,7 +405,7 @@ class ActionThread(threading.Thread):
         return True
 
     def run(self) -> None:
-        """Run jobs until none has come for a while."""
+        """Run jobs until none arrives for `LINGER_SECS`."""
         while True:
             with self._change:
                 if not self._jobs and not self._change.wait_for(lambda: bool(self._jobs), LINGER_SECS):

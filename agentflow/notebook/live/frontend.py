@@ -1,7 +1,8 @@
-"""Puts the files of `static` together: one ES module and one style sheet for each view.
+"""Bundles the files of `static` into one ES module and one style sheet for each view.
 
-Law: the browser gets these files and nothing from the network. They import one another by file name. A widget's
-module has no address that it could import from, so the imported files are put in front of it.
+The browser loads nothing from the network. A widget's module has no URL to resolve imports against, so
+the files that
+it imports are prepended to it.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def text_of(name: str) -> str:
 
 @functools.cache
 def module(name: str) -> str:
-    """Return a module with everything that it imports, each file once and before its importers.
+    """Return a module bundled with its imports, each file once and before its importers.
 
     Examples
     --------
@@ -46,7 +47,7 @@ def module(name: str) -> str:
 
 @functools.cache
 def style() -> str:
-    """The style sheet: the colours of the pictures as variables, for both themes, and the rest."""
+    """Return the style sheet of all views, with the pictures' colours as CSS variables for both themes."""
     return "\n".join(
         [themed(".af-live"), style_within(".af-drawn"), text_of("live.css"), text_of("line.css")]
     )

@@ -1,4 +1,4 @@
-"""Which scene shows which object."""
+"""Chooses the scene for an object and displays it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KINDS: Final[dict[str, type[Scene]]] = {
 
 
 def scene_of(kind: str, subject: Any) -> type[Scene]:
-    """Return the scene for an object: a simulation of nodes of one's own alone is told event by event."""
+    """Return the scene class for an object. A simulation of only custom nodes is played event by event."""
     if kind == "player" and subject._world.nodes and not subject._deployment.master_ids:
         return NodesScene
     return KINDS[kind]

@@ -1,4 +1,7 @@
-"""The line of a cluster, which unfolds to its panel."""
+"""A one-line summary of a cluster, which expands to the full panel.
+
+The text is composed here. `static/line.js` and the static HTML only lay it out.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +22,14 @@ from agentflow.observe.status import ClusterStatus, RunBrief, published
 
 
 class LineScene(ClusterScene):
-    """A cluster in a line; what the panel needs is sent once somebody has unfolded it."""
+    """The scene of the summary line. The panel's data is sent only after the line is expanded."""
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
         self._is_unfolded = False
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """One instant of the cluster. Without a time in it, a line that says the same is not sent again."""
+        """Return the line. It contains no timestamp, so an unchanged line is not sent again."""
         said = cluster_line(ClusterStatus(self.title, closed=reading.home.closed, **reading.facts))
         data = {"title": self.title, "line": msgspec.to_builtins(said)}
         return {**super().snapshot(reading), **data} if self._is_unfolded else data
@@ -39,7 +42,7 @@ class LineScene(ClusterScene):
         self._is_unfolded = True
 
     def still(self) -> dict[str, Any]:
-        """Return the line of this instant, for a notebook without a kernel."""
+        """Return the line as a static MIME bundle."""
         if (cluster := self.home) is None:
             return {"text/plain": "gone"}
         said = cluster_line(published(cluster))
@@ -52,7 +55,7 @@ RUNS: Final = 2
 
 
 class RunPart(msgspec.Struct, frozen=True):
-    """A run under way: its name, its tasks by state, and how far it is."""
+    """An active run: its name, its task counts by state, and its progress as text."""
 
     name: str
     counts: tuple[int, ...]
@@ -60,7 +63,7 @@ class RunPart(msgspec.Struct, frozen=True):
 
 
 class ClusterLine(msgspec.Struct, frozen=True):
-    """What the line says; `term` is that of the leader, and 0 without one."""
+    """The content of the line. `term` is the leader's term, or 0 without a leader."""
 
     title: str
     leader: str
@@ -71,7 +74,7 @@ class ClusterLine(msgspec.Struct, frozen=True):
 
 
 def cluster_line(status: ClusterStatus) -> ClusterLine:
-    """Decide what to say of a cluster.
+    """Summarize a cluster's status.
 
     Examples
     --------
@@ -97,7 +100,7 @@ def cluster_line(status: ClusterStatus) -> ClusterLine:
         alert += f" (and {len(status.alerts) - 1} more)"
     return ClusterLine(
         title=status.title,
-        leader=f"{leads.id} leads" if leads else "no leader",
+        leader=f"leader {leads.id}" if leads else "no leader",
         term=leads.term if leads else 0,
         facts=tuple(facts),
         runs=tuple(_run(run) for run in under_way[-RUNS:][::-1]),
@@ -111,7 +114,7 @@ def _run(run: RunBrief) -> RunPart:
 
 
 def line_html(said: ClusterLine) -> str:
-    """Arrange it as HTML, in both themes."""
+    """Format the line as HTML for both themes."""
     dot = f"<i class='af-dot' style='background:var(--af-t{term_class(said.term)})'></i>" if said.term else ""
     parts = [
         f"<b>{escape(said.title)}</b>",
@@ -129,7 +132,7 @@ def line_html(said: ClusterLine) -> str:
 
 
 def line_text(said: ClusterLine) -> str:
-    """Write it as text."""
+    """Format the line as plain text."""
     runs = (f"{run.name} {run.said}" for run in said.runs)
     first = f"{said.title}: {', '.join([said.leader, *said.facts, *runs])}"
     return f"{first}\n! {said.alert}" if said.alert else first

@@ -1,7 +1,8 @@
-"""The player of nodes of one's own: event by event, with what each node holds.
+"""The player for custom nodes, which steps event by event and shows each node's state.
 
-Law: as in the player of masters, looking changes nothing, and what is done in the past first goes back there. The cursor
-stands after an event, also where many events fall on one instant.
+As in `player`, viewing the past changes nothing, and an action in the past first rewinds the simulation.
+The cursor is
+an event number, so it can separate simultaneous events.
 """
 
 from __future__ import annotations
@@ -38,18 +39,18 @@ from agentflow.observe.status.spacetime import SpaceTime
 from agentflow.simulation.node_states import Held, held_by
 
 EVENT_SECS: Final = 0.7
-"""How long people see an event while the past is played."""
+"""How long each event is shown when the past is replayed."""
 
 
 class NodesScene(PlayerScene):
-    """What the player of nodes of one's own shows.
+    """The scene of the player for custom nodes.
 
     Attributes
     ----------
     cursor : int or None
-        How many events have happened where people look; None at the end.
+        The number of events before the cursor; None at the end.
     ordered : bool or None
-        Whether the diagram gives each event a place of its own; None does where no message takes time.
+        Whether the diagram spaces events evenly. If None, it does so when no message takes time.
     """
 
     def __init__(self, subject: Any) -> None:
@@ -66,7 +67,7 @@ class NodesScene(PlayerScene):
     # --- events -------------------------------------------------------------------------------------------
 
     def told(self, sim: Any) -> SpaceTime:
-        """Return all events so far, each with a place of its own."""
+        """Return the diagram of all events so far, laid out by event order."""
         broken = self._promises.broken
         key = (sim.trace, sim.trace.next, len(broken), self.diagram.happenings.beats)
         if self._read is None or self._read[0] != key:
@@ -75,12 +76,12 @@ class NodesScene(PlayerScene):
         return self._read[1]
 
     def number(self, sim: Any) -> int:
-        """How many events have happened at the cursor."""
+        """Return the number of events before the cursor."""
         count = len(self.told(sim).clock)
         return count if self.cursor is None else min(self.cursor, count)
 
     def go(self, number: int) -> None:
-        """Look at the moment after so many events."""
+        """Move the cursor to just after an event."""
         count = len(self.told(self.subject).clock)
         self.cursor = None if number >= count else max(0, number)
 
@@ -92,7 +93,7 @@ class NodesScene(PlayerScene):
         return not any(hop.ended and story.when(hop.ended) > story.when(hop.sent) for hop in story.hops)
 
     def point(self) -> tuple[str, Any] | None:
-        """Return the place of the cursor, in Python and as a value; None at the end."""
+        """Return the cursor's position as Python source and as a value, or None at the end."""
         sim, number = self.subject, self.cursor
         story = self.told(sim)
         if number is None or number >= len(story.clock):
@@ -106,18 +107,18 @@ class NodesScene(PlayerScene):
         return f"{self.known_as}.trace.at({coming.seq})", coming
 
     def come_back(self) -> None:
-        """Look at the end again."""
+        """Move the cursor to the end."""
         self.cursor = None
 
     def instant(self, sim: Any) -> float:
-        """When it is at the cursor."""
+        """Return the time at the cursor."""
         number = self.number(sim)
         if self.cursor is None:
             return float(sim.now)
         return self.told(sim).clock[number - 1] if number else 0.0
 
     def play_on(self, sim: Any) -> None:
-        """Let time pass at the end; in the past, show one event after the other, and stop at the end."""
+        """Advance playback. In the past, step one event at a time and pause at the end."""
         if self.cursor is None or not self.head.playing:
             super().play_on(sim)
             return
@@ -165,7 +166,7 @@ class NodesScene(PlayerScene):
     # --- nodes --------------------------------------------------------------------------------------------
 
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
-        """Return the simulation as it was at the cursor, and what was news then."""
+        """Return the simulation and its trace summary as of the cursor."""
         point = self.point()
         return (sim, tail) if point is None else self._past(sim, point[1])
 
@@ -198,7 +199,7 @@ class NodesScene(PlayerScene):
         }
 
     def marks(self, sim: Any) -> list[list[Any]]:
-        """Return the marks of the slider, which counts events here."""
+        """Return the slider's marks, positioned by event number."""
         story = self.told(sim)
         return [
             [round(min(1.0, at / max(1, len(story.clock))), 4), tone, f"{said} at event {at:.0f}", at]
@@ -206,14 +207,14 @@ class NodesScene(PlayerScene):
         ]
 
     def _event_of(self, story: SpaceTime, promise: str) -> int | None:
-        """Return the event that broke a promise, if one did."""
+        """Return the number of the event that violated a property, or None."""
         seq = next((each.first_bad.seq for each in self._promises.broken if each.promise == promise), None)
         return None if seq is None else bisect.bisect_right(story.events, seq)
 
     def _nodes(
         self, sim: Any, shown: Any, names: list[str], story: SpaceTime, number: int
     ) -> list[dict[str, Any]]:
-        """Return what each node holds, and what of it the last event has changed."""
+        """Return each node's attributes, marking those that the last event changed."""
         held = held_by(shown, names)
         before, self._seen = self._before(sim, names, story, number), held
         host = shown._deployment.host
@@ -240,7 +241,7 @@ class NodesScene(PlayerScene):
         return rows
 
     def _before(self, sim: Any, names: list[str], story: SpaceTime, number: int) -> Held:
-        """Return what the nodes held before the last event; while time moves, what was shown last."""
+        """Return the nodes' attributes before the last event or, during playback, those shown last."""
         if self.head.playing and self.cursor is None:
             return self._seen
         seq = story.events[number - 1] if number else -1
@@ -255,11 +256,11 @@ class NodesScene(PlayerScene):
         return super().action(name, given) if make is None else make(self, given)
 
 
-# --- what is shown ----------------------------------------------------------------------------------------
+# --- encoding ----------------------------------------------------------------------------------------
 
 
 def around(story: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
-    """Return the part of a story that a band shows, with the nodes that have something to do in it.
+    """Return the part of a diagram within a band, with the nodes that get a line.
 
     Examples
     --------
@@ -278,7 +279,7 @@ def around(story: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
 
 
 def laid_out(shown: Any, names: list[str]) -> dict[str, Any]:
-    """Return where nodes stand and who are neighbours; nothing where all are."""
+    """Return the nodes' positions and links. A complete topology needs neither."""
     topology = shown._world.spec.topology
     if topology == "complete":
         return {}
@@ -295,7 +296,7 @@ def laid_out(shown: Any, names: list[str]) -> dict[str, Any]:
 
 
 def _go(scene: NodesScene, to: int) -> Action:
-    """Look at the moment after so many events."""
+    """Return the action that moves the cursor to just after an event."""
     before = scene.cursor
     scene.go(to)
     point = scene.point()
@@ -340,7 +341,7 @@ def _by(scene: NodesScene, given: Mapping[str, Any]) -> Action:
 
 
 def _tell(scene: NodesScene, given: Mapping[str, Any]) -> Action:
-    """Tell a node what its user would; what is not Python is text."""
+    """Send a user request to a node. Input that is not a Python literal is sent as a string."""
     node, said = word(given, "node"), word(given, "value")
     try:
         message = ast.literal_eval(said)
@@ -359,4 +360,4 @@ ACTIONS: Final[dict[str, Callable[[NodesScene, Mapping[str, Any]], Action]]] = {
     "by": _by,
     "tell": _tell,
 }
-"""What differs from the player of masters."""
+"""The actions that override or extend those of `PlayerScene`."""

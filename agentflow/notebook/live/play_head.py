@@ -1,6 +1,6 @@
-"""Where the player stands in time, and how fast it goes on: slowly while messages fly, quickly while nothing happens.
+"""The player's position and speed: slow motion while messages are in flight, fast-forward while idle.
 
-Law: in the past only the cursor moves. The simulation itself moves at its end, and only there.
+Playing the past moves only the cursor. The simulation itself advances only when the cursor is at its end.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from agentflow.notebook.pictures.time_axis import QUIET_FACTOR
 from agentflow.observe.status.message_labels import saying
 
 MESSAGE_SECS: Final = 1.2
-"""How long people see a usual message fly."""
+"""Real seconds for which a typical message is shown in flight."""
 
 QUIET_SECS: Final = 0.4
-"""How long people wait while the player passes over quiet time that it knows."""
+"""Real seconds taken to skip an idle interval of known length."""
 
 QUIET_PACE: Final = 10.0
-"""Virtual seconds a second where nobody knows yet how long it will be quiet."""
+"""Virtual seconds per real second in an idle interval of unknown length."""
 
 PATIENCE_SECS: Final = 15.0
-"""After so much slow motion without a pause it becomes faster: twice as fast every `HASTE_SECS`."""
+"""After this much continuous slow motion, the speed doubles every `HASTE_SECS`."""
 
 HASTE_SECS: Final = 4.0
 
@@ -36,13 +36,13 @@ class PlayHead:
     Attributes
     ----------
     cursor : float or None
-        An instant in the past; None at the end.
+        A time in the past; None at the end.
     playing : bool
-        Whether time goes on.
+        Whether playback is running.
     pace : float or None
-        Virtual seconds a second; None chooses by what happens.
+        Virtual seconds per real second; None adapts to the events.
     halted : str
-        Why it stopped playing, if nobody asked it to.
+        The error that stopped playback, if any.
     """
 
     def __init__(self) -> None:
@@ -54,32 +54,32 @@ class PlayHead:
         self._watched = 0.0
 
     def play(self, playing: bool) -> None:
-        """Start or stop."""
+        """Start or pause playback."""
         self._moved_at = time.monotonic()
         self._watched = 0.0
         self.playing, self.halted = playing, ""
 
     def at(self, sim: Any) -> float:
-        """The instant that is shown."""
+        """Return the time that is shown."""
         return float(sim.now) if self.cursor is None else self.cursor
 
     def go_on(
         self, sim: Any, instants: Sequence[float], usual: float, stops: Sequence[float], *, beats: bool
     ) -> None:
-        """Move by the time that has passed since the last call.
+        """Advance by the real time since the last call.
 
         Parameters
         ----------
         sim : Simulation
-            What is played.
+            The simulation being played.
         instants : sequence of float
-            When something happened, in order.
+            The times of past events, sorted.
         usual : float
-            How long a usual message takes.
+            The typical message latency.
         stops : sequence of float
-            Instants in the past at which it stops, in order.
+            Times in the past at which to pause, sorted.
         beats : bool
-            Whether people want to see heartbeats fly, too.
+            Whether heartbeats are shown.
         """
         now = time.monotonic()
         spent, self._moved_at = min(0.5, now - self._moved_at), now
@@ -91,13 +91,13 @@ class PlayHead:
         try:
             self._go_on_at_the_end(sim, spent, usual, beats=beats)
         except Exception as error:
-            # A broken promise, or an error in a user's node: show it, and keep what led to it.
+            # A violation, or an error in a custom node: pause and show it, keeping the trace that led to it.
             self.playing = False
             said = str(error).partition("\n")[0]
-            self.halted = short(f"playing stopped: {type(error).__name__}: {said}")
+            self.halted = short(f"playback stopped: {type(error).__name__}: {said}")
 
     def _slowly(self, spent: float, usual: float) -> float:
-        """How far slow motion goes; a long burst is shown faster and faster."""
+        """Return the virtual time to advance in slow motion. A long burst plays faster and faster."""
         self._watched += spent
         haste = min(16.0, max(0.0, self._watched - PATIENCE_SECS) / HASTE_SECS)
         return float(spent * usual / MESSAGE_SECS * 2.0**haste)
@@ -135,12 +135,12 @@ class PlayHead:
 
 
 def is_flying(sim: Any, *, beats: bool) -> bool:
-    """Whether a message is under way that people want to see."""
+    """Whether a visible message is in flight."""
     return any(True for _ in flying(sim, beats=beats))
 
 
 def flying(sim: Any, *, beats: bool) -> Iterator[tuple[int, float]]:
-    """Give the messages under way that people want to see, and when each will arrive; held ones do not fly."""
+    """Yield the number and arrival time of each visible message in flight, except held ones."""
     for arrives, sent in sim._deployment.host.driver.pending():
         if arrives < math.inf and (beats or saying(sent).family != "heartbeat"):
             yield sent.message, arrives

@@ -1,7 +1,8 @@
-"""The player of a simulation: play, step and go back in time, and decide about each message under way.
+"""The simulation player: play, step, go back in time, and deliver, hold or drop each message.
 
-Law: looking at the past changes nothing. An action in the past first rewinds the simulation, and its line of
-Python says so. The player moves time only while no cell does.
+Viewing the past changes nothing. A button that changes the simulation is equivalent to one line of
+Python, which the
+player displays; in the past, it first rewinds the simulation. The player advances time only while no cell does.
 """
 
 from __future__ import annotations
@@ -37,11 +38,11 @@ OWN_NODES: Final = 24
 CLIENTS: Final = 4
 
 PATIENCE_SECS: Final = 0.05
-"""How long the player waits for a cell that moves the simulation before it says so."""
+"""How long to wait for a cell that is running the simulation before showing the player as busy."""
 
 
 class PlayerScene(ClusterScene):
-    """What the player of a simulation shows."""
+    """The scene of the simulation player."""
 
     module: ClassVar[str] = "player.js"
     label: ClassVar[str] = "simulation"
@@ -79,7 +80,7 @@ class PlayerScene(ClusterScene):
         self.diagram.resend()
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """Return one instant of the simulation, or the last known one while a cell moves it."""
+        """Return the state at the cursor, or the last known state while a cell is running the simulation."""
         sim = self.subject
         if not sim.turn.acquire(timeout=PATIENCE_SECS):
             return {**self._last, "busy": True}
@@ -91,35 +92,36 @@ class PlayerScene(ClusterScene):
         return self._last
 
     def play_on(self, sim: Any) -> None:
-        """Let time pass while it plays."""
+        """Advance playback, if it is running."""
         happened, stops = self.diagram.happenings, [step.time for step in self.steps(sim)]
         self.head.go_on(sim, happened.instants, usual_secs(sim), stops, beats=happened.beats)
 
-    # --- where people look --------------------------------------------------------------------------------
+    # --- the cursor --------------------------------------------------------------------------------
 
     def point(self) -> tuple[str, Any] | None:
-        """Return the place of the cursor, in Python and as a value; None at the end."""
+        """Return the cursor's position as Python source and as a value, or None at the end."""
         cursor = self.head.cursor
         return None if cursor is None else (repr(cursor), cursor)
 
     def come_back(self) -> None:
-        """Look at the end again."""
+        """Move the cursor to the end."""
         self.head.cursor = None
 
     def instant(self, sim: Any) -> float:
-        """When it is at the cursor."""
+        """Return the time at the cursor."""
         return self.head.at(sim)
 
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
-        """Return the simulation as it was at the cursor, and what was news then."""
+        """Return the simulation and its trace summary as of the cursor."""
         at = self.head.at(sim)
         return self._past(sim, at) if at < sim.now else (sim, tail)
 
     def steps(self, sim: Any) -> list[Step]:
-        """The steps of its story, if it has one."""
+        """Return the steps of the scenario's narration that still match the trace."""
         return still_true(sim.story, sim.trace.since(0)) if sim.story else []
 
     def _look(self, sim: Any, reading: Reading, steps: Sequence[Step]) -> dict[str, Any]:
+        """Return the snapshot at the cursor. The caller holds the simulation's lock."""
         reading.tail.look(sim.trace)
         self._promises.look(sim)
         at = self.instant(sim)
@@ -151,7 +153,7 @@ class PlayerScene(ClusterScene):
         }
 
     def marks(self, sim: Any) -> list[list[Any]]:
-        """Return the marks of the slider as [share, tone, words, where a click goes]."""
+        """Return the slider's marks as [position, tone, label, target of a click]."""
         happened = self.diagram.happenings
         happened.look(sim.trace)
         violations = [
@@ -164,11 +166,11 @@ class PlayerScene(ClusterScene):
         ]
 
     def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
-        """Tell how long the network has been cut like this; a look at the past remembers nothing of other looks."""
+        """Return the partitioned pairs with their age, taken from the trace because the cursor can jump."""
         return [[*pair, round(now - rewired_at, 6)] for pair in cuts[:CUTS]]
 
     def _own(self, shown: Any, tail: Tail, at: float) -> dict[str, Any]:
-        """Return nodes of the user's own, in the form of masters, and the cuts between them."""
+        """Encode custom nodes in the format of masters, with the partitions between them."""
         host = shown._deployment.host
         nodes, blocked = host.nodes[:OWN_NODES], host.network.blocked
         whole = ("", NO_NEIGHBOUR)
@@ -185,7 +187,7 @@ class PlayerScene(ClusterScene):
         }
 
     def _past(self, sim: Any, at: Any) -> tuple[Any, Tail]:
-        """Return a copy of the simulation as it was at an instant, or just before a record."""
+        """Return a cached copy of the simulation as of a time, or just before a record."""
         key = (at, sim.trace.next)
         if self._then is None or self._then[0] != key:
             then = sim.as_of(at)
@@ -195,7 +197,7 @@ class PlayerScene(ClusterScene):
         return self._then[1], self._then[2]
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
-        """Return the action behind a button: of the player, of one message, or of the cluster."""
+        """Return the action behind a button of the player, of a message, or of the cluster."""
         make = ACTIONS.get(name)
         if make is not None:
             return make(self, given)
@@ -205,7 +207,7 @@ class PlayerScene(ClusterScene):
 
 
 def state_of(shown: Any, node: str) -> str:
-    """Return what a node is; before time moves, the user's own have not begun."""
+    """Return a node's state. Custom nodes are `starting` until the clock first advances."""
     return "starting" if node in shown._world.unstarted else str(shown._deployment.host.state(node))
 
 
@@ -213,7 +215,7 @@ def state_of(shown: Any, node: str) -> str:
 
 
 def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
-    """List the messages under way, the next to arrive first; by type, or in the words of a diagram."""
+    """Encode the messages in flight in order of arrival, named by type or, with `in_words`, by label."""
     return [
         [
             sent.message,
@@ -230,7 +232,7 @@ def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
 
 
 def event_before(records: Sequence[Record], at: float) -> dict[str, Any] | None:
-    """Return the last event up to an instant."""
+    """Encode the last event at or before a time."""
     place = bisect.bisect_right(records, at + 1e-9, key=lambda record: record.time)
     if not place:
         return None
@@ -246,7 +248,7 @@ def event_before(records: Sequence[Record], at: float) -> dict[str, Any] | None:
 
 
 def step_at(steps: Sequence[Step], at: float) -> dict[str, Any] | None:
-    """Return the step of a story that an instant has reached."""
+    """Encode the step of the narration that is current at a time."""
     reached = [step for step in steps if step.time <= at + 1e-9]
     if not reached:
         return None
@@ -261,7 +263,7 @@ def step_at(steps: Sequence[Step], at: float) -> dict[str, Any] | None:
 
 
 def peers_of(shown: Any, leader: str | None) -> dict[str, list[int]]:
-    """Return what the leader knows of each log: up to where it matches, and what it sends next."""
+    """Return the leader's match index and next index for each follower."""
     status = shown.masters[leader].status() if leader else None
     if status is None:
         return {}
@@ -269,28 +271,28 @@ def peers_of(shown: Any, leader: str | None) -> dict[str, list[int]]:
 
 
 def clients_of(shown: Any) -> list[str]:
-    """Return the clients that people gave names."""
+    """Return the clients that the user created."""
     return [node for node in shown._deployment.client_ids if node != CLIENT][:CLIENTS]
 
 
 # --- checking properties ------------------------------------------------------------------------------------
 
 CHECK_SHARE: Final = 0.1
-"""The share of a core that the judges may take while time moves."""
+"""The fraction of a core that checking may use. A long run is therefore checked less often."""
 
 
 class Promises:
-    """The last verdicts, as [promise, outcome, explanation, when the first bad thing happened]."""
+    """The latest verdicts on a simulation, encoded by `verdict_rows`."""
 
     def __init__(self) -> None:
         self.verdicts: list[list[Any]] = []
         self.broken: list[Verdict] = []
-        """The violated promises whose first bad event is a record of the trace."""
+        """The violated properties whose first bad event is a trace record."""
         self._judged = (-1, -1)
         self._due = 0.0
 
     def look(self, sim: Any) -> None:
-        """Ask the judges if something has happened and their share allows it."""
+        """Check the simulation again if its trace has grown and the CPU budget allows it."""
         now, key = time.monotonic(), (id(sim.trace), sim.trace.next)
         if key[0] != self._judged[0]:
             self.broken, self._due = [], 0.0  # after a rewind, the old verdicts are about other records
@@ -303,7 +305,7 @@ class Promises:
             self.verdicts = verdict_rows(single)
         except AgentflowError as error:
             self.broken = []
-            self.verdicts = [["judges", "unknown", str(error)[:300], None]]
+            self.verdicts = [["check", "unknown", str(error)[:300], None]]
         self._judged = key
         self._due = now + (time.perf_counter() - began) / CHECK_SHARE
 
@@ -311,13 +313,13 @@ class Promises:
 # --- marks on the slider ------------------------------------------------------------------------------------
 
 MAX_SLIDER_MARKS: Final = 40
-"""Marks on one slider: all violations, then the latest faults."""
+"""The maximum number of marks. Violations take precedence, then the latest faults."""
 
 _WORST_FIRST: Final = ("violation", "bad", "warn", "good")
 
 
 class SliderMark(NamedTuple):
-    """What happened at one place of the slider; `tone` is `violation`, `bad`, `warn` or `good`."""
+    """A mark on the slider. `tone` is `violation`, `bad`, `warn` or `good`."""
 
     at: float
     tone: str
@@ -325,7 +327,7 @@ class SliderMark(NamedTuple):
 
 
 def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[SliderMark]:
-    """Return one mark for each instant with a fault, a repair or a violation, in order.
+    """Return one mark for each time with a fault, a recovery or a violation, in order.
 
     Examples
     --------
@@ -356,11 +358,11 @@ def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[Sli
 PACES: Final = (1e-4, 100.0)
 ZOOMS: Final = (1 / 64, 64.0)
 ELECTION_SECS: Final = 120.0
-"""Virtual seconds within which there is a leader, if there can be one."""
+"""The virtual seconds to wait for a leader before giving up."""
 
 FARTHEST_SECS: Final = 600.0
 SNAP_SECS: Final = 1e-5
-"""By so much an instant may be later than what is shown, so that its line of Python is short."""
+"""How far a time may be rounded up to shorten its line of Python."""
 
 WRITER: Final = "client"
 KEY: Final = "x"
@@ -369,7 +371,7 @@ Make: TypeAlias = "Callable[[PlayerScene, Mapping[str, Any]], Action]"
 
 
 def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
-    """Do something at the cursor; if that is in the past, rewind the simulation first."""
+    """Return an action that runs at the cursor, first rewinding the simulation if the cursor is in the past."""
     sim, variable = scene.subject, scene.known_as
     point = scene.point()
 
@@ -385,7 +387,7 @@ def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
 
 
 def check_of_cluster(name: str) -> None:
-    """Refuse what only a live cluster can do."""
+    """Reject the actions that only a live cluster supports."""
     if name in ("speed", "add_worker"):
         raise InvalidConfig(f"the player has no action {name!r}", field="do")
 
@@ -415,7 +417,7 @@ def _pace(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
 
 def _seek(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
     to, now = number(given, "value", 0, 1e9), scene.subject.now
-    # The browser knows the end with six digits, and going there must not move it.
+    # The browser has the end rounded to six digits; seeking to it must not advance the simulation.
     return _go(scene, now if round(now, 6) == to else to)
 
 
@@ -441,9 +443,9 @@ def _go(scene: PlayerScene, to: float) -> Action:
 
 
 def short_instant(sim: Any, at: float) -> float:
-    """Return the same moment with few digits: a little later, but before anything else happens.
+    """Round a time up to fewer digits, if no event lies in between.
 
-    What was done by hand at an instant is undone there, and done a little later; then the instant stays as it is.
+    A time with a manual action is not rounded, because rewinding to exactly that time undoes the action.
 
     Examples
     --------
@@ -460,7 +462,7 @@ def short_instant(sim: Any, at: float) -> float:
 
 
 def _place(records: Sequence[Record], at: float) -> int:
-    """How many records there are up to an instant."""
+    """Return the number of records at or before a time."""
     return bisect.bisect_right(records, at, key=lambda record: record.time)
 
 
@@ -486,7 +488,7 @@ def _step(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
 
 
 def _next(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
-    """To the next step of the story."""
+    """Move to the next step of the narration."""
     scene.head.play(False)
     sim = scene.subject
     at = scene.head.at(sim)
@@ -544,7 +546,7 @@ def _script(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
 
 
 def _timeout(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
-    """Of a node with several timers of its own, the one that is named."""
+    """Fire a node's timer; for a custom node with several, the named one."""
     named = [given[key] for key in ("node", "name") if key in given]
     return act(scene, f"timeout({', '.join(map(repr, named))})", lambda: scene.subject.timeout(*named))
 
@@ -573,7 +575,7 @@ def _on_message(method: str) -> Make:
 
 
 def _on_kind(method: str) -> Make:
-    """Of the kind of a message: what is held is released as it was held."""
+    """Return the action that holds or releases all messages with the same source, destination and type."""
 
     def make(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
         call = getattr(scene.subject, method)
@@ -587,7 +589,7 @@ def _on_kind(method: str) -> Make:
 
 
 def _message(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
-    """Tell what a message says."""
+    """Return the fields of a message."""
     which = _which(given)
     return Action("", lambda: {"message": which, "fields": fields_of(_sent(scene, which))})
 
@@ -596,7 +598,7 @@ def _sent(scene: PlayerScene, which: int) -> Any:
     for record in reversed(scene.subject.trace.since(0)):
         if record.message == which and record.kind == "send":
             return record
-    raise Refused(f"no message {which} is under way")
+    raise Refused(f"no message {which} is in flight")
 
 
 ACTIONS: Final[dict[str, Make]] = {
@@ -621,4 +623,4 @@ ACTIONS: Final[dict[str, Make]] = {
     "release": _on_kind("release"),
     "message": _message,
 }
-"""The player's own actions; all others are those of a cluster."""
+"""The player's actions. All others are inherited from the cluster panel."""

@@ -1,7 +1,8 @@
-"""The view of a run: its graph with the state of each task, the attempts of each worker, and why a task waits.
+"""The live view of a run: its graph, the attempts on each worker, and explanations of tasks.
 
-Law: each attempt is sent once; a view that was opened later asks once for the earlier ones. The snapshot of a run that
-has ended is whole, because it is the last: who reads it needs nothing that was sent before.
+Each attempt is sent once, and a view that opens later requests the earlier ones. The final snapshot of a
+finished run
+is self-contained. The graph is laid out again only when tasks are added.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ from agentflow.observe.status.milestones import Milestone, during, end_of
 
 FAILURES: Final = 12
 ROWS: Final = 1500
-"""How many attempts one snapshot sends at most; the next sends more."""
+"""The maximum number of attempts in one snapshot; the rest follow in the next."""
 
 ROWS_AT_END: Final = 20_000
-"""How many the last snapshot has."""
+"""The maximum number of attempts in the final snapshot."""
 
 RUNNING: Final = 256
 MARKS: Final = 40
 AGAIN_SECS: Final = 2.0
-"""How often a growing graph is laid out at most."""
+"""The minimum interval between layouts of a growing graph."""
 
 CHAIN_SHARE: Final = 0.01
-"""The share of a core that the critical path may take."""
+"""The fraction of a core that computing the critical path may use."""
 
 
 class Instant(msgspec.Struct):
-    """What was read of a run in one turn of the loop."""
+    """The state of a run, read in one iteration of the loop."""
 
     now: float
     states: bytes
@@ -54,7 +55,7 @@ class Instant(msgspec.Struct):
 
 
 class RunScene(Scene):
-    """What the view of a run shows."""
+    """The scene of a run."""
 
     module: ClassVar[str] = "run.js"
     label: ClassVar[str] = "run"
@@ -84,24 +85,24 @@ class RunScene(Scene):
 
     @property
     def ended(self) -> bool:
-        """Whether every task has ended."""
+        """Whether every task has finished."""
         run = self.subject
         return run is None or run.done
 
     @property
     def version(self) -> int:
-        """How many changes of the run were heard of."""
+        """The number of updates that the run has received."""
         run = self.subject
         return -1 if run is None else run._heard
 
-    # --- what seldom changes ----------------------------------------------------------------------------------
+    # --- names and graph ----------------------------------------------------------------------------------
 
     def resend_fixed(self) -> None:
-        """Send names and graph again."""
+        """Send the task names and the graph again."""
         self._resend = True
 
     def fixed(self, reading: Reading) -> dict[str, Any] | None:
-        """Return names and graph; the names first, because laying out a large graph takes a while."""
+        """Return the task names and the graph. The names go first, because laying out a large graph is slow."""
         run = self.subject
         size = len(run.tasks)
         grown = self._laid is not None and self._laid != size
@@ -142,7 +143,7 @@ class RunScene(Scene):
             tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.tasks
         ]
 
-    # --- one instant --------------------------------------------------------------------------------------------
+    # --- snapshots --------------------------------------------------------------------------------------------
 
     def _look(self, run: Any) -> Instant:
         home = run._home
@@ -172,7 +173,7 @@ class RunScene(Scene):
 
         found: Instant | None = home.read(look)
         if found is None:
-            # The masters keep it no longer. What this view saw of its times stays true.
+            # The masters have released the run. The times that this view saw earlier remain valid.
             seen = self._seen
             begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
             return Instant(home.now, bytes(run._state), [], [], begun, end, run.done, told, known=False)
@@ -182,7 +183,7 @@ class RunScene(Scene):
         return found
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """One instant of the run."""
+        """Return the current state of the run."""
         run = self.subject
         seen = self._look(run)
         begun = seen.submitted
@@ -224,7 +225,7 @@ class RunScene(Scene):
         lost = row.state is AttemptState.LOST
         end = end_of(told, row.worker, row.started, row.finished) if lost else row.finished
         length = max(0.0, end - row.started)
-        # Rounded apart, two attempts of one place would overlap.
+        # Round the end points, not the length, so that consecutive attempts in a slot cannot overlap.
         first, last = (round(max(0.0, at - begun) * 1000, 2) for at in (row.started, end))
         self._rows.append(
             [
@@ -241,7 +242,7 @@ class RunScene(Scene):
         self._took[row.task] = length
 
     def _marks(self, reading: Reading, begun: float, seen: Instant) -> list[list[Any]]:
-        """What happened to the cluster meanwhile: when, what, in words, in which worker's row, until when."""
+        """Encode the cluster's milestones during the run as [time, kind, label, worker row, end]."""
         if self._seen is None:
             return []
         end = seen.now if seen.finished is None else seen.finished
@@ -260,7 +261,7 @@ class RunScene(Scene):
         return self._workers.setdefault(short(name), len(self._workers))
 
     def _follow(self, seen: Instant) -> None:
-        """Compute the critical path again, if that is due."""
+        """Recompute the critical path if it is due."""
         began = time.perf_counter()
         if not self._needs or (began < self._chain_due and not seen.done):
             return
@@ -274,7 +275,7 @@ class RunScene(Scene):
         self._chain_due = began + max(0.5, spent / CHAIN_SHARE)
 
     def history(self) -> list[dict[str, Any]]:
-        """Return every attempt sent so far, in pieces."""
+        """Return every attempt sent so far, in chunks."""
         return [{"from": at, "rows": self._rows[at : at + ROWS]} for at in range(0, len(self._rows), ROWS)]
 
     # --- commands -------------------------------------------------------------------------------------------------
@@ -321,12 +322,12 @@ def _said(each: Milestone, end: float) -> str:
 
 
 ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
-"""What the numbers in a row mean; `task.js` lists the same."""
+"""The attempt states by code. `task.js` has the same list."""
 
 # --- the graph, and compact encodings -----------------------------------------------------------------------
 
 WIDE: Final = 900.0
-"""How wide a graph without edges is laid out; the browser moves its boxes to the room that there is."""
+"""The layout width of a graph without edges. The browser reflows its boxes to the actual width."""
 
 _RUNS: Final = re.compile(rb"(.)\1*", re.DOTALL)
 
@@ -366,7 +367,7 @@ def drawn(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> dict[str, Any]:
 
 
 def spans(numbers: Iterable[int]) -> list[int]:
-    """Write ascending numbers as pairs of first and length, one after the other.
+    """Encode ascending numbers as a flat list of (first, length) pairs.
 
     Examples
     --------
@@ -383,7 +384,7 @@ def spans(numbers: Iterable[int]) -> list[int]:
 
 
 def lengths(states: bytes) -> list[int]:
-    """Write states as pairs of state and length, one after the other.
+    """Run-length encode states as a flat list of (state, length) pairs.
 
     Examples
     --------
@@ -397,7 +398,7 @@ _ITEM: Final = re.compile(r"^(.*)\[(0|[1-9]\d{0,8})\]$", re.DOTALL)
 
 
 def folded(names: Sequence[str]) -> list[str | list[Any]]:
-    """Write the items of a map as one entry: its name, the first number and how many there are.
+    """Encode consecutive items of a map as one entry: [name, first index, count].
 
     Examples
     --------

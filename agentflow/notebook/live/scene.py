@@ -1,7 +1,8 @@
-"""What a view shows and what its buttons do, without the widget that carries it.
+"""`Scene`: the content and the actions of a live view, independent of any widget.
 
-Law: a scene holds its subject weakly, so a view keeps nothing alive. `snapshot` and `fixed` are plain data and
-together all that the browser needs to draw the view; `fixed` is the part that seldom changes.
+A scene refers to its subject weakly, so a view keeps nothing alive. `snapshot` and `fixed` together
+return all the
+data that the browser needs; `fixed` is the part that rarely changes.
 """
 
 from __future__ import annotations
@@ -22,17 +23,18 @@ from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import parts_of
 
 LONGEST: Final = 200
-"""Characters of a name that came from a user."""
+"""The maximum length of a user-supplied name."""
 
 NAME_SECS: Final = 2.0
 """How often the variables of the notebook are searched for the subject's name."""
 
 
 class Action(msgspec.Struct, frozen=True):
-    """What a click asks for: a line of Python, and a function that does the same.
+    """The effect of a click: a function to call, and the equivalent line of Python.
 
-    If `call` returns a dictionary, it is sent to the view that asked. Whoever may only look can ask for what `changes`
-    nothing.
+    If `call` returns a dictionary, it is sent to the requesting view. A read-only page may run only the
+    actions whose
+    `changes` is false.
     """
 
     line: str
@@ -41,7 +43,7 @@ class Action(msgspec.Struct, frozen=True):
 
 
 class Reading:
-    """What was read of a cluster at one instant, for all scenes that show something of it."""
+    """One reading of a cluster, shared by all its scenes during an update."""
 
     def __init__(self, home: Facade, tail: Tail) -> None:
         self.home = home
@@ -50,14 +52,14 @@ class Reading:
 
     @property
     def facts(self) -> dict[str, Any]:
-        """Masters, workers, runs and queue, read in one turn of the loop so that they agree."""
+        """The masters, workers, runs and queue, read in one iteration of the loop so that they are consistent."""
         if self._facts is None:
             self._facts = self.home.read(lambda: parts_of(self.home))
         return self._facts
 
 
 class Scene:
-    """One kind of view of one object."""
+    """The base class of scenes. An instance shows one object."""
 
     module: ClassVar[str]
     """The file of `static` that draws it."""
@@ -65,20 +67,20 @@ class Scene:
     label: ClassVar[str] = "agentflow"
 
     share: ClassVar[float] = 0.03
-    """The share of a core that it may take. A scene that costs more is refreshed less often."""
+    """The fraction of a core that the scene may use. A more expensive scene is refreshed less often."""
 
     variable: ClassVar[str] = "cluster"
-    """The name in lines of Python if no variable of the notebook holds the subject."""
+    """The name to use in lines of Python if no notebook variable refers to the subject."""
 
     def __init__(self, subject: Any) -> None:
         self._subject = weakref.ref(subject)
         self._name = ("", -NAME_SECS)
         self.last_version = -1
-        """The `version` that was shown as the last."""
+        """The `version` of the final snapshot that was sent."""
 
     @property
     def known_as(self) -> str:
-        """The variable that holds the subject, so that a line of Python can be run as it stands."""
+        """The name of the subject's notebook variable, so that lines of Python can be copied and run."""
         name, found_at = self._name
         now = time.monotonic()
         if now - found_at >= NAME_SECS:
@@ -88,7 +90,7 @@ class Scene:
 
     @property
     def subject(self) -> Any:
-        """What is shown; None once nobody else holds it."""
+        """The object shown, or None once it has been garbage collected."""
         return self._subject()
 
     @property
@@ -98,34 +100,34 @@ class Scene:
 
     @property
     def ended(self) -> bool:
-        """Whether it can no longer change."""
+        """Whether the subject can no longer change."""
         subject = self.subject
         return subject is None or bool(getattr(subject, "closed", False))
 
     @property
     def is_simulation(self) -> bool:
-        """Whether it shows a simulation, whose saved picture is always that of its own cell."""
+        """Whether the subject is a simulation, whose saved picture always shows the state at its own cell."""
         subject = self.subject
         return isinstance(subject, Facade) and subject.moves_time
 
     @property
     def version(self) -> int:
-        """Another number once something that had ended has changed, as a run that is tried again."""
+        """A counter that changes when a finished subject changes again, such as a retried run."""
         return -1
 
     def fixed(self, reading: Reading) -> dict[str, Any] | None:
-        """Return what seldom changes, or None if it is as at the last call."""
+        """Return the data that rarely changes, or None if it is unchanged since the last call."""
         return None
 
     def resend_fixed(self) -> None:
         """Make the next call of `fixed` return everything."""
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """Return everything else, at one instant."""
+        """Return the data that changes frequently."""
         raise NotImplementedError
 
     def still(self) -> dict[str, Any]:
-        """Return the picture of this instant, for a notebook without a kernel."""
+        """Return a static MIME bundle of the current state, for a notebook without a kernel."""
         subject = self.subject
         return {"text/plain": "gone"} if subject is None else dict(Viewable._repr_mimebundle_(subject))
 
@@ -134,12 +136,12 @@ class Scene:
         raise InvalidConfig(f"this view has no action {name!r}", field="do")
 
     def history(self) -> list[dict[str, Any]]:
-        """Return the earlier rows that snapshots no longer repeat, in pieces, for a view that was opened later."""
+        """Return, in chunks, the earlier rows that snapshots no longer include, for a view that opens later."""
         return []
 
 
 def name_of(subject: Any, default: str) -> str:
-    """Return the notebook variable that holds an object."""
+    """Return the name of the notebook variable that refers to an object."""
     module = sys.modules.get("IPython")
     shell = module.get_ipython() if module is not None else None
     for name, value in list(getattr(shell, "user_ns", {}).items()):
@@ -149,7 +151,7 @@ def name_of(subject: Any, default: str) -> str:
 
 
 def short(text: str) -> str:
-    """Shorten a name that came from a user."""
+    """Truncate a user-supplied name."""
     return shorten(text, LONGEST)
 
 

@@ -1,12 +1,13 @@
-"""Shows objects in the notebook: as live views while the kernel lives, as pictures in the saved notebook.
+"""Displays objects in the notebook: as live views while the kernel runs, and as pictures in the saved file.
 
-Law: a saved notebook needs no kernel to show what was there. In JupyterLab and Notebook 7 our extension sees to that
-(`notebook/labextension`), and a view stays alive after its subject has ended. Other front ends save what they were
-sent, so there the picture takes the place of the view at its end, at the latest when the kernel shuts down. If nobody
-watches, as in a scheduled run, displays are pictures from the beginning.
+A saved notebook must show its outputs without a kernel. In JupyterLab and Notebook 7,
+`notebook/labextension` saves
+the pictures, and a view stays interactive after its subject has ended. Other front ends save the last
+output that they
+received, so there the view is replaced by its picture when its subject ends or the kernel shuts down. In a
+non-interactive session, such as a scheduled run, all displays are pictures.
 
-A pinned display keeps the picture of the moment at which it was shown, whatever later cells do. The pictures of other
-displays are refreshed at the end of each cell.
+A pinned display keeps the picture from when it was shown. Other pictures are refreshed at the end of each cell.
 """
 
 from __future__ import annotations
@@ -27,19 +28,19 @@ from agentflow.cluster.cluster import open_clusters
 from agentflow.errors import AgentflowError
 
 with contextlib.suppress(ImportError):
-    # Messages of more than 64 KB need a thread of pyzmq, which ends when the interpreter does. Loaded before `_end` is
-    # registered, it ends after it.
+    # pyzmq needs a helper thread for messages over 64 KB, and stops it at exit. Importing it before `_end` is
+    # registered makes it stop after `_end` has run.
     importlib.import_module("zmq.utils.garbage")
 
 MOST: Final = 400
-"""How many displays are kept up to date; beyond it the oldest stay as they are."""
+"""The maximum number of displays that are refreshed. Older ones keep their last content."""
 
 MODE: Final = "AGENTFLOW_VIEWS"
-"""The environment variable that overrides the guess of `attended`: `live` or `still`."""
+"""The environment variable that overrides `attended`: `live` or `still`."""
 
 
 Bundle = dict[str, Any]
-"""One output in every form, by MIME type."""
+"""A MIME bundle: the representations of one output, by MIME type."""
 
 
 class Widget(Protocol):
@@ -51,7 +52,7 @@ class Widget(Protocol):
 
 
 class Display:
-    """One place in a notebook where an object is shown; `pinned` is its picture if that never changes."""
+    """One notebook output that shows an object. `pinned` is its picture if that must not change."""
 
     def __init__(
         self,
@@ -69,7 +70,7 @@ class Display:
 
     @property
     def subject(self) -> Any:
-        """What is shown; None once no variable holds it."""
+        """The object shown, or None once it has been garbage collected."""
         return self._subject()
 
     @property
@@ -79,7 +80,7 @@ class Display:
         return subject is None or bool(getattr(subject, "closed", False) or getattr(subject, "done", False))
 
     def publish(self, bundle: Bundle, *, update: bool) -> None:
-        """Send a bundle to the front end, unless it has it already."""
+        """Send a bundle to the front end, unless it is unchanged."""
         from IPython.display import publish_display_data
 
         said = bundle["text/plain"] + bundle.get("text/html", "")
@@ -89,7 +90,7 @@ class Display:
         publish_display_data(bundle, transient={"display_id": self.id}, update=update)  # type: ignore[no-untyped-call]
 
     def freeze(self) -> None:
-        """Replace it by the still."""
+        """Replace the output with its static picture."""
         if self.pinned or self.subject is not None:
             self.publish(self.pinned or self.still(), update=True)
 
@@ -108,7 +109,7 @@ def shell() -> Any:
 
 
 def attended() -> bool:
-    """Whether somebody is likely to watch: the front end can ask a person for input."""
+    """Whether the session is interactive, judging by whether the front end accepts `input()`."""
     said = os.environ.get(MODE)
     if said in ("live", "still"):
         return said == "live"
@@ -119,9 +120,9 @@ def attended() -> bool:
 
 
 def show(subject: Any, view: Widget | None, still: Callable[[], Bundle], *, pin: bool) -> bool:
-    """Show an object in the notebook, as `still` draws it if there is no view; False outside a notebook.
+    """Display a view, or the result of `still` if there is none. Return False outside a notebook.
 
-    With `pin`, the saved notebook gets the picture of this moment.
+    With `pin`, the saved notebook keeps the picture of this moment.
     """
     if subject is None or shell() is None:
         return False
@@ -137,24 +138,24 @@ def show(subject: Any, view: Widget | None, still: Callable[[], Bundle], *, pin:
 
 
 def freeze(subject: Any) -> None:
-    """Bring the pictures of an object up to date for the last time."""
+    """Refresh an object's static pictures for the last time."""
     with _lock:
         mine = [each for each in _displays if each.view is None and each.subject is subject]
         _displays[:] = [each for each in _displays if each not in mine]
     for display in mine:
-        # The front end may have closed, or the picture fail; neither may disturb the cluster.
+        # A closed front end or a failing picture must not affect the cluster.
         with contextlib.suppress(Exception):
             display.freeze()
 
 
 def is_displayed(view: object) -> bool:
-    """Whether a view stands in the notebook by itself, and not in a layout of its user's."""
+    """Whether a view is a notebook output by itself, rather than part of a user's layout."""
     with _lock:
         return any(each.view is view for each in _displays)
 
 
 def replace(view: object, still: Bundle) -> None:
-    """Put a still in the place of a live view, wherever it is displayed."""
+    """Replace a live view with a static picture wherever it is displayed."""
     with _lock:
         mine = [each for each in _displays if each.view is view]
         _displays[:] = [each for each in _displays if each not in mine]
@@ -165,7 +166,7 @@ def replace(view: object, still: Bundle) -> None:
 
 
 def _end() -> None:
-    """Send the last pictures, those of clusters that end with the kernel too, while large messages can be sent."""
+    """Send the final pictures at exit, and close open clusters, while pyzmq can still send large messages."""
     freeze_all()
     for cluster in open_clusters():
         with contextlib.suppress(Exception):
@@ -173,7 +174,7 @@ def _end() -> None:
 
 
 def freeze_all() -> None:
-    """Freeze every display, at the end of the kernel."""
+    """Replace every display with its static picture."""
     with _lock:
         left, _displays[:] = list(_displays), []
     for display in left:
@@ -182,7 +183,7 @@ def freeze_all() -> None:
 
 
 def _hook() -> None:
-    """Call us at the end of each cell and of the kernel."""
+    """Register the callback that runs after each cell, once per shell."""
     found = shell()
     if found in _hooked:
         return
@@ -191,7 +192,7 @@ def _hook() -> None:
 
 
 def _after_cell(_: Any) -> None:
-    """Bring stills up to date before the cell ends: programs that execute notebooks read no later output."""
+    """Refresh static pictures before the cell ends, because notebook runners ignore later output."""
     with _lock:
         stills = [each for each in _displays if each.view is None]
     for display in stills:

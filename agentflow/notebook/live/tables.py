@@ -1,7 +1,4 @@
-"""Views that are a table: runs, queue, workers, locks, agents, messages and refused peers of a cluster.
-
-Law: a database is asked for locks once a second at most, whatever is shown.
-"""
+"""Live tables of a cluster's runs, queue, workers, locks, agents, messages and refused peers."""
 
 from __future__ import annotations
 
@@ -20,35 +17,36 @@ from agentflow.observe.status.details import leases, mailboxes, waiting_in_clust
 
 ROWS: Final = 60
 LINES: Final = 24
-"""A screenful: text shows no more rows than this."""
+"""The maximum number of rows in the text form."""
 
 MESSAGES: Final = 200
 RUNS: Final = 500
 ASK_SECS: Final = 1.0
+"""The minimum interval between queries of the lock database."""
 
 
 class TableScene(Scene):
-    """A view that is a table."""
+    """The base class of table views."""
 
     module: ClassVar[str] = "table.js"
     columns: ClassVar[tuple[str, ...]] = ()
     title: ClassVar[str] = ""
     names: ClassVar[str] = ""
-    """What the first column names; a page makes links of it."""
+    """The kind of object in the first column, which the web page turns into links."""
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
         self._told = False
 
     def fixed(self, reading: Reading) -> dict[str, Any] | None:
-        """Title and columns, once."""
+        """Return the title and columns, once."""
         if self._told:
             return None
         self._told = True
         return {"title": self.title, "columns": list(self.columns), "names": self.names}
 
     def resend_fixed(self) -> None:
-        """Send them again."""
+        """Send the title and columns again."""
         self._told = False
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
@@ -56,7 +54,7 @@ class TableScene(Scene):
         raise NotImplementedError
 
     def snapshot(self, reading: Reading) -> dict[str, Any]:
-        """The table at one instant."""
+        """Return the current caption and rows."""
         said, rows = self.rows(reading)
         return {"now": round(reading.home.now, 2), "said": said, "rows": [list(row) for row in rows]}
 
@@ -82,7 +80,7 @@ class QueueScene(TableScene):
     columns = ("priority", "waiting", "highest score", "oldest, s")
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each priority, the most urgent first."""
+        """Return a row for each priority, the most urgent first."""
         found = waiting_in_cluster(reading.home).tasks
         rows = []
         for priority in sorted(TaskPriority, reverse=True):
@@ -101,13 +99,13 @@ class RunsScene(TableScene):
     names = "run"
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each run."""
+        """Return a row for each run."""
         found: Sequence[RunBrief] = reading.facts["runs"]
         masters = reading.facts["masters"]
         if not found and masters and all(master.state == "down" for master in masters):
-            return "not known while no master is up", ()
+            return "unknown while all masters are down", ()
         under_way = sum(run.finished is None for run in found)
-        said = f"{under_way:,} of {len(found):,} under way" if found else "none yet"
+        said = f"{under_way:,} of {len(found):,} running" if found else "none yet"
         return said, [_run_row(run, reading.facts["now"]) for run in found[-RUNS:][::-1]]
 
 
@@ -127,7 +125,7 @@ class WorkersScene(TableScene):
     columns = ("worker", "group", "status", "running", "slots", "load", "heartbeat, s ago")
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each worker."""
+        """Return a row for each worker."""
         found = reading.facts["workers"]
         up = sum(not worker.absent for worker in found)
         return f"{up} of {len(found)} up", [
@@ -151,7 +149,7 @@ class LocksScene(TableScene):
         self._known: tuple[str, Sequence[Sequence[Any]]] = ("none held", ())
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each lease."""
+        """Return a row for each lease."""
         now = time.monotonic()
         if now - self._asked_at >= ASK_SECS:
             self._asked_at = now
@@ -162,7 +160,7 @@ class LocksScene(TableScene):
         try:
             found = leases(cluster.lock_rows())
         except (AgentflowError, AttributeError) as error:
-            return f"not known: {type(error).__name__}", ()
+            return f"unknown: {type(error).__name__}", ()
         rows = [
             (short(each.key), short(each.owner), each.token, _short(each.left_s)) for each in found[:ROWS]
         ]
@@ -173,10 +171,20 @@ class AgentsScene(TableScene):
     """The agents and their mailboxes."""
 
     title = "agents"
-    columns = ("agent", "state", "mailbox", "room", "sent", "received", "handled", "failed", "dead letters")
+    columns = (
+        "agent",
+        "state",
+        "mailbox",
+        "capacity",
+        "sent",
+        "received",
+        "handled",
+        "failed",
+        "dead letters",
+    )
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each agent."""
+        """Return a row for each agent."""
         found = mailboxes(reading.home)
         return f"{len(found)} open", [
             (
@@ -191,10 +199,10 @@ class MessagesScene(TableScene):
     """The newest messages; the view can filter them."""
 
     title = "messages"
-    columns = ("time, s", "what", "from", "to", "type")
+    columns = ("time, s", "event", "from", "to", "type")
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row each time a message is sent, arrives or is lost, the newest first."""
+        """Return a row for each send, delivery and loss, the newest first."""
         newest = list(reading.tail.messages)[-MESSAGES:][::-1]
         return f"the newest {len(newest)}", [
             (
@@ -209,13 +217,13 @@ class MessagesScene(TableScene):
 
 
 class RefusedScene(TableScene):
-    """Whom the nodes refused, and why: a certificate that has expired, another cluster, another release."""
+    """The peers that nodes rejected, for example for an expired certificate or an incompatible release."""
 
     title = "refused"
-    columns = ("by", "why", "times", "whom", "from", "last, s ago", "detail")
+    columns = ("node", "reason", "count", "peers", "address", "last, s ago", "detail")
 
     def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
-        """One row for each node and reason, the latest first."""
+        """Return a row for each node and reason, the latest first."""
         found = [(each, node) for node, tallies in reading.home.refusals().items() for each in tallies]
         found.sort(key=lambda pair: -pair[0].time)
         now = time.time()
@@ -247,7 +255,7 @@ def _short(value: float | None) -> float | None:
 
 
 def text_table(columns: Sequence[str], rows: Iterable[Sequence[Any]], limit: int) -> list[str]:
-    r"""Return the lines of a table; past `limit` rows the last says how many more there are.
+    r"""Format a table as lines of plain text. Rows beyond `limit` are only counted.
 
     Examples
     --------

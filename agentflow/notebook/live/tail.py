@@ -1,6 +1,6 @@
-"""Reads new records of the trace for all views of a cluster.
+"""Reads new trace records for all views of a cluster.
 
-Law: each record is read once, however many views there are. What is kept for them is bounded.
+Each record is read once, however many views there are, and the retained data is bounded.
 """
 
 from __future__ import annotations
@@ -21,17 +21,20 @@ from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.trace import Trace
 
 KEPT: Final = 4000
-"""Records of roles and votes that elections are read from."""
+"""How many role and vote records are retained for reconstructing elections."""
 
 SAMPLES: Final = 600
 RECENT: Final = 2000
-"""Messages that a log of messages can show."""
+"""How many message records are retained for the table of messages."""
 
 LOOKED_AT: Final = 400
-"""Messages of one look that may be drawn on their way; a busy cluster sends tens of thousands a second."""
+"""How many message records per update are considered for animation.
+
+A busy cluster sends tens of thousands a second.
+"""
 
 A_LINK: Final = 2
-"""Of one kind on one link, in one look."""
+"""How many messages of one kind on one link are animated per update."""
 
 FACTS: Final = (RoleChanged, VoteCounted)
 CARRIED: Final = frozenset({"send", "deliver", "drop"})
@@ -49,11 +52,11 @@ BROAD: Final = {
     "MsgTimeoutNow": "vote",
     "Pulse": "beat",
 }
-"""The few kinds of message that views tell apart; all others are work."""
+"""The categories by which views draw messages. All other types are `work`."""
 
 
 class Flight(msgspec.Struct, array_like=True, gc=False):
-    """A message between two nodes. `ended` is None while it is under way; `lost` means that it never arrived."""
+    """A message between two nodes. `ended` is None while it is in flight; `lost` means that it was dropped."""
 
     number: int
     source: str
@@ -66,7 +69,7 @@ class Flight(msgspec.Struct, array_like=True, gc=False):
 
 
 class Tail:
-    """What the views of one cluster know of its trace."""
+    """A summary of a cluster's recent trace, shared by its views."""
 
     def __init__(self) -> None:
         self._trace: Trace | None = None
@@ -85,7 +88,7 @@ class Tail:
         self.milestones: Sequence[Milestone] = ()
         self.queue: Sequence[QueuePoint] = ()
         self.rewired_at = 0.0
-        """When the network was last cut or healed."""
+        """When the network's settings last changed."""
 
     def look(self, trace: Trace) -> None:
         """Read the new records; after a `rewind` of the simulation, read from the beginning."""
@@ -112,7 +115,7 @@ class Tail:
                 samples = True
         if roles:
             self.reigns, self.stands = reigns_of(self._kept), candidacies(self._kept)
-            # What lasts now has no end, whenever it is looked at.
+            # With an infinite `now`, an interval that is still open stays open until the next change.
             self.milestones = milestones(self._kept, math.inf)
         if samples:
             self.queue = queue_of(self._samples)

@@ -1,7 +1,8 @@
-"""The widgets of live views. Only this module imports anywidget, at the first live display.
+"""The widgets of live views. This is the only module that imports anywidget, and it is loaded on first use.
 
-Law: only the feed's thread writes the traits. A message from the browser is handed to the feed and not acted upon
-here, because the kernel may call the handler on its main thread or on a subshell's.
+Only the feed's thread writes the traits. Messages from the browser are passed to the feed, because the
+kernel may call
+the handler on its main thread or on a subshell's.
 """
 
 from __future__ import annotations
@@ -26,32 +27,33 @@ from agentflow.notebook.live.session import Bundle, attended, shell, show
 
 WIDGET_MIME: Final = "application/vnd.jupyter.widget-view+json"
 KEPT_MIME: Final = "application/vnd.agentflow.view+json"
-"""What `labextension` shows: the widget while the kernel has it, else the picture."""
+"""The MIME type that `labextension` renders: the widget while the kernel has it, otherwise its picture."""
 
 
 class OpenedForSomebody(ipywidgets.DOMWidget):  # type: ignore[misc]
-    """Mixin for a widget that the front end hears of only if somebody watches, or a layout holds it.
+    """A widget that opens its comm only in an interactive session, or when a layout refers to it.
 
-    Programs that execute notebooks save the state of every widget they heard of: 50 to 100 kB for each view of ours.
-    Without a kernel nobody hears of it, and ipywidgets' own `embed_minimal_html` exports only widgets that are open.
+    Notebook runners save the state of every open widget, which is 50 to 100 kB per view. Without a kernel
+    the comm is
+    always opened, because ipywidgets' `embed_minimal_html` exports only open widgets.
     """
 
     _is_asked_for = False
 
     def open(self) -> None:
-        """Open the comm, unless a program executes the notebook and nobody watches."""
+        """Open the comm, unless the notebook is being executed non-interactively."""
         self._is_asked_for = self._is_asked_for or shell() is None or attended()
         if self._is_asked_for:
             super().open()
 
     @property
     def is_closed(self) -> bool:
-        """Whether somebody closed it."""
+        """Whether the widget was opened and then closed."""
         return self._is_asked_for and self.comm is None
 
     @property
     def model_id(self) -> Any:
-        """The name by which outputs and layouts refer to the widget; who reads it wants it to be there."""
+        """The id by which outputs and layouts refer to the widget. Reading it opens the comm."""
         if not self._is_asked_for:
             self._is_asked_for = True
             self.open()
@@ -59,14 +61,14 @@ class OpenedForSomebody(ipywidgets.DOMWidget):  # type: ignore[misc]
 
 
 class LiveView(OpenedForSomebody, anywidget.AnyWidget):
-    """A live view; made by `watch()` of what it shows, and laid out like any widget of ipywidgets."""
+    """A live view, as returned by `watch()`. It can be placed in any ipywidgets layout."""
 
     fixed = traitlets.Bytes(b"").tag(sync=True)
     snapshot = traitlets.Bytes(b"").tag(sync=True)
     failed = traitlets.Unicode("").tag(sync=True)
-    """Why the last snapshot could not be made; empty if it could."""
+    """The error that prevented the last snapshot, or ""."""
     picture = traitlets.Unicode("").tag(sync=True)
-    """The still as HTML, for the saved notebook."""
+    """The static picture as HTML, for the saved notebook."""
 
     has_still = True
     may_change = True
@@ -81,14 +83,15 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
 
     @traitlets.default("layout")  # type: ignore[untyped-decorator, unused-ignore]
     def _shared_width(self) -> ipywidgets.Layout:
-        """In a row of widgets each gets the same share of the width, whatever its contents."""
+        """Give each widget in a row an equal share of the width, regardless of its content."""
         return ipywidgets.Layout(flex="1 1 auto", min_width="0")
 
     def open(self) -> None:
-        """Open the comm, so that it is heard while a cell is busy: not in the main shell, which the cell holds.
+        """Open the comm on a subshell, so that clicks are handled while a cell occupies the main shell.
 
-        Front ends may name a subshell for what they send, and JupyterLab 4.7 does so only where it is set to.
-        ipykernel 7.4 leaves it to the comm, which would choose the shell of the cell that made the widget.
+        Front ends may choose a subshell for their messages, but JupyterLab 4.7 does so only if configured
+        to. ipykernel 7.4
+        otherwise asks the comm, which would choose the shell of the cell that created the widget.
         """
         super().open()
         if self.comm is not None and hasattr(self.comm, "_reply_subshell_for"):
@@ -98,10 +101,10 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
         self._feed.hear(self, content)
 
     def bundle(self, pinned: Bundle | None = None) -> Bundle:
-        """Return the widget, and the still for front ends without widgets; a `pinned` still is the one to save."""
+        """Return the MIME bundle of the widget and its static fallback. `pinned` is the picture to save."""
         if pinned or is_warm() or self.scene.subject is None or not attended():
             return _bundle(self, pinned or self.scene.still(), is_pinned=bool(pinned))
-        # People see the live view at once; it does not wait until graphviz is ready to draw the still.
+        # Show the live view at once, instead of waiting for Graphviz to compile for the static picture.
         draw = find("text", type(self.scene.subject))
         said = repr(self.scene.subject) if draw is None else draw(self.scene.subject)
         return _bundle(self, {"text/plain": said, "text/html": f"<pre>{escape(said)}</pre>"})
@@ -118,7 +121,7 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
 
 
 class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
-    """Live views below one another; made by `dashboard`."""
+    """A vertical stack of live views, as returned by `dashboard`."""
 
     @property
     def _views(self) -> list[LiveView]:
@@ -126,7 +129,7 @@ class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
 
     @property
     def done(self) -> bool:
-        """Whether nothing in it can change any more."""
+        """Whether the subjects of all views have ended."""
         return all(view.scene.ended for view in self._views)
 
     def still(self) -> Bundle:
@@ -134,11 +137,11 @@ class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
         return self._together(lambda view: view.scene.still())
 
     def bundle(self, pinned: Bundle | None = None) -> Bundle:
-        """Return the widget, and what its views are without one; a `pinned` still is the one to save."""
+        """Return the MIME bundle of the widget and its views' static fallbacks. `pinned` is the picture to save."""
         return _bundle(self, pinned or self._together(LiveView.bundle), is_pinned=bool(pinned))
 
     def _together(self, draw: Callable[[LiveView], Bundle]) -> Bundle:
-        """Join what is drawn of each view; one whose subject is gone has words alone."""
+        """Concatenate the views' bundles. A view whose subject was garbage collected has only text."""
         drawn = [draw(view) for view in self._views]
         return {
             "text/plain": "\n".join(each["text/plain"] for each in drawn) or repr(self),
@@ -169,7 +172,7 @@ def widget_of(kind: type[Scene], subject: Any) -> LiveView:
 
 
 def _bundle(widget: Any, still: Bundle, *, is_pinned: bool = False) -> Bundle:
-    """A widget in every form: for our extension of JupyterLab, for other front ends, for those without widgets."""
+    """Combine the representations for the JupyterLab extension, other widget front ends, and static front ends."""
     view = {"version_major": 2, "version_minor": 0, "model_id": widget.model_id}
     kept = {"model_id": widget.model_id} | ({"pinned": True} if is_pinned else {})
     return {KEPT_MIME: kept, WIDGET_MIME: view, **still}
@@ -177,5 +180,5 @@ def _bundle(widget: Any, still: Bundle, *, is_pinned: bool = False) -> Bundle:
 
 @functools.cache
 def _subshell() -> str:
-    """Create the subshell that all our views share. Only the thread that asks for a reply's route may create it."""
+    """Create the subshell that all views share. Only the thread that routes replies may call this."""
     return str(shell().kernel.shell_channel_thread.manager._create_subshell())

@@ -1,12 +1,15 @@
-"""Pictures as pure functions: a status of `agentflow.observe.status` goes in, the text of an SVG comes out.
+"""Draws SVG pictures from the statuses of `agentflow.observe.status`.
 
-Law: what draws reads no cluster, clock or file, so equal statuses give equal pictures.
+The drawing functions are pure: they read no cluster, clock or file, so equal statuses give equal pictures.
 
-`plots` has the methods that people call (`cluster.plot.queue()`), and `picture` the object that they get. `panel`
-and `run` put the two large pictures together from the others: `masters`, `workers`, `timeline`,
-`queue_depth`, `flow`, `gantt`.
-`spacetime` draws messages between nodes over time, or event by event, with labels of one's choice. `film` draws
-the same in motion, `logs` what the masters hold, `details` a queue, mailboxes and locks. All draw with `svg`, in the
-colours of `theme`. What has time has it from `time_axis`, words find their places with `labels`, and `marks` has the
-signs for what happens to a node and what it says.
+`plots` has the public methods, such as `cluster.plot.queue()`, and `picture` the object that they return.
+`report`
+writes HTML reports. `panel` composes the cluster picture from `masters`, `timeline` and `queue_depth`;
+`run` composes
+the run picture from `progress`, `flow`, `boxes` and `gantt`. `spacetime` draws the messages between
+nodes, and `film`
+animates them. `logs` draws the masters' logs, and `details` draws queues, mailboxes and locks.
+
+All of them use the shapes of `svg` and the colours of `theme`. `time_axis` lays out time, `labels` positions text
+without overlaps, and `marks` draws the symbols for events on a node.
 """

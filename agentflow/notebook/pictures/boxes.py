@@ -1,7 +1,12 @@
-"""How large the boxes of a graph are, and how a box of many shows its tasks: a numbered tile each, a cell each, or a bar.
+"""Groups the tasks of a graph into a few boxes, and computes the size of each box.
 
-Law: a box never changes its size while a run goes on, so a graph is laid out once. `static/graph.js` draws by the
-same sizes.
+Every task is in exactly one box, and every dependency between two boxes becomes an edge. The items of a
+map are grouped
+first, then long chains, then tasks with the same depth and similar names.
+
+A box with several tasks shows them as numbered tiles, as cells, or as a bar. Its size does not depend on
+their states,
+so a graph is laid out only once. `static/graph.js` uses the same sizes.
 """
 
 from __future__ import annotations
@@ -18,26 +23,26 @@ from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures import svg
 
 SINGLY_AT_MOST: Final = 40
-"""Graphs of no more tasks are shown task by task, except for what would be a long column of equals."""
+"""A graph with at most this many tasks shows each task, except for long columns of similar tasks."""
 
 ALIKE_AT_MOST: Final = 8
-"""More tasks of one name, none of which waits for another, are one box."""
+"""More independent tasks than this with similar names are grouped into one box."""
 
 COLUMN_AT_MOST: Final = 14
-"""A higher column of boxes could not be read."""
+"""The maximum number of boxes in a column."""
 
 BOXES_AT_MOST: Final = 70
-"""Beyond this the next kind of grouping is applied."""
+"""With more boxes than this, the next grouping rule is applied."""
 
 CHAIN_AT_LEAST: Final = 4
 _ITEM: Final = re.compile(r"^(.*)\[\d+\]$", re.DOTALL)
 _DIGITS: Final = re.compile(r"\d+")
 _JOINTS: Final = " -_.,:;#/([{"
-"""What stands between a name and its number."""
+"""The separators between a name and its number."""
 
 
 class Box(msgspec.Struct, frozen=True):
-    """What is drawn as one: its label, the positions of its tasks, and `task`, `map`, `chain` or `level`."""
+    """A node of the drawn graph: its label, its tasks' positions, and its kind (`task`, `map`, `chain` or `level`)."""
 
     label: str
     tasks: tuple[int, ...]
@@ -47,16 +52,16 @@ class Box(msgspec.Struct, frozen=True):
 def collapse(
     ids: Sequence[str], needs: Sequence[Sequence[int]], at_most: int = BOXES_AT_MOST
 ) -> tuple[list[Box], list[tuple[int, int]]]:
-    """Group tasks until they can be drawn.
+    """Group tasks into few enough boxes to draw.
 
     Parameters
     ----------
     ids : sequence of str
         Names of the tasks.
     needs : sequence of sequence of int
-        Positions that each waits for.
+        The positions of each task's dependencies.
     at_most : int
-        How many boxes there may be.
+        The maximum number of boxes.
 
     Returns
     -------
@@ -97,7 +102,7 @@ def collapse(
 def coarser(
     boxes: Sequence[Box], edges: Sequence[tuple[int, int]], at_most: int
 ) -> tuple[list[Box], list[tuple[int, int]]]:
-    """Join neighbouring levels of a graph of boxes until at most so many boxes are left."""
+    """Merge adjacent levels of boxes until at most `at_most` remain."""
     joined = _bands(boxes, edges, at_most)
     home = {task: i for i, box in enumerate(joined) for task in box.tasks}
     now = [home[box.tasks[0]] for box in boxes]
@@ -115,7 +120,7 @@ def _edges(boxes: Sequence[Box], needs: Sequence[Sequence[int]]) -> list[tuple[i
 
 
 def _by_key(boxes: Sequence[Box], keys: Sequence[Hashable], kind: str, least: int = 3) -> list[Box]:
-    """Join boxes of one key; None joins nothing."""
+    """Merge boxes that have the same key. Boxes with the key None are never merged."""
     members: dict[Hashable, list[int]] = {}
     for i, key in enumerate(keys):
         members.setdefault(("one", i) if key is None else ("many", key), []).append(i)
@@ -130,7 +135,7 @@ def _by_key(boxes: Sequence[Box], keys: Sequence[Hashable], kind: str, least: in
 
 
 def shared(names: Sequence[str]) -> str:
-    """Say what names have in common; if nothing, list the first ones.
+    """Return the common stem of names or, if there is none, list the first two.
 
     Examples
     --------
@@ -144,7 +149,7 @@ def shared(names: Sequence[str]) -> str:
     while not max(kinds).startswith(common):
         common = common[:-1]
     if len(kinds) > 1 and any(name[len(common) :][:1].isalnum() for name in kinds):
-        # Not in the middle of a word.
+        # Do not cut in the middle of a word.
         common = common[: max((at + 1 for at, char in enumerate(common) if not char.isalnum()), default=0)]
     stem = common.partition("0")[0].rstrip(_JOINTS)
     if stem:
@@ -165,7 +170,7 @@ def _needs(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[list[
 
 
 def _chains(boxes: list[Box], edges: list[tuple[int, int]]) -> list[Box]:
-    """Join runs of boxes that have one before and one after."""
+    """Merge linear chains of boxes."""
     before, after = _needs(boxes, edges), _needs(boxes, [(b, a) for a, b in edges])
     follows = {
         i: after[i][0] for i in range(len(boxes)) if len(after[i]) == 1 and len(before[after[i][0]]) == 1
@@ -191,7 +196,7 @@ def _level_of(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[in
 
 
 def _kin(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
-    """Level and name without numbers; None for a name without any."""
+    """Key each box by its depth and its name without digits. A single task without digits gets None."""
     return [
         (level, kind) if (kind := _DIGITS.sub("", box.label)) != box.label or len(box.tasks) > 1 else None
         for level, box in zip(_level_of(boxes, edges), boxes, strict=True)
@@ -199,7 +204,7 @@ def _kin(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashabl
 
 
 def _twins(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
-    """What waits for the same boxes and is waited for by the same; None if that is nobody."""
+    """Key each box by its dependencies and dependents. A box without either gets None."""
     before, after = _needs(boxes, edges), _needs(boxes, [(b, a) for a, b in edges])
     return [
         (frozenset(needs), frozenset(others)) if needs or others else None
@@ -208,7 +213,7 @@ def _twins(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hasha
 
 
 def _column(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> int:
-    """The height of the highest column; what has no edge is drawn in rows."""
+    """Return the number of boxes in the tallest column, ignoring boxes without edges."""
     joined = {i for edge in edges for i in edge}
     return max(
         Counter(level for i, level in enumerate(_level_of(boxes, edges)) if i in joined).values(), default=0
@@ -216,7 +221,7 @@ def _column(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> int:
 
 
 def _bands(boxes: Sequence[Box], edges: Sequence[tuple[int, int]], at_most: int) -> list[Box]:
-    """Join neighbouring levels until there are few enough."""
+    """Merge adjacent levels so that at most `at_most` remain."""
     level = _level_of(boxes, edges)
     size = -(-(max(level) + 1) // at_most)
     return _by_key(boxes, [at // size for at in level], "level", least=2)
@@ -227,27 +232,30 @@ def _bands(boxes: Sequence[Box], edges: Sequence[tuple[int, int]], at_most: int)
 SIZE: Final = 12.0
 LABEL_PX: Final = 190.0
 HEAD_PX: Final = 26.0
-"""The line with the name."""
+"""The height of a box's title line."""
 
 PAD_PX: Final = 9.0
 
 TILES: Final = ((32.0, 20.0), (11.0, 11.0), (7.0, 7.0), (4.0, 4.0), (3.0, 3.0))
-"""What a task may take, across and down, in a box that has the width of the picture; the first has room for a number."""
+"""The possible (width, height) of a task in a full-width box. Only the first is large enough for a number."""
 
 TALLEST_PX: Final = 212.0
-"""How high such a box may be."""
+"""The maximum height of the tasks in a full-width box."""
 
 CELLS: Final = ((96, 11.0), (700, 7.0))
-"""Up to how many tasks a box among others shows as cells, and of which size; more are a bar."""
+"""Pairs of (maximum number of tasks, cell size) for a box in a graph. A box with more tasks shows a bar."""
 
 LARGE_AT_MOST: Final = 4
-"""Only in a graph with so few boxes of many are there cells of the second size."""
+"""The second entry of `CELLS` is used only if at most this many boxes have several tasks."""
 
 _LAST_NUMBER: Final = re.compile(r"(\d+)\D*$")
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """The size of a box, and the grid of its tasks: so many `across`, each `wide` by `tall`; a bar if `across` is 0."""
+    """The size of a box, and its grid: `across` cells per row, each `wide` by `tall`.
+
+    It shows a bar if `across` is 0.
+    """
 
     width: float
     height: float
@@ -257,7 +265,7 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 def shape(box: Box, room: float = 0.0, cells: Sequence[tuple[int, float]] = CELLS) -> Shape:
-    """Return the size of a box; of one that has the picture to itself if `room` is given.
+    """Return the size of a box. If `room` is given, the box may use that full width.
 
     Examples
     --------
@@ -270,7 +278,7 @@ def shape(box: Box, room: float = 0.0, cells: Sequence[tuple[int, float]] = CELL
     count = len(box.tasks)
     if count == 1:
         return Shape(max(54.0, label + 38), HEAD_PX + 1)
-    # The number of tasks stands beside the name, and later how many of them failed.
+    # Reserve space beside the name for the number of tasks and of failures.
     head = max(124.0, label + svg.measure(f"×{count:,} ✗ {count:,}", SIZE) + 44)
     for wide, tall in TILES if room else ():
         across = int((room - 2 * PAD_PX) // wide)
@@ -290,7 +298,7 @@ def _grid(count: int, across: int, wide: float, tall: float, head: float) -> Sha
 
 
 def shapes(boxes: Sequence[Box], edges: Sequence[tuple[int, int]], room: float) -> list[Shape]:
-    """Return the sizes of all boxes; without an edge between them, each has the width of the picture."""
+    """Return the sizes of all boxes. In a graph without edges, each may use the full width."""
     large = sum(len(box.tasks) > 1 for box in boxes) <= LARGE_AT_MOST
     return [shape(box, 0.0 if edges else room, CELLS if large else CELLS[:1]) for box in boxes]
 
@@ -308,7 +316,7 @@ def number_of(name: str) -> str:
 
 
 def squares(places: Iterable[int], across: int, wide: float, tall: float, x: float, y: float) -> str:
-    """Return the path of the cells at these places; neighbours that would touch are one.
+    """Return the path data of the cells at the given grid positions, merging cells that touch.
 
     Examples
     --------
@@ -332,7 +340,7 @@ def squares(places: Iterable[int], across: int, wide: float, tall: float, x: flo
 
 
 def crosses(places: Iterable[int], across: int, wide: float, tall: float, x: float, y: float) -> str:
-    """Return the path of a cross over each of these cells, large enough to be seen over a small one."""
+    """Return the path data of a cross over each given cell, large enough to be visible over small cells."""
     r = max(3.5, tall / 2 - 2)
     parts = []
     for place in places:

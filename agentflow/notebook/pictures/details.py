@@ -45,14 +45,14 @@ def waiting_said(status: WaitingStatus) -> str:
 
 
 def waiting(status: WaitingStatus, width: float) -> tuple[str, float]:
-    """Two distributions side by side, or one below the other: scores, and seconds waited."""
+    """Draw histograms of scores and of waiting times, side by side if they fit."""
     parts = [svg.caption(0, 11, "waiting", waiting_said(status).partition(": ")[2], width)]
     if not status.tasks:
-        return "".join([*parts, svg.text(0, 40, "nothing waits", "m", 12)]), 50
+        return "".join([*parts, svg.text(0, 40, "the queue is empty", "m", 12)]), 50
     beside = width >= 520
     column = (width - 28) / 2 if beside else width
     for i, (at, name, unit) in enumerate(
-        ((1, "score, served from the right", ""), (2, "seconds waited", " s"))
+        ((1, "score (highest runs first)", ""), (2, "seconds waited", " s"))
     ):
         drawn = _histogram([(task[0], task[at]) for task in status.tasks], column, name, unit)
         parts.append(svg.group(i * (column + 28) if beside else 0, 24 if beside else 24 + i * 148, drawn))
@@ -101,7 +101,7 @@ def _histogram(values: Sequence[tuple[int, float]], width: float, name: str, uni
 
 
 def mailboxes_svg(found: Sequence[MailStatus], title: str, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw how full each mailbox is, and what became of the messages."""
+    """Draw each mailbox's fill level and message counts."""
     room = width - 2 * PAD
     dead = sum(count for box in found for _, count in box.dead)
     waits = sum(box.waiting for box in found)
@@ -157,11 +157,11 @@ def agent_svg(box: MailStatus, width: float = 480, theme: str = "auto") -> str:
     parts = [
         svg.text(0, 14, box.id, "t b", 14, width=room - 80),
         svg.text(room, 14, box.state, "bad" if box.state in ("down", "closed") else "good", 12, "end"),
-        svg.text(0, 34, f"listens to {', '.join(box.topics) or 'nothing'}", "m", 11.5, width=room),
+        svg.text(0, 34, f"topics: {', '.join(box.topics) or 'none'}", "m", 11.5, width=room),
         _box(msgspec.structs.replace(box, id="mailbox"), 46, room),  # the id is already in the title
     ]
     y = 78.0
-    letters = int(room * 0.4 / (10.5 * 0.61))  # in this font each is as wide as an m
+    letters = int(room * 0.4 / (10.5 * 0.61))  # the font is monospaced
     for way, kind, other, said in box.last:
         arrow = "→" if way == "to" else "←"
         parts.append(svg.text(0, y, f"{arrow} {other or 'all'}", "t", 11, width=room * 0.3))
@@ -214,6 +214,6 @@ def locks_svg(found: Sequence[LeaseStatus], title: str, width: float = WIDE, the
         parts.append(svg.text(0, y + 9, f"and {len(found) - ROWS_AT_MOST:,} more", "m", 10.5))
         y += 18
     if not found:
-        parts.append(svg.text(0, 40, "none is held", "m", 12))
+        parts.append(svg.text(0, 40, "no locks are held", "m", 12))
         y += 18
     return svg.document(width, y + 20, svg.group(PAD, 12, *parts), f"{title}: {said}", theme)

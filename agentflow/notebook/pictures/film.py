@@ -1,7 +1,8 @@
-"""A film of a run: masters, the messages between them, their logs, and what happens in words.
+"""An animation of the masters, their messages and their logs, with captions.
 
-Law: one SVG without scripts, so it plays wherever an image is shown. Time runs as on the axis below the picture: slowly
-while messages fly, and quiet time is skipped.
+It is a single SVG without scripts, so it plays wherever images do. Time slows down while messages are in
+flight, and
+idle intervals are skipped.
 """
 
 from __future__ import annotations
@@ -23,26 +24,26 @@ from agentflow.observe.status.spacetime import Hop, SpaceTime
 WIDE: Final = 960.0
 NOTHING: Final = "nothing has happened"
 STACKED: Final = 620.0
-"""Below this width the logs stand under the masters."""
+"""Below this width the logs are drawn under the masters."""
 
 PAD: Final = 16.0
 FLIGHT_SECS: Final = 0.9
-"""What a usual message takes in the film."""
+"""The playing time of a typical message."""
 
 READING_SECS: Final = 1.5
-"""What a sentence takes, on average."""
+"""The average playing time per caption."""
 
 SECONDS: Final = (6.0, 90.0)
-"""A film is so long at least and at most."""
+"""The minimum and maximum length of a film."""
 
 LOST_SECS: Final = 0.5
 CELL_PX: Final = 26.0
 LINE_PX: Final = 20.0
 BOX_PX: Final = 84.0
-"""What a node that is no master takes."""
+"""The width of a node that is not a master."""
 
 ROWS_AT_MOST: Final = 3
-"""Of such nodes."""
+"""The maximum number of rows of such nodes."""
 
 LINES: Final = 3
 
@@ -60,26 +61,26 @@ def describe(story: SpaceTime) -> str:
 def film_svg(
     story: SpaceTime, course: Course, width: float = WIDE, theme: str = "auto", *, moving: bool = True
 ) -> str:
-    """Draw a film, or its last picture alone.
+    """Draw a film, or only its final frame.
 
     Parameters
     ----------
     story : SpaceTime
-        Who took part, and the messages.
+        The nodes and messages.
     course : Course
-        What the masters were and held.
+        The masters' states and logs, and the captions.
     width : float
-        In pixels.
+        The width in pixels.
     theme : {"auto", "light", "dark"}
-        `auto` follows the viewer.
+        `auto` follows the viewer's theme.
     moving : bool
-        False for the last picture alone.
+        If false, draw only the final frame.
     """
     return _Film(story, course, width, moving).document(theme)
 
 
 class _Film:
-    """All parts of a film, on one clock."""
+    """Draws the parts of a film on a shared timeline."""
 
     def __init__(self, story: SpaceTime, course: Course, width: float, moving: bool) -> None:
         self.story, self.course, self.width = story, course, width
@@ -103,11 +104,11 @@ class _Film:
         return min(max(wished, READING_SECS * len(self.course.lines), SECONDS[0]), SECONDS[1])
 
     def share(self, time: float) -> float:
-        """How much of the film has passed at an instant."""
+        """Return the fraction of the film that has played at a simulated time."""
         return self.band.x(time) / self.band.right
 
     def during(self, begin: float, end: float, part: str) -> str:
-        """A part that is seen from one instant to another."""
+        """Show a part between two simulated times."""
         return self.frames.shown(
             0.0 if begin <= self.story.start else self.share(begin),
             1.0 if end >= self.story.end else self.share(end),
@@ -115,12 +116,12 @@ class _Film:
         )
 
     def document(self, theme: str) -> str:
-        """The whole picture."""
+        """Return the complete SVG."""
         said = f"{self.story.title} · " if self.story.title else ""
-        said += f"{self.story.start:.4g} s to {self.story.end:.4g} s, slower while messages fly"
+        said += f"{self.story.start:.4g} s to {self.story.end:.4g} s, slowed while messages are in flight"
         hidden = len(self.story.nodes) - len(self.at)
-        said += f", without {plural(hidden, 'node')}: nodes= chooses" if hidden else ""
-        said += ", not all messages" if self.story.thinned else ""
+        said += f", {plural(hidden, 'node')} hidden: select with nodes=" if hidden else ""
+        said += ", some messages omitted" if self.story.thinned else ""
         logs, tall = self._logs()
         column = self.inner - self.side
         beside = int((self.high - tall - 30) // LINE_PX) if self.side else 0
@@ -139,15 +140,15 @@ class _Film:
         body = svg.group(PAD, PAD, *parts)
         return svg.document(self.width, y + 48, self.frames.css() + body, describe(self.story), theme)
 
-    # --- who is where ---------------------------------------------------------------------------------------
+    # --- the nodes ---------------------------------------------------------------------------------------
 
     def _places(self) -> dict[str, Place]:
-        """Masters on a ring that fills the stage, the others in a row below."""
+        """Position the masters on a ring, and the other nodes in rows below."""
         count = len(self.masters)
         self.r = 24.0 if count <= 5 else 19.0 if count <= 9 else 14.0
         self.high = 216.0 if count <= 4 else 264.0 if count <= 9 else 320.0
         if self.side:
-            # As high as what stands beside it.
+            # Match the height of the logs and captions beside the ring.
             self.high = max(self.high, 27.0 * count + LINES * LINE_PX + 72)
         around = [
             (math.sin(2 * math.pi * i / count), -math.cos(2 * math.pi * i / count)) for i in range(count)
@@ -198,7 +199,7 @@ class _Film:
             parts.append(svg.text(x, y + 4, node, "t", 10.5, "middle", 2 * half - 6))
         told: set[tuple[str, float, str]] = set()
         for hop in self.story.hops:
-            # What is sent to many is said once.
+            # A broadcast is labelled only once.
             said = (hop.source, hop.sent, hop.saying.label)
             parts.append(self._flight(hop, "" if said in told else hop.saying.label))
             told.add(said)
@@ -207,7 +208,7 @@ class _Film:
     # --- messages -------------------------------------------------------------------------------------------
 
     def _flight(self, hop: Hop, label: str) -> str:
-        """A message from edge to edge; a lost one ends half way in a cross."""
+        """Animate a message from sender to receiver. A lost message ends halfway in a cross."""
         if hop.source not in self.at or hop.destination not in self.at or hop.source == hop.destination:
             return ""
         (x1, y1), (x2, y2) = self.at[hop.source], self.at[hop.destination]
@@ -232,7 +233,7 @@ class _Film:
     def _logs(self) -> tuple[str, float]:
         room = self.inner - self.side
         names = min(110.0, max([svg.measure(node, 12) + 12 for node in self.masters], default=0.0))
-        parts = [svg.caption(0, 0, "logs", "solid: committed · dashed: not yet", room)]
+        parts = [svg.caption(0, 0, "logs", "solid: committed · dashed: uncommitted", room)]
         last = max((each.index for each in self.course.held), default=0)
         first = max(1, last - int((room - names) // CELL_PX) + 1)
         if first > 1:
@@ -248,10 +249,10 @@ class _Film:
         ]
         return "".join(parts), 24.0 + 27 * len(row)
 
-    # --- words and time -------------------------------------------------------------------------------------
+    # --- captions and time axis -------------------------------------------------------------------------------------
 
     def _lines(self, count: int, room: float) -> str:
-        """The last sentences: the newest below in full ink."""
+        """Draw the scrolling captions, with the newest at the bottom in bold."""
         said = self.course.lines
         parts = []
         for i, (begin, words) in enumerate(said):
@@ -268,7 +269,7 @@ class _Film:
         return "".join(parts)
 
     def _clock(self) -> str:
-        """The axis, with a head that runs along."""
+        """Draw the time axis with a moving playhead."""
         right = self.band.right
         parts = [
             svg.hint(
@@ -290,7 +291,7 @@ class _Film:
 
 
 def _message(hop: Hop, label: str, anchor: str) -> str:
-    """A message around the origin, with its words beside it: a disc asks or tells, a ring answers."""
+    """Draw a labelled message at the origin: a disc for a request, a ring for a reply."""
     family, answer = hop.saying.family, hop.saying.answer
     if family == "heartbeat":
         return svg.circle(0, 0, 2.6, "m")
@@ -314,18 +315,22 @@ def _cell(held: Held, x: float, y: float) -> str:
 # --- CSS animation ------------------------------------------------------------------------------------------
 
 HOLD: Final = 0.12
-"""The share of the film for which its last picture stands before it begins anew."""
+"""The fraction of the film for which the final frame is held before it loops."""
 
 
 class Keyframes:
-    """The animations of one film.
+    """The looping CSS animations of one film.
+
+    All animations start together and have the same duration, so they stay in sync. Viewers that do not
+    play animations, or
+    that prefer reduced motion, show the final frame.
 
     Parameters
     ----------
     seconds : float
-        How long the film takes.
+        The length of the film.
     moving : bool
-        False for the last picture alone.
+        If false, produce only the final frame.
 
     Examples
     --------
@@ -341,7 +346,7 @@ class Keyframes:
         self._names: dict[str, str] = {}
 
     def shown(self, begin: float, end: float, part: str) -> str:
-        """Show a part from one instant to another; both are shares of the film's time, and 1 is its end."""
+        """Show a part from `begin` to `end`, which are fractions of the film's length."""
         if begin <= 0 and end >= 1:
             return part
         if not self.moving:
@@ -357,7 +362,7 @@ class Keyframes:
         return f"<g class='f' style='animation-name:{self._name(rule)}'{still}>{part}</g>"
 
     def flies(self, begin: float, end: float, way: tuple[float, float, float, float], part: str) -> str:
-        """Let a part, drawn around the origin, fly along a way; it is there only while it flies."""
+        """Move a part, drawn at the origin, along a line. It is visible only while it moves."""
         if not self.moving:
             return ""
         x1, y1, x2, y2 = way
@@ -370,14 +375,14 @@ class Keyframes:
         return f"<g class='f m' style='animation-name:{self._name(rule)}' visibility='hidden'>{part}</g>"
 
     def runs(self, distance: float, part: str) -> str:
-        """Let a part run to the right all the time, and stand where the last picture stands."""
+        """Move a part to the right throughout the film."""
         if not self.moving:
             return f"<g transform='translate({n(distance)} 0)'>{part}</g>"
         rule = f"0%{{transform:none}}{_at(1.0)},to{{transform:translate({n(distance)}px)}}"
         return f"<g class='f m' style='animation-name:{self._name(rule)}'>{part}</g>"
 
     def css(self) -> str:
-        """The style sheet of all that was animated."""
+        """Return the style sheet of all animations."""
         if not self._names:
             return ""
         last = f"{self.seconds * (1 - HOLD / 2):.2f}s"
@@ -393,5 +398,5 @@ class Keyframes:
 
 
 def _at(share: float, later: float = 0.0) -> str:
-    """An instant of the film as a keyframe, the last picture's time left out; `later` by so many percent."""
+    """Convert a fraction of the film to a keyframe percentage, allowing for `HOLD`, plus `later` percent."""
     return f"{min(1.0, share) * (1 - HOLD) * 100 + later:.2f}".rstrip("0").rstrip(".") + "%"

@@ -33,10 +33,10 @@ from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 LINES: Final = {"PENDING": " dash", "RETRYING": " dash", "CANCELLED": " dot", "SKIPPED": " dot"}
 WIDE: Final = 960.0
 SHRUNK_AT_MOST: Final = 0.55
-"""A graph wider than the room is shrunk no further; then it is laid out anew with fewer boxes."""
+"""The smallest scale for a graph. If it still does not fit, it is laid out again with fewer boxes."""
 
 COARSER: Final = (24, 9, 5, 3, 2)
-"""How many levels it may then have."""
+"""The numbers of levels to try in that case."""
 
 STRUCK: Final = ("CANCELLED", "SKIPPED")
 CROSSES_AT_MOST: Final = 200
@@ -51,7 +51,7 @@ def graph_part(
     tries: Mapping[int, int] | None = None,
     tallest: float = 560.0,
 ) -> tuple[str, float]:
-    """Draw the graph into a given width; `states` is None for a workflow that does not run."""
+    """Draw a graph within a width, and return it with its height. `states` is None for an unsubmitted workflow."""
     if not ids:
         return svg.text(0, 16, "no tasks yet", "m", 12), 24
     boxes, edges = collapse(ids, needs)
@@ -121,7 +121,7 @@ def _box(
     parts.append(svg.text(x + (24 if mark else 12), y + 17.5, words, f"t{struck}", SIZE))
     tip = f"{ids[box.tasks[0]]}: {WORDS[state]}" if states is not None else ids[box.tasks[0]]
     if (again := tries.get(box.tasks[0], 1)) > 1:
-        tip += f", {again} tries"
+        tip += f", {again} attempts"
         parts.append(
             svg.circle(x + size.width, y, 7, "s-retrying")
             + svg.text(x + size.width, y + 3.6, again, "k1 b", 9.5, "middle", 13)
@@ -139,7 +139,7 @@ def _outline(x: float, y: float, size: Shape, state: str, heavy: bool, fill: str
 def _group(
     box: Box, x: float, y: float, size: Shape, ids: Sequence[str], states: bytes | None, heavy: bool
 ) -> str:
-    """Draw a box of many tasks: its name, how many there are, how many failed, and every task if there is room."""
+    """Draw a box of several tasks: its name, the numbers of tasks and failures, and each task if it fits."""
     now = [STATES[states[task]] if states is not None else "READY" for task in box.tasks]
     counts = Counter(now)
     state = _joint(counts) if states is not None else "READY"
@@ -170,7 +170,7 @@ def _group(
 def _tiles(
     box: Box, now: Sequence[str], size: Shape, left: float, top: float, ids: Sequence[str]
 ) -> list[str]:
-    """Draw each task with its number, a failed one filled."""
+    """Draw a numbered tile for each task. Failed tasks are filled."""
     parts = []
     for place, (task, state) in enumerate(zip(box.tasks, now, strict=True)):
         x, y = left + place % size.across * size.wide, top + place // size.across * size.tall
@@ -202,7 +202,7 @@ def _cells(now: Sequence[str], size: Shape, left: float, top: float) -> list[str
 
 
 def _joint(counts: Mapping[str, int]) -> str:
-    """The state of a box of many: what needs attention first."""
+    """Return the state that represents a box of several tasks: the one that most needs attention."""
     for name in ("FAILED", "RUNNING", "RETRYING", "READY"):
         if counts.get(name):
             return name
@@ -221,14 +221,14 @@ def _mini(counts: Mapping[str, int], x: float, y: float, width: float) -> str:
 
 
 def workflow_parts(flow: Workflow) -> tuple[list[str], list[tuple[int, ...]]]:
-    """A workflow's ids, and the positions that each task waits for."""
+    """Return a workflow's task ids, and the positions of each task's dependencies."""
     ids, before, _ = flow.parts()
     at = {task: i for i, task in enumerate(ids)}
     return list(ids), [tuple(at[need] for need in needs if need in at) for needs in before]
 
 
 def workflow_svg(flow: Workflow, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw a workflow that does not run.
+    """Draw a workflow that has not been submitted.
 
     Examples
     --------

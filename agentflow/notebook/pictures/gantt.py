@@ -1,6 +1,6 @@
-"""Who worked on what and when: one row for each worker, one bar for each attempt.
+"""The Gantt chart of a run: one row for each worker, one bar for each attempt.
 
-Law: a bar's length is true to time; what is thinner than a pixel is drawn with its neighbours of one state.
+Bars are drawn to scale. Adjacent bars that are too thin to see are merged if they have the same state.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ LANE: Final = 15.0
 BINS: Final = 240
 MARKS_AT_MOST: Final = 60
 MARKS_PX: Final = 16.0
-"""Room above the rows for what happened to the cluster."""
+"""The space above the rows for cluster events."""
 
 BAD: Final = frozenset({"FAILED", "LOST", "TIMED_OUT"})
 
 
 def gantt(run: RunStatus, width: float) -> tuple[str, float]:
-    """Draw every attempt, in lanes where a worker runs several at once, and what happened to the cluster meanwhile."""
+    """Draw all attempts, in lanes where a worker ran several at once, and the cluster's events during the run."""
     side = 110.0
     tries = [each for each in run.tries if each.started >= 0]
     retried = sum(1 for each in tries if each.number > 1)
@@ -43,7 +43,7 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     )
     parts = [svg.caption(0, 11, "attempts by worker", said, width)]
     if not tries:
-        none = "no longer known" if run.note else "nothing has started"
+        none = "no longer available" if run.note else "nothing has started"
         return "".join([*parts, svg.text(0, 38, none, "m", 12)]), 48
     begin = min(run.submitted, min(each.started for each in tries))
     end = max(max(run.now if each.finished is None else each.finished for each in tries), begin + 1e-6)
@@ -70,7 +70,7 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
 
 
 def _middles(rows: Sequence[tuple[str, list[list[Try]]]]) -> dict[str, float]:
-    """How far down the middle of each worker's row is."""
+    """Return the vertical centre of each worker's row."""
     found, y = {}, 0.0
     for worker, lanes in rows:
         tall = max(LANE * len(lanes), 18)
@@ -86,9 +86,9 @@ def _happened(
     top: float,
     height: float,
 ) -> tuple[list[str], list[str]]:
-    """Mark what happened to the cluster: the time without a leader behind the bars, the rest over them.
+    """Draw the cluster's events. Return the parts that go behind the bars, and those that go in front.
 
-    What happened to a worker stands in its row, everything else above the rows.
+    A worker's events are drawn in its row, and all others above the rows.
     """
     begin, end, scale, side = span
     behind, over, labels, tones = [], [], [], []
@@ -117,13 +117,13 @@ def _happened(
 
 
 def _beside(x: float, top: float) -> list[tuple[float, float, str]]:
-    """Places for words above the rows: over their mark, or a little to one side of it."""
+    """Return candidate positions for a label above the rows: centred on its mark, or to either side."""
     places = ((0, "middle"), (0, "end"), (0, ""), (-25, "end"), (25, ""), (-50, "end"), (50, ""))
     return [(x + aside, top - 10, anchor) for aside, anchor in places]
 
 
 def _rows(tries: Sequence[Try], now: float) -> list[tuple[str, list[list[Try]]]]:
-    """Workers in order of their names, each with as few lanes as keep its bars apart."""
+    """Sort the workers by name, and pack each one's attempts into as few lanes as possible."""
     by_worker: dict[str, list[Try]] = {}
     for each in tries:
         by_worker.setdefault(each.worker, []).append(each)
@@ -212,7 +212,7 @@ def _lane(
 def _bar(run: RunStatus, each: Try, x: float, wide: float, y: float, heavy: bool) -> str:
     name = run.ids[each.task] if each.task < len(run.ids) else "?"
     took = "" if each.finished is None else f" for {svg.seconds(each.finished - each.started)}"
-    tip = f"{name}, try {each.number} on {each.worker}: {WORDS[each.state]}{took}" + (
+    tip = f"{name}, attempt {each.number} on {each.worker}: {WORDS[each.state]}{took}" + (
         f" ({each.error[:120]})" if each.error else ""
     )
     low = each.state.lower()
@@ -251,7 +251,7 @@ def _dense(
     side: float,
     width: float,
 ) -> tuple[str, float]:
-    """Draw how many attempts ran at each moment, one row for each worker, or for several if there are many."""
+    """Draw concurrency over time instead of bars, with one row for each worker or group of workers."""
     per = -(-len(rows) // ROWS_AT_MOST)
     parts, y = [], 0.0
     room = width - side - 4
@@ -283,7 +283,7 @@ def _dense(
 
 
 def busy_bins(tries: Sequence[Try], now: float, begin: float, end: float, bins: int) -> list[float]:
-    """The mean number of attempts under way in each of so many equal stretches of time.
+    """Return the mean number of running attempts in each of `bins` equal intervals.
 
     Examples
     --------
@@ -312,9 +312,9 @@ def busy_bins(tries: Sequence[Try], now: float, begin: float, end: float, bins: 
 
 
 def utilisation(run: RunStatus, width: float, height: float = 120) -> tuple[str, float]:
-    """How many attempts ran at once, over time."""
+    """Draw the number of running attempts over time."""
     tries = run.tries
-    parts = [svg.caption(0, 11, "utilisation", "attempts under way", width)]
+    parts = [svg.caption(0, 11, "utilisation", "running attempts", width)]
     if not tries:
         return "".join([*parts, svg.text(0, 38, "nothing has started", "m", 12)]), 48
     begin = min(run.submitted, min(each.started for each in tries))

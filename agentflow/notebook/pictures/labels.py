@@ -1,7 +1,7 @@
-"""Places the labels of a picture: the most telling first, each where nothing stands, and best where no arrow passes.
+"""Positions the labels of a picture in order of importance, avoiding arrows where possible.
 
-Law: no two labels overlap, none touches a box that was kept free, and none leaves the picture. A label without room
-is left out.
+Labels never overlap each other or a reserved box, and never leave the picture. A label that does not fit
+is omitted.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ Box = tuple[float, float, float, float]
 CELL_X: Final = 5.0
 CELL_Y: Final = 2.5
 CROSSED: Final = 4.0
-"""How many cells of a line of text an arrow passes, about."""
+"""The approximate number of cells in which one arrow crosses a line of text."""
 
 TAKEN: Final = 255
-"""What a cell counts where something stands; arrows count one each, up to `BUSIEST`."""
+"""The cost of an occupied cell. Each arrow adds one to a cell, up to `BUSIEST`."""
 
 BUSIEST: Final = 9
 
 SHARES: Final = (0.5, 0.36, 0.64, 0.22, 0.78, 0.1, 0.9)
-"""Where along an arrow its label is tried, in this order."""
+"""The positions along an arrow to try for its label, in order."""
 
 
 class Label(msgspec.Struct, frozen=True):
-    """Words that want a place.
+    """A label to be positioned.
 
     Parameters
     ----------
     words : str
-        Cut to `most` pixels.
+        The text, which is truncated to `most` pixels.
     places : sequence of (float, float, str)
-        Where they may stand, best first: x, the base line's y, and the anchor as SVG has it (`""`, `middle`, `end`).
+        The candidate positions, best first: x, baseline y, and SVG text anchor (`""`, `middle` or `end`).
     weight : float
-        The lowest are placed first.
+        Labels with the lowest weight are placed first.
     crossings : float
-        How many arrows may pass under them, about; what would be crossed by more is left out.
+        The approximate number of arrows that may cross the label. A position with more is not used.
     least : float
-        Where no place has room for all of it, it is cut to so many pixels; 0 leaves it out.
+        If the text fits nowhere, it is truncated to this many pixels and tried again. 0 omits it instead.
     """
 
     words: str
@@ -59,7 +59,7 @@ class Label(msgspec.Struct, frozen=True):
 
 
 class Placed(msgspec.Struct, frozen=True):
-    """A label that has its place."""
+    """A positioned label."""
 
     words: str
     x: float
@@ -69,25 +69,25 @@ class Placed(msgspec.Struct, frozen=True):
     box: Box
 
     def svg(self, cls: str) -> str:
-        """The text, drawn."""
+        """Draw the label."""
         return svg.text(self.x, self.y, self.words, cls, self.size, self.anchor)
 
 
 def placed(
     labels: Sequence[Label], within: Box, boxes: Iterable[Box] = (), arrows: Iterable[Box] = ()
 ) -> list[Placed | None]:
-    """Find a place for each label, or None where there is no room for it.
+    """Return the position of each label, or None for a label that does not fit.
 
     Parameters
     ----------
     labels : sequence of Label
-        In any order; the answer has the same.
+        The labels, in any order. The result has the same order.
     within : (left, top, right, bottom)
-        What no label leaves.
+        The area that labels must stay within.
     boxes : iterable of (left, top, right, bottom)
-        What no label touches: the nodes' lines, other words.
+        Obstacles that labels must not overlap, such as node lines and other text.
     arrows : iterable of (x1, y1, x2, y2)
-        What labels keep off where they can.
+        Lines that labels avoid where possible.
 
     Examples
     --------
@@ -108,7 +108,7 @@ def placed(
 
 
 def beside(x1: float, y1: float, x2: float, y2: float, size: float = 10.0) -> list[tuple[float, float, str]]:
-    """Places for the label of an arrow: along it, on both sides, with a corner at the arrow and the rest off it.
+    """Return candidate positions for an arrow's label: along both sides, touching the arrow only at a corner.
 
     Examples
     --------
@@ -126,7 +126,7 @@ def beside(x1: float, y1: float, x2: float, y2: float, size: float = 10.0) -> li
 
 
 def box_of(x: float, y: float, anchor: str, wide: float, size: float) -> Box:
-    """What a text of a width covers.
+    """Return the bounding box of a text with the given width.
 
     Examples
     --------
@@ -138,7 +138,7 @@ def box_of(x: float, y: float, anchor: str, wide: float, size: float) -> Box:
 
 
 class _Room:
-    """Small cells with what stands there and how many arrows pass: a question about a box is then one for few slices."""
+    """An occupancy grid that counts obstacles and arrows, so that testing a box takes only a few slices."""
 
     def __init__(self, within: Box) -> None:
         self.left, self.top, self.right, self.bottom = within
@@ -147,7 +147,7 @@ class _Room:
         self.cells = [bytearray(self.wide) for _ in range(high)]
 
     def take(self, box: Box) -> None:
-        """Keep labels out of a box."""
+        """Reserve a box."""
         a, b, top, bottom = self._covered(box)
         for row in self.cells[max(0, top) : max(0, bottom)]:
             row[max(0, a) : max(0, b)] = bytes([TAKEN]) * len(row[max(0, a) : max(0, b)])
@@ -164,7 +164,7 @@ class _Room:
                 cells[row][column] += 1
 
     def place(self, label: Label) -> Placed | None:
-        """The best place that is free: the first that no arrow crosses, or the one that the fewest do."""
+        """Place a label at the free position that the fewest arrows cross, preferring earlier candidates."""
         found = self._best(label, label.most)
         if found is None and label.least:
             found = self._best(label, label.least)
@@ -192,7 +192,7 @@ class _Room:
         return best
 
     def _covered(self, box: Box) -> tuple[int, int, int, int]:
-        """The cells that a box touches: from which column to which, from which row to which."""
+        """Return the cells that a box touches, as the start and end of its columns and of its rows."""
         return (
             int((box[0] - self.left) / CELL_X),
             math.ceil((box[2] - self.left) / CELL_X),
@@ -203,6 +203,6 @@ class _Room:
 
 @functools.lru_cache(1024)
 def _shown(words: str, most: float, size: float) -> tuple[str, float]:
-    """The words as they are written, and how wide they are."""
+    """Return the truncated text and its width."""
     cut = svg.fit(words, most, size)
     return cut, svg.measure(cut, size)

@@ -1,6 +1,6 @@
-"""The masters' logs under each other: a column is a position, a cell an entry in the colour of its term.
+"""The masters' logs, one per row. Each column is a log index, and each entry shows its term by number and colour.
 
-Law: a solid cell is known to be committed by its master, a dashed one is not; the term is written in each.
+An entry is solid if its master knows that it is committed, and dashed otherwise.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ROWS_AT_MOST: Final = 40
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """One entry of one log; `said` is what it holds."""
+    """A log entry. `said` summarizes its contents."""
 
     index: int
     term: int
@@ -30,7 +30,7 @@ class Cell(msgspec.Struct, frozen=True):
 
 
 class Log(msgspec.Struct, frozen=True):
-    """The log of one master; of one that is down, what its disk holds."""
+    """A master's log, read from its disk if the master is down."""
 
     master: str
     cells: tuple[Cell, ...] = ()
@@ -44,7 +44,7 @@ def describe(logs: Sequence[Log]) -> str:
 
 
 def logs_svg(logs: Sequence[Log], width: float, theme: str = "auto") -> str:
-    """Draw the logs, the last entries if there is no room for all.
+    """Draw the logs, or their last entries if they do not fit.
 
     Examples
     --------
@@ -56,7 +56,7 @@ def logs_svg(logs: Sequence[Log], width: float, theme: str = "auto") -> str:
     last = max((cell.index for log in shown for cell in log.cells), default=0)
     first = min((cell.index for log in shown for cell in log.cells), default=1)
     first = max(first, last - max(1, int((width - 2 * PAD - side) // CELL)) + 1)
-    note = (f"from entry {first:,} · " if first > 1 else "") + "solid: committed · dashed: not yet"
+    note = (f"from entry {first:,} · " if first > 1 else "") + "solid: committed · dashed: uncommitted"
     least = svg.measure("LOGS", 11.6) + 12 + svg.measure(note, 11)
     wide = min(width, 2 * PAD + max(side + (last - first + 1) * CELL, least))
     parts = [svg.group(PAD, PAD, svg.caption(0, 11, "logs", note, wide - 2 * PAD))]
@@ -77,7 +77,9 @@ def logs_svg(logs: Sequence[Log], width: float, theme: str = "auto") -> str:
 def _row(log: Log, side: float, first: int) -> str:
     name = svg.text(0, 15, log.master, "t" if log.up else "m", 12, width=side - 18)
     down = svg.cross(side - 10, 11, 3.5)
-    parts = [name if log.up else svg.hint(f"{log.master} is down; this is on its disk", name, down)]
+    parts = [
+        name if log.up else svg.hint(f"{log.master} is down; this log was read from its disk", name, down)
+    ]
     if not log.cells:
         parts.append(svg.text(side, 15, "empty", "m", 10.5))
     parts += [cell(each, side + (each.index - first) * CELL, 0) for each in log.cells if each.index >= first]

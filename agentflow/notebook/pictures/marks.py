@@ -1,6 +1,6 @@
-"""The marks of what happened to a node, the same in every picture with time.
+"""The symbols for events on a node, shared by all pictures with a time axis.
 
-Law: each kind has a shape of its own, so none is told by colour alone.
+Each kind has its own shape, so that none is distinguished by colour alone.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ TONES: Final = {
     "timer": "t",
     "log": "t",
 }
-"""The class of the words beside a mark."""
+"""The CSS class of each kind's label."""
 
 
 def vacancy(x: float, wide: float, top: float, height: float, said: str, thick: float = 2) -> str:
-    """Shade the time in which nobody led, with a red line along its upper edge."""
+    """Shade an interval without a leader, with a red line along its top."""
     wide = max(1.5, wide)
     return svg.hint(
         said, svg.rect(x, top, wide, height, "zone"), svg.rect(x, top - thick / 2, wide, thick, "bad")
@@ -38,12 +38,13 @@ def vacancy(x: float, wide: float, top: float, height: float, said: str, thick: 
 
 
 def mark(kind: str, x: float, y: float) -> str:
-    """Draw what happened at a point: a cross for an end, a ring for a return, bars for a pause, a wedge for a fault.
+    """Draw the symbol for an event.
 
-    A cross in a red disc is the event that violated a property.
-
-    What a node of one's own says: a diamond for a decision, a clock for a timer, a sheet for a line of its log, and
-    heads from outside and back for what its user tells it and is answered.
+    A cross is a crash or stop, a ring a restart or resume, two bars a pause, a wedge a fault, and a cross
+    in a red disc a
+    violation. For custom nodes, a diamond is a decision, a clock a timer, a sheet a log line, and
+    arrowheads are a user's
+    request and its reply.
 
     Examples
     --------

@@ -1,4 +1,4 @@
-"""The masters: a ring of discs, and the tail of each one's log."""
+"""Draws the masters as a ring of discs, and the end of each one's log."""
 
 from __future__ import annotations
 
@@ -18,13 +18,16 @@ SHOWN: Final = {"leader": "●", "follower": "○", "candidate": "◌", "pre-can
 
 
 def said_of(master: MasterStatus) -> str:
-    """What a master is, in a word."""
+    """Return a master's role, or its state if it is not up."""
     words = {"down": "crashed", "paused": "paused", "starting": "starting"}
     return words.get(master.state, master.role)
 
 
 def ring(status: ClusterStatus, width: float, height: float) -> str:
-    """The masters on a circle: leader filled, candidate dashed, crashed crossed out."""
+    """Draw the masters in a circle.
+
+    The leader is filled, candidates are dashed, and crashed masters are crossed out.
+    """
     masters = status.masters[:RING_AT_MOST]
     count = len(masters)
     if not count:
@@ -52,7 +55,7 @@ def ring(status: ClusterStatus, width: float, height: float) -> str:
 
 
 def _beside(node: str, at: dict[str, tuple[float, float]], r: float) -> tuple[float, float] | None:
-    """Away from the middle, if the name under a disc would touch the disc below."""
+    """Return an outward direction for a name that would otherwise touch the disc below it, or None."""
     x, y = at[node]
     half = svg.measure(node, 12) / 2
     crowded = any(0 < y2 - y < 2 * r + 28 and abs(x2 - x) < half + r + 6 for x2, y2 in at.values())
@@ -60,7 +63,7 @@ def _beside(node: str, at: dict[str, tuple[float, float]], r: float) -> tuple[fl
 
 
 def _wires(status: ClusterStatus, at: dict[str, tuple[float, float]]) -> list[str]:
-    """Lines from the leader to its followers, and every cut as a dashed red one with a cross."""
+    """Draw lines from the leader to its followers, and partitioned links as dashed red lines with a cross."""
     parts = []
     down = {master.id for master in status.masters if master.state == "down"}
     cuts = {frozenset(cut) for cut in status.cuts if not down.intersection(cut)}
@@ -92,7 +95,7 @@ def disc(
     *,
     apart: bool = False,
 ) -> str:
-    """One master around a point: its role by its outline, its term inside, votes as dots above it."""
+    """Draw one master. The outline shows its role, the number its term, and the dots above it its votes."""
     colour = term_class(master.term)
     outline = f"a{colour}" if master.term else "wire"
     size = (14 if r > 18 else 11) - (3 if master.term > 999 else 0)
@@ -129,12 +132,12 @@ def disc(
     room = 118 if count <= 9 else 76
     word = said_of(master)
     odd = apart or word not in ("leader", "follower")
-    # Away from the middle, where the wires are.
+    # Place the name away from the centre, where the links are.
     first = y - r - (30 if odd or master.votes else 12) if above else y + r + 19
     label = svg.text(x, first, master.id, "t halo", 12 if r > 18 else 10, "middle", room)
     side = "middle"
     if way is not None:
-        # Many discs: names stand outside the ring, beside it.
+        # In a crowded ring, names go outside it.
         along, up = way
         side = "middle" if abs(along) < 0.2 else "start" if along > 0 else "end"
         x, first = x + (r + 8) * along, y - (r + 9) * up + 3
@@ -146,15 +149,15 @@ def disc(
 
 
 def _arc(x: float, y: float, r: float, share: float) -> str:
-    """The part of the election time-out that has passed, clockwise from the top."""
+    """Draw the elapsed fraction of the election timeout, clockwise from the top."""
     angle = 2 * math.pi * min(0.999, share)
     end = f"{n(x + r * math.sin(angle))} {n(y - r * math.cos(angle))}"
     return svg.path(f"M{n(x)} {n(y - r)}A{n(r)} {n(r)} 0 {int(share > 0.5)} 1 {end}", "ink", 1.4)
 
 
 def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
-    """One row for each master: its last entries, solid if committed, and commit / last index."""
-    parts = [svg.caption(0, 11, "replicated log", "solid: committed · dashed: not yet", width)]
+    """Draw a row for each master: its last entries, solid if committed, and its commit and last index."""
+    parts = [svg.caption(0, 11, "replicated log", "solid: committed · dashed: uncommitted", width)]
     shown = masters[:ROWS_AT_MOST]
     names, numbers, cell = 118.0, 112.0, 25.0
     last = max((master.last for master in shown), default=0)
@@ -181,7 +184,7 @@ def _log_row(
     tail = [entry for entry in master.tail if entry[0] >= first]
     before = (tail[0][0] if tail else master.last + 1) - 1
     earlier = f"+{svg.brief(before)}"
-    # A long count of earlier entries takes its room from the name.
+    # A long count of earlier entries takes space from the name.
     named = min(names - 19, names + 9 - svg.measure(earlier, 10))
     parts = [
         svg.text(0, y + 12, mark, "m" if word == "crashed" else "t", 11),

@@ -1,4 +1,4 @@
-"""The same plots on a matplotlib axis that somebody passes. Nothing here imports matplotlib."""
+"""Draws the plots on a matplotlib axis that the caller provides. This module does not import matplotlib."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from agentflow.observe.status.spacetime import SpaceTime
 
 HATCH: Final = {"FAILED": "xx", "LOST": "xx", "TIMED_OUT": "xx", "RUNNING": "//", "CANCELLED": ".."}
 LOOKS: Final = {"crash": "x", "stop": "x", "remove": "x", "restart": "o", "resume": "o", "pause": "s"}
-"""The markers of what happened to a node."""
+"""The matplotlib marker for each kind of node event."""
 
 OURS: Final = "agentflow"
-"""The group of an axis that holds a plot of ours."""
+"""The group id that identifies an axis drawn by agentflow."""
 
 
 def gantt(run: RunStatus, ax: Any) -> Any:
@@ -50,7 +50,7 @@ def gantt(run: RunStatus, ax: Any) -> Any:
 
 
 def utilisation(run: RunStatus, ax: Any) -> Any:
-    """Attempts under way over time; give the axis back."""
+    """Draw the number of running attempts over time; return the axis."""
     if run.tries:
         begin = run.submitted
         end = max(
@@ -61,7 +61,7 @@ def utilisation(run: RunStatus, ax: Any) -> Any:
             [i * step for i in range(BINS)], busy_bins(run.tries, run.now, begin, end, BINS), where="post"
         )
         _vacant(ax, _since_submission(run, end))
-    ax.set_ylabel("attempts under way")
+    ax.set_ylabel("running attempts")
     return _finish(ax, f"{run.id} {run.name}", "time since submission [s]", False)
 
 
@@ -90,7 +90,7 @@ def elections(status: ClusterStatus, ax: Any) -> Any:
 
 
 def queue(status: ClusterStatus, ax: Any) -> Any:
-    """Layers of waiting tasks by priority; give the axis back."""
+    """Draw the queue depth, stacked by priority; return the axis."""
     if status.queue:
         # The last depth holds until now.
         points = [*status.queue, msgspec.structs.replace(status.queue[-1], time=status.now)]
@@ -156,19 +156,19 @@ def spacetime(story: SpaceTime, ax: Any) -> Any:
 
 
 def _since_submission(run: RunStatus, end: float) -> list[tuple[float, float]]:
-    """The times without a leader, on the axis of a run."""
+    """Return the intervals without a leader, relative to the run's submission."""
     found = vacancies(run.milestones, run.submitted, end)
     return [(a - run.submitted, b - run.submitted) for a, b in found]
 
 
 def _rows(ax: Any, names: Sequence[str]) -> None:
-    """One row for each name, the first on top."""
+    """Label one row for each name, the first at the top."""
     ax.set_yticks(range(len(names)), names)
     ax.set_ylim(max(1, len(names)) - 0.5, -0.5)
 
 
 def _mark(ax: Any, kind: str, time: float, row: int) -> None:
-    """What happened to a node, with the marks of the other pictures as far as there are such."""
+    """Draw a node event with the marker closest to its symbol in the SVG pictures."""
     tone = _tone(kind)
     ax.plot(
         [time], [row], LOOKS.get(kind, "^"), color=tone, markerfacecolor="none", markeredgewidth=1.8, zorder=4
@@ -180,7 +180,7 @@ def _tone(kind: str) -> str:
 
 
 def _vacant(ax: Any, gaps: Iterable[tuple[float, float]]) -> None:
-    """Shade the time in which nobody led."""
+    """Shade the intervals without a leader."""
     for begin, end in gaps:
         ax.axvspan(begin, end, color=colour("bad"), alpha=0.12, linewidth=0, zorder=0)
 
@@ -200,9 +200,9 @@ def _finish(ax: Any, title: str, across: str, legend: bool) -> Any:
 
 
 def _blend(ax: Any) -> None:
-    """Let the page shine through, and write so that it can be read on a light one and on a dark one.
+    """Make the background transparent, and use a text colour that is legible on light and dark pages.
 
-    Only where nobody chose a background, and nothing else is on the figure.
+    This is done only if the figure has the default background and contains no other plots.
     """
     ax.patch.set_alpha(0)
     ax.tick_params(colors=BOTH, which="both")

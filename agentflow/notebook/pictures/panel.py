@@ -1,4 +1,4 @@
-"""The cluster panel: everything of one cluster on one card, wide or narrow."""
+"""The cluster panel, in a wide and a narrow layout, and the cards of single nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,13 @@ def describe(status: ClusterStatus) -> str:
     """Describe the panel in a sentence, for screen readers."""
     leader = f"leader {status.leader} in term {status.term}" if status.leader else "no leader"
     cut = f" ({', '.join(status.cut_off)} cut off)" if status.cut_off else ""
-    when = " (closed), at its end" if status.closed else " (no answer), last known" if status.stale else ""
+    when = (
+        " (closed), final state"
+        if status.closed
+        else " (not responding), last known state"
+        if status.stale
+        else ""
+    )
     there = sum(not worker.absent for worker in status.workers)
     up = f"{there} of " if there < len(status.workers) else ""
     return (
@@ -33,14 +39,14 @@ def describe(status: ClusterStatus) -> str:
 
 
 def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw the panel.
+    """Draw the cluster panel.
 
     Parameters
     ----------
     status : ClusterStatus
-        What to show.
+        The cluster to draw.
     width : float
-        In pixels; below 700 the parts are stacked.
+        The width in pixels; below 700 the parts are stacked.
     theme : {"auto", "light", "dark"}
         `auto` follows the viewer.
 
@@ -94,7 +100,7 @@ def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto")
 
 
 def _header(status: ClusterStatus, width: float) -> str:
-    """Name, leader, term, commit and quorum, from the left as far as there is room."""
+    """Draw the name, leader, term, commit index and quorum, as far as they fit."""
     apart = status.cut_off
     together = status.up - len(apart)
     enough = together > len(status.masters) / 2
@@ -149,7 +155,7 @@ def _runs(runs: Sequence[RunBrief], width: float, now: float) -> tuple[str, floa
 
 
 def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, float]:
-    """Elections, queue and workers: side by side, or one below the other."""
+    """Draw the elections, queue and workers, side by side or stacked."""
     column = width - 2 * PAD if stacked else width / 3 - 2 * PAD
     gaps = status.vacant
     drawn = [
@@ -179,7 +185,7 @@ def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, floa
 
 
 def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") -> str:
-    """One master: its disc, its numbers and the tail of its log."""
+    """Draw one master: its disc, its indexes and the end of its log."""
     alone = ClusterStatus(
         master.id, 0.0, masters=(master,), leader=master.id if master.role == "leader" else None
     )
@@ -214,9 +220,11 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
 
 
 def worker_svg(worker: WorkerStatus, width: float = 420, theme: str = "auto") -> str:
-    """One worker: its slots in use and how it is."""
+    """Draw one worker: its status and its slots in use."""
     drawn, height = workers((worker,), width - 2 * PAD)
-    age = "" if worker.heartbeat_age_s is None else f"heard {svg.seconds(worker.heartbeat_age_s)} ago"
+    age = (
+        "" if worker.heartbeat_age_s is None else f"last heartbeat {svg.seconds(worker.heartbeat_age_s)} ago"
+    )
     said = svg.text(PAD, height + 30, worker.reason or age, "m", 11, width=width - 2 * PAD)
     label = f"{worker.id}: {worker.status.lower()}, {worker.running} of {worker.slots} slots in use"
     return svg.document(width, height + 42, svg.group(PAD, 12, drawn) + said, label, theme)
@@ -230,7 +238,7 @@ def elections_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto
 
 
 def queue_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """The depth of the queue over time."""
+    """Draw the depth of the queue over time."""
     gaps = status.vacant
     drawn, height = queue_depth.queue(status.queue, status.waiting, gaps, width - 2 * PAD, 150)
     label = f"{status.title}: {status.waiting.depth} tasks waiting"
@@ -238,7 +246,7 @@ def queue_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -
 
 
 def workers_svg(status: ClusterStatus, width: float = 620, theme: str = "auto") -> str:
-    """The workers, by group where there are many."""
+    """Draw the workers, by group if there are many."""
     drawn, height = workers(status.workers, width - 2 * PAD, 24)
     return svg.document(
         width, height + 24, svg.group(PAD, 12, drawn), f"{status.title}: {len(status.workers)} workers", theme
@@ -251,7 +259,7 @@ SINGLY_AT_MOST: Final = 6
 GROUPS_AT_MOST: Final = 8
 GONE: Final = frozenset({"OFFLINE", "DOWN"})
 GONE_AT_MOST: Final = 4
-"""Workers that are down are named below their groups."""
+"""How many unavailable workers are listed below the groups."""
 
 CLASS: Final = {
     "ACTIVE": "s-completed",
@@ -262,7 +270,7 @@ CLASS: Final = {
 
 
 def workers(found: Sequence[WorkerStatus], width: float, singly: int = SINGLY_AT_MOST) -> tuple[str, float]:
-    """How much of each is in use; of many, by group."""
+    """Draw the slots in use for each worker or, with more than `singly` workers, for each group."""
     alive = sum(1 for worker in found if not worker.absent)
     slots = sum(worker.slots for worker in found if not worker.absent)
     running = sum(worker.running for worker in found if not worker.absent)

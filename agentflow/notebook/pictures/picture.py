@@ -1,6 +1,6 @@
-"""The picture object that people get: it shows itself in a notebook and saves itself.
+"""`Picture` and `Film`: SVG images that display in a notebook and can be saved to files.
 
-Law: drawing needs only this package. Saving as `.png` needs a converter, which is looked for then.
+Saving as PNG needs an external converter, which is located on demand. Everything else needs only this package.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from agentflow.notebook.html import PHONE, PHONE_MEDIA, SECOND_AT_MOST, STYLE, b
 KINDS: Final = (".svg", ".html", ".png")
 SECS: Final = 60.0
 CHROME_LEAST: Final = 400
-"""Pixels that a window of Chromium's is high at least."""
+"""The minimum height of a Chromium window, in pixels."""
 CHROMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
 
 class Picture:
-    """An SVG with a name.
+    """An SVG image with a description.
 
     Parameters
     ----------
     draw : callable
-        `draw(theme)` gives the SVG; `auto` follows the viewer.
+        `draw(theme)` returns the SVG.
     label : str
-        What it shows, in a sentence.
+        A one-sentence description, used as the alternative text.
     narrow : callable, optional
-        `narrow()` gives the same SVG drawn for the window of a phone.
+        `narrow()` returns a variant of the SVG for phones.
 
     Examples
     --------
@@ -53,13 +53,20 @@ class Picture:
         self.label = label
 
     def svg(self, theme: str = "auto") -> str:
-        """The text of the SVG; `theme` is `auto`, `light` or `dark`."""
+        """Return the SVG source. `theme` is `light`, `dark`, or `auto` to follow the viewer.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> Simulation(masters=3, seed=7).plot.panel().svg("dark").startswith("<svg")
+        True
+        """
         if theme not in ("auto", "light", "dark"):
-            raise InvalidConfig(f"theme={theme!r} is neither 'auto', 'light' nor 'dark'", field="theme")
+            raise InvalidConfig(f"theme={theme!r} must be 'auto', 'light' or 'dark'", field="theme")
         return self._draw(theme)
 
     def html(self) -> str:
-        """The picture as a piece of HTML that survives an untrusted notebook."""
+        """Return the picture as an HTML fragment that also displays in an untrusted notebook."""
         return block(image(self.svg(), self.label, self._narrow()))
 
     def save(self, path: str | os.PathLike[str], theme: str = "auto") -> Path:
@@ -71,19 +78,19 @@ class Picture:
             Ends in `.svg`, `.html` or `.png`. For `.png` one of cairosvg, rsvg-convert, Inkscape or Chromium
             must be installed.
         theme : {"auto", "light", "dark"}
-            A `.png` cannot follow its viewer: `auto` makes it light.
+            `auto` follows the viewer's theme, except for a `.png`, which is then light.
 
         Returns
         -------
         pathlib.Path
-            Where it was written.
+            The path of the file.
 
         Raises
         ------
         InvalidConfig
-            If the file's name ends in something else.
+            If the file extension is not supported.
         MissingExtra
-            If nothing on this machine can make a `.png`.
+            If no PNG converter is installed.
         """
         target = path_of(path)
         kind = target.suffix.lower()
@@ -107,7 +114,7 @@ class Picture:
         return self.html()
 
     def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> Mapping[str, Any]:
-        # Whoever is shown the text, as in a terminal, sees no picture.
+        # A text-only front end cannot show the picture, so explain how to save it.
         return {
             "text/plain": f"{self!r}\n  save('picture.svg') writes it to a file",
             "text/html": self.html(),
@@ -118,13 +125,13 @@ class Picture:
 
 
 def sized(draw: Callable[..., str], label: str, width: float) -> Picture:
-    """Return a picture of a width, which fits a phone too; `draw` takes a `width` and a `theme`."""
+    """Return a picture with the given width and a phone variant. `draw` must accept `width` and `theme`."""
     return Picture(lambda theme: draw(width=width, theme=theme), label, lambda: draw(width=min(width, PHONE)))
 
 
 def page(title: str, body: str) -> str:
-    """A whole HTML page in both themes, which asks the network for nothing."""
-    # The pictures follow their viewer, as the page does.
+    """Return a self-contained HTML document for both themes."""
+    # The page and its pictures both follow the system's colour scheme.
     return (
         "<!doctype html><html lang='en'><head><meta charset='utf-8'>"
         "<meta name='viewport' content='width=device-width,initial-scale=1'>"
@@ -138,7 +145,7 @@ def page(title: str, body: str) -> str:
 
 
 def png(svg: str, scale: float = 2.0) -> bytes:
-    """Turn an SVG into a PNG by the first converter there is."""
+    """Convert an SVG to PNG with the first converter that works."""
     for convert in (_by_cairosvg, _by_program, _by_chrome):
         made = convert(svg, scale)
         if made:
@@ -156,7 +163,7 @@ def _by_cairosvg(svg: str, scale: float) -> bytes | None:
 
         made: bytes = cairosvg.svg2png(bytestring=svg.encode(), scale=scale)
     except Exception:
-        # Not installed, without its C library, or not up to this picture: the next one may be.
+        # cairosvg or its C library is missing, or it cannot render this SVG; try the next converter.
         return None
     return made
 
@@ -200,9 +207,10 @@ def _by_chrome(svg: str, scale: float) -> bytes | None:
 
 
 def cropped(data: bytes, rows: int) -> bytes:
-    """The first rows of a PNG that is not interlaced: a row depends on those above it alone.
+    """Crop a non-interlaced PNG to its first rows. No decoding is needed, as a row depends only on those above.
 
-    Chromium draws nothing where its own frame would be, so what is low is drawn in a window that is high enough.
+    Chromium leaves the area of its window frame blank, so short pictures are rendered in a taller window
+    and cropped.
     """
     parts, at = [data[:8]], 8
     header, pixels = b"", b""
@@ -232,7 +240,7 @@ def _run(command: list[str]) -> bool:
 
 
 def size_of(svg: str) -> tuple[int, int]:
-    """Width and height of a picture of ours, in whole pixels.
+    """Return the width and height of an SVG from this package, rounded up to whole pixels.
 
     Examples
     --------
@@ -251,7 +259,7 @@ def size_of(svg: str) -> tuple[int, int]:
 
 CONTROLS: Final = """
 <p class='controls'><button type='button' id='play'>pause</button>
-<input type='range' id='at' min='0' max='1000' value='0' aria-label='go to a moment of the film'></p>
+<input type='range' id='at' min='0' max='1000' value='0' aria-label='seek'></p>
 <style>.controls{display:flex;gap:12px;margin:10px 0}.controls input{flex:1}.controls button{width:72px;font:inherit}
 .agentflow svg{max-width:100%;height:auto;display:block}.agentflow{max-width:none}</style>
 <script>
@@ -272,23 +280,23 @@ play.onclick = () => { playing = !playing; go(now()); show(); };
 at.oninput = () => { playing = false; go(long * at.value / 1000); show(); };
 show(); follow();
 </script>"""
-"""Play, pause and a slider over all animations of the page, which begin together."""
+"""Play, pause and seek controls for all animations on a saved HTML page."""
 
 
 CALM_MEDIA: Final = "(prefers-reduced-motion:reduce)"
 
 
 class Film(Picture):
-    """An animated SVG with a name.
+    """An animated SVG image with a description.
 
     Parameters
     ----------
     film : callable
-        `film(theme, moving)` gives the SVG, or its last picture alone.
+        `film(theme, moving)` returns the SVG, or only its final frame if `moving` is false.
     label : str
-        What it shows, in a sentence.
+        A one-sentence description, used as the alternative text.
     small : callable, optional
-        `small(moving)` gives the same for the window of a phone.
+        `small(moving)` returns a variant for phones.
     """
 
     __slots__ = ("_film", "_small")
@@ -301,9 +309,10 @@ class Film(Picture):
         self._small = small
 
     def html(self) -> str:
-        """The film as a piece of HTML that survives an untrusted notebook; still where motion is not wanted.
+        """Return the film as an HTML fragment that also displays in an untrusted notebook.
 
-        An image does not know what its viewer wants, so the page chooses.
+        An image cannot see the reduced-motion preference, so a media query selects the final frame for
+        those viewers.
         """
         chosen = source(CALM_MEDIA, self._film("auto", False))
         if self._small and len(moving := self._small(True)) <= SECOND_AT_MOST:
@@ -318,14 +327,14 @@ class Film(Picture):
         ----------
         path : str or path
             Ends in `.svg` (plays wherever an image is shown), `.html` (with play, pause and a slider) or `.png` (the
-            last picture).
+            final frame).
         theme : {"auto", "light", "dark"}
-            A `.png` cannot follow its viewer: `auto` makes it light.
+            `auto` follows the viewer's theme, except for a `.png`, which is then light.
 
         Returns
         -------
         pathlib.Path
-            Where it was written.
+            The path of the file.
         """
         target = path_of(path)
         if target.suffix.lower() == ".html":

@@ -1,6 +1,6 @@
-"""The pictures of a cluster and of a run, as methods.
+"""The plotting methods of clusters and runs: `cluster.plot`, `run.plot`, `diagram` and `film`.
 
-Law: a picture shows the instant at which it was asked for, whenever and in whichever theme it is drawn.
+A picture shows the state at the time of the call, even if it is rendered later or in another theme.
 """
 
 from __future__ import annotations
@@ -39,14 +39,25 @@ from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.rewind import Past
 
 HOPS_IN_FILM: Final = 240
-"""Messages that a film shows: nobody watches more, and the file stays small."""
+"""The maximum number of messages in a film, which keeps it short and the file small."""
 
 PIXELS: Final = (200, 10_000)
-"""How wide a diagram or a film may be."""
+"""The minimum and maximum width of a diagram or film."""
 
 
 class ClusterPlots:
-    """`cluster.plot`: the pictures of a cluster."""
+    """The pictures of a cluster, available as `cluster.plot`.
+
+    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on
+    that matplotlib axis
+    instead, if one is given, and return it.
+
+    Examples
+    --------
+    >>> from agentflow import Simulation
+    >>> Simulation(masters=3, seed=7).run_for(2).plot.elections()
+    <Picture elections of Simulation>
+    """
 
     def __init__(self, cluster: Facade) -> None:
         self._cluster = cluster
@@ -58,63 +69,63 @@ class ClusterPlots:
         )
 
     def panel(self, width: float = panels.WIDE) -> Picture:
-        """Everything on one card; below a width of 700 the parts are stacked."""
+        """Draw an overview of the whole cluster. Below a width of 700 the parts are stacked."""
         status = published(self._cluster)
         return sized(partial(panels.cluster_svg, status), panels.describe(status), width)
 
     def elections(self, ax: Any = None, width: float = panels.WIDE) -> Any:
-        """Leaders and candidates over time; on a matplotlib axis if one is given."""
+        """Draw the leaders and candidates over time."""
         status = published(self._cluster)
         if ax is not None:
             return matplotlib_axis.elections(status, ax)
         return sized(partial(panels.elections_svg, status), f"elections of {status.title}", width)
 
     def logs(self, width: float = panels.WIDE) -> Picture:
-        """Every master's log, entry under entry; if a master is down, what its disk holds."""
+        """Draw every master's log, aligned by index. The log of a master that is down is read from its disk."""
         _check(width)
         found = logs_of(self._cluster)
         return sized(partial(logs.logs_svg, found), logs.describe(found), width)
 
     def queue(self, ax: Any = None, width: float = panels.WIDE) -> Any:
-        """Depth of the queue over time, by priority; on a matplotlib axis if one is given."""
+        """Draw the depth of the queue over time, by priority."""
         status = published(self._cluster)
         if ax is not None:
             return matplotlib_axis.queue(status, ax)
         return sized(partial(panels.queue_svg, status), f"queue of {status.title}", width)
 
     def waiting(self, width: float = details.WIDE) -> Picture:
-        """The tasks that wait in the queue, by score and by age."""
+        """Draw histograms of the queued tasks by score and by age."""
         status = waiting_in_cluster(self._cluster)
         return sized(partial(details.waiting_svg, status), details.waiting_said(status), width)
 
     def spacetime(self, ax: Any = None, **wishes: Any) -> Any:
-        """The space-time diagram, with the arguments of `diagram()`; on a matplotlib axis if one is given."""
+        """Draw the space-time diagram. The keyword arguments are those of `diagram()`."""
         if ax is None:
             return diagram(self._cluster, **wishes)
         return matplotlib_axis.spacetime(drawn_story(self._cluster, **wishes), ax)
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
-        """How full the agents' mailboxes are."""
+        """Draw the fill level of each agent's mailbox."""
         found, title = mailboxes(self._cluster), published(self._cluster).title
         return sized(partial(details.mailboxes_svg, found, title), f"mailboxes of {title}", width)
 
     def locks(self, infos: Iterable[Any] | None = None, width: float = details.WIDE) -> Picture:
-        """The locks that are held now; or leases, as `await lock.list_locks()` gave them."""
+        """Draw the locks that are currently held, or the leases in `infos` from `await lock.list_locks()`."""
         held_now = self._cluster.lock_rows() if infos is None else infos
         return locks_picture(leases(held_now), "locks", width)
 
     def workers(self, width: float = 620) -> Picture:
-        """The workers, by group where there are many."""
+        """Draw the workers' slots in use, by group if there are many workers."""
         status = published(self._cluster)
         return sized(partial(panels.workers_svg, status), f"workers of {status.title}", width)
 
     def node(self, node: Any) -> Picture:
-        """One master or one worker."""
+        """Draw one master or worker, given its id or handle."""
         return node_picture(published(self._cluster), getattr(node, "id", node))
 
 
 def logs_of(cluster: Facade) -> list[logs.Log]:
-    """The logs of all masters, read at one instant."""
+    """Read the logs of all masters."""
     found: dict[str, list[logs.Cell]] = {}
     up = cluster.read(lambda: {node: master is not None for node, master in cluster.masters_up().items()})
     for node, index, term, _, said, committed, *_ in cluster.read(lambda: list(log_rows(cluster))):
@@ -123,7 +134,7 @@ def logs_of(cluster: Facade) -> list[logs.Log]:
 
 
 def node_picture(status: ClusterStatus, node_id: str) -> Picture:
-    """The card of one node of a status."""
+    """Return the picture of one master or worker."""
     master = next((each for each in status.masters if each.id == node_id), None)
     if master is not None:
         return Picture(lambda theme: panels.master_svg(master, theme=theme), f"master {node_id}")
@@ -135,7 +146,21 @@ def node_picture(status: ClusterStatus, node_id: str) -> Picture:
 
 
 class RunPlots:
-    """`run.plot`: the pictures of a run."""
+    """The pictures of a run, available as `run.plot`.
+
+    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on
+    that matplotlib axis
+    instead, if one is given, and return it.
+
+    Examples
+    --------
+    >>> from agentflow import Simulation, Workflow
+    >>> flow = Workflow("etl")
+    >>> _ = flow.add(abs, -1, id="load")
+    >>> sim = Simulation(masters=3, workers=1, seed=7)
+    >>> sim.submit(flow).plot.gantt()
+    <Picture attempts of run-1>
+    """
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -144,38 +169,38 @@ class RunPlots:
         return "<plots: view(), graph(), gantt(), utilisation(), task(id)>"
 
     def view(self, width: float = runs.WIDE) -> Picture:
-        """Bar, graph, Gantt and errors on one card."""
+        """Draw an overview of the run: its progress, graph, Gantt chart and errors."""
         status = published_run(self._run)
         return sized(partial(runs.run_svg, status), runs.describe(status), width)
 
     def graph(self, width: float = runs.WIDE) -> Picture:
-        """The graph, coloured by state."""
+        """Draw the task graph, coloured by state."""
         status = published_run(self._run)
         return sized(partial(runs.graph_svg, status), f"graph of {status.id}", width)
 
     def gantt(self, ax: Any = None, width: float = runs.WIDE) -> Any:
-        """Every attempt by worker and time; on a matplotlib axis if one is given."""
+        """Draw every attempt by worker and time."""
         status = published_run(self._run)
         if ax is not None:
             return matplotlib_axis.gantt(status, ax)
         return sized(partial(runs.gantt_svg, status), f"attempts of {status.id}", width)
 
     def utilisation(self, ax: Any = None, width: float = runs.WIDE) -> Any:
-        """How many attempts ran at once, over time; on a matplotlib axis if one is given."""
+        """Draw the number of running attempts over time."""
         status = published_run(self._run)
         if ax is not None:
             return matplotlib_axis.utilisation(status, ax)
         return sized(partial(runs.utilisation_svg, status), f"utilisation of {status.id}", width)
 
     def task(self, task: Any) -> Picture:
-        """One task: its state and its attempts."""
+        """Draw the state and attempts of one task, given its id or handle."""
         status = published_run(self._run)
         name = getattr(task, "id", task)
         return task_picture(status, name)
 
 
 def task_picture(status: RunStatus, name: str) -> Picture:
-    """The card of one task of a status."""
+    """Return the picture of one task."""
     if name not in status.ids:
         raise NoSuchTask(f"{status.id} has no task {name!r}; run.tasks lists them", task=name)
     at = status.ids.index(name)
@@ -183,7 +208,7 @@ def task_picture(status: RunStatus, name: str) -> Picture:
 
 
 def workflow_picture(flow: Workflow) -> Picture:
-    """The graph of a workflow."""
+    """Return the picture of a workflow's graph."""
     return sized(partial(flows.workflow_svg, flow), f"workflow {flow.name}, {len(flow)} tasks", flows.WIDE)
 
 
@@ -200,7 +225,7 @@ def diagram(
     state: str | bool | Callable[[Any], Any] | Recorded | None = None,
     conversation: str | None = None,
 ) -> Picture:
-    """The space-time diagram of anything that has a trace: a cluster, a simulation, a bus of agents."""
+    """Return the space-time diagram of any object with a trace: a cluster, a simulation or an agent bus."""
     _check(width)
     if conversation is not None:
         home = Conversation(home, conversation)
@@ -216,7 +241,7 @@ def drawn_story(
     state: str | bool | Callable[[Any], Any] | Recorded | None = None,
     **wishes: Any,
 ) -> SpaceTime:
-    """What a diagram tells; events have a place each where that is asked for, or where no message took time."""
+    """Build a diagram's data. It is laid out by events if requested, or by default if no message took time."""
     if by not in (None, "time", "events"):
         raise InvalidConfig(f"by must be 'time' or 'events', not {by!r}", field="by")
     words = None if label is None else Labels(label)
@@ -226,7 +251,7 @@ def drawn_story(
         past = home.past if isinstance(home, BadMoment) else home
         if not isinstance(past, Past):
             raise InvalidConfig(
-                "state= reads the past of nodes, which only a simulation can make again; ctx.log(...) writes it down",
+                "state= needs the nodes' past states, which only a simulation can replay; record them with ctx.log(...)",
                 field="state",
             )
         wishes["changes"] = changes(
@@ -250,19 +275,18 @@ def film(
     kinds: str | Iterable[str] | None = None,
     width: float = films.WIDE,
 ) -> Film:
-    """A film of anything that has masters and a trace: a cluster or a simulation."""
+    """Return a film of a cluster or a simulation."""
     _check(width)
     whole = story_of(home, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
     story = whole
     if len(whole.hops) > HOPS_IN_FILM:
-        # Who asks for nothing in particular wants to see what has just happened.
-        # Those under way at its beginning belong to it as well.
+        # By default, show the most recent messages. Leave room for those already in flight at the start.
         late = whole.hops[-HOPS_IN_FILM * 5 // 6].sent
         story = story_of(home, start=late, end=end, nodes=nodes, kinds=kinds, most=HOPS_IN_FILM)
         if start is not None:
             raise InvalidConfig(
-                f"between {whole.start:g} s and {whole.end:g} s there are {len(whole.hops):,} messages, and a film has "
-                f"room for {HOPS_IN_FILM}; choose a shorter stretch, such as film(start={late:.3f}, end={whole.end:.3f})",
+                f"between {whole.start:g} s and {whole.end:g} s there are {len(whole.hops):,} messages, but a film can "
+                f"show only {HOPS_IN_FILM}; choose a shorter interval, such as film(start={late:.3f}, end={whole.end:.3f})",
                 field="start",
             )
     followed = course(home.records(), story)
@@ -279,7 +303,7 @@ def _check(width: float) -> None:
 
 
 def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> SpaceTime:
-    """What a diagram tells of whatever has a trace; the events that violated the `broken` promises are marked."""
+    """Build a diagram's data from an object's trace, marking the violations in `broken`."""
     seed = getattr(home, "seed", None)
     title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
     wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "initial_network", None)
@@ -287,7 +311,7 @@ def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> Spa
 
 
 def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = details.WIDE) -> Picture:
-    """Draw who holds which lock."""
+    """Return the picture of a list of leases."""
     return sized(partial(details.locks_svg, found, title), f"{title}: {plural(len(found), 'lease')}", width)
 
 
@@ -295,7 +319,7 @@ def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = detai
 
 
 class Labels:
-    """Gives the words beside a message that was sent.
+    """Labels messages with a field or function that the user chose. Messages without it keep their default label.
 
     Parameters
     ----------
@@ -310,11 +334,11 @@ class Labels:
 
     def __init__(self, label: str | Callable[[Any], Any]) -> None:
         what = "name a field of messages, or be a function of a message"
-        self._fact = ChosenFact(label, "label", what, _field_of, "fits no message")
+        self._fact = ChosenFact(label, "label", what, _field_of, "matches no message")
         self.check = self._fact.check
 
     def __call__(self, sent: Record) -> str | None:
-        """Return the words; None for the usual ones."""
+        """Return the label of a sent message, or None for the default label."""
         found = self._fact(sent.payload)
         return None if found is MISSING else "" if found is None else brief(short(found))
 
@@ -327,7 +351,7 @@ def _field_of(message: Any, name: str) -> Any:
 
 
 class Conversation:
-    """What a diagram asks for, as far as one conversation goes.
+    """A trace source for `diagram` that contains only the messages of one conversation.
 
     Parameters
     ----------
@@ -348,7 +372,7 @@ class Conversation:
         self.began, self.now = self._records[0].time, self._records[-1].time
 
     def records(self) -> list[Record]:
-        """Return what was sent, delivered and lost."""
+        """Return the conversation's send, deliver and drop records."""
         return self._records
 
 
@@ -364,9 +388,9 @@ def _said_in(records: Iterable[Record], name: str) -> Iterator[Record]:
 
 
 def words_of(message: Any) -> Any:
-    """Return what stands beside a message: what it says, and of an error what went wrong."""
+    """Return the label of a message in a conversation: its type or, for an error reply, the error."""
     if not isinstance(message, AgentMessage) or (message.part and message.in_reply_to and not message.more):
-        return None  # the end of an answer in parts says nothing
+        return None  # the end marker of a streamed reply has no content
     if message.subject == STOP:
         return "cancelled"
     said = content_summary(message)

@@ -9,11 +9,11 @@ from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 
 LEAST_PX: Final = 3.0
-"""What a state takes at least, so that one task among thousands can be seen."""
+"""The minimum width of a state's segment, so that one task among thousands is visible."""
 
 
 def stretches(counts: Mapping[str, int], width: float) -> Iterator[tuple[str, float, float]]:
-    """Share a width among the states that have a task: give each with where it begins and how wide it is.
+    """Divide a width among the states that occur, and yield (state, x, width) for each.
 
     Examples
     --------
@@ -29,7 +29,7 @@ def stretches(counts: Mapping[str, int], width: float) -> Iterator[tuple[str, fl
 
 
 def bar_html(counts: Sequence[int], states: Sequence[str] = BAR_ORDER) -> str:
-    """The parts of a bar as HTML, for a row in which they share the room.
+    """Return the segments of a progress bar as HTML flex items.
 
     Examples
     --------
@@ -45,14 +45,14 @@ def bar_html(counts: Sequence[int], states: Sequence[str] = BAR_ORDER) -> str:
 
 
 def bar(counts: Sequence[int], width: float, height: float = 12) -> tuple[str, float]:
-    """A bar and the numbers under it; every state that has a task can be seen.
+    """Draw a progress bar with the counts below it. Every state that occurs is visible.
 
     Parameters
     ----------
     counts : sequence of int
-        Tasks by state, in the order of `StateCode`.
+        The number of tasks in each state, in the order of `StateCode`.
     width, height : float
-        Of the bar.
+        The size of the bar.
     """
     found = dict(zip(STATES, counts, strict=True))
     parts = [svg.rect(0, 0, width, height, "soft", 3)]

@@ -1,7 +1,8 @@
-"""The depth of the queue over time, one layer for each priority.
+"""The depth of the queue over time, stacked by priority.
 
-Law: a depth holds until the next sample, so the curve is made of steps. Where there are more samples than pixels,
-each stretch shows its deepest moment, and no stretch shows a depth that it never had.
+Each depth holds until the next sample, so the curve is a step function. If there are more samples than
+pixels, each
+interval shows its maximum, and never a depth that it did not have.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from agentflow.observe.status import QueuePoint
 
 LAYERS: Final = (("low", "p1"), ("medium", "p2"), ("high", "p3"), ("urgent", "p4"))
 RECENT_SECS: Final = 120.0
-"""How far back a small curve reaches; further if something has waited all the time."""
+"""How far back the small chart reaches. It reaches further if the queue has not been empty since."""
 
 STEP_PX: Final = 2.0
 
 
 def recent(points: Sequence[QueuePoint], now: float) -> Sequence[QueuePoint]:
-    """Leave out what lies far back, but not the beginning of a queue that has not been empty since.
+    """Drop old samples, but keep those since the queue was last empty.
 
     Examples
     --------
@@ -46,16 +47,16 @@ def recent(points: Sequence[QueuePoint], now: float) -> Sequence[QueuePoint]:
 
 
 def thinned(points: Sequence[QueuePoint], now: float, most: int) -> list[QueuePoint]:
-    """Return at most so many steps that show the same curve: of each stretch of time the deepest moment.
+    """Downsample the curve, keeping the deepest sample of each interval.
 
     Parameters
     ----------
     points : sequence of QueuePoint
-        Samples in order of time; each depth holds until the next.
+        The samples, in time order.
     now : float
-        Until when the last one holds.
+        The end of the curve.
     most : int
-        Steps to return.
+        The maximum number of samples to return.
 
     Examples
     --------
@@ -69,7 +70,7 @@ def thinned(points: Sequence[QueuePoint], now: float, most: int) -> list[QueuePo
     held, at = points[0], 0
     for number in range(most):
         start = begin + number * stretch
-        # What held before counts too, unless a sample fell on this very moment.
+        # The previous depth also counts, unless a sample falls exactly on the interval's start.
         deepest = points[at] if at < len(points) and points[at].time <= start else held
         while at < len(points) and (points[at].time < start + stretch or number + 1 == most):
             held = points[at]
@@ -91,7 +92,7 @@ def queue(
     width: float,
     height: float = 56,
 ) -> tuple[str, float]:
-    """Draw the depth until now, the most urgent on top, and the times without a leader, in which nothing leaves it."""
+    """Draw the depth until now, the most urgent tasks on top, and shade the intervals without a leader."""
     now = waiting.time
     deepest = max((point.depth for point in points), default=0)
     said = f"{waiting.depth:,} waiting"
@@ -100,7 +101,7 @@ def queue(
     top, left = 26.0, 34.0
     parts = [svg.caption(0, 11, "queue", said, width)]
     if not deepest:
-        return "".join([*parts, svg.text(0, 40, "nothing has waited", "m", 12)]), 50
+        return "".join([*parts, svg.text(0, 40, "no task has waited", "m", 12)]), 50
     kept = thinned(points, now, int((width - left) / STEP_PX))
     begin, end = kept[0].time, max(now, kept[-1].time, kept[0].time + 1e-6)
     xs = [left + (width - left) * (point.time - begin) / (end - begin) for point in kept]
@@ -133,7 +134,7 @@ def legend(y: float) -> str:
 
 
 def _area(xs: Sequence[float], low: Sequence[int], high: Sequence[int], base: float, scale: float) -> str:
-    """Return the steps of a layer, from its left edge along the top and back along the bottom."""
+    """Return the path data of one layer, as a rectangle for each step."""
     parts = []
     for i, (under, over) in enumerate(zip(low, high, strict=True)):
         if over > under and xs[i + 1] > xs[i]:

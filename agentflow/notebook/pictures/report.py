@@ -1,4 +1,4 @@
-"""One HTML file about a run or a cluster, which holds everything and needs no network."""
+"""Self-contained HTML reports of a run or a cluster."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def run_report(run: Run, path: str | os.PathLike[str]) -> Path:
 
 
 def cluster_report(cluster: Facade, path: str | os.PathLike[str]) -> Path:
-    """Write the report of a cluster: the panel, its elections and queue, and every run that is kept."""
+    """Write the report of a cluster: the panel, its elections and queue, and its most recent runs."""
     status = published(cluster)
     elected = diagram(cluster, kinds="election")
     parts = [
         f"<p class='sub'>{escape(panel.describe(status))}</p>",
         image(panel.cluster_svg(status), panel.describe(status)),
         *_around(status),
-        "<h2>How they were elected</h2>",
+        "<h2>Election messages</h2>",
         image(elected.svg(), elected.label),
     ]
     for run in list(cluster.runs.values())[-8:]:
@@ -60,7 +60,9 @@ def run_parts(status: RunStatus) -> list[str]:
         image(runs.run_svg(status), runs.describe(status)),
         image(runs.utilisation_svg(status), f"utilisation of {status.id}"),
         "<h2>Slowest tasks</h2>",
-        table("slowest attempts", ("task", "try", "worker", "state", "seconds"), slowest(status), SLOWEST),
+        table(
+            "slowest attempts", ("task", "attempt", "worker", "state", "seconds"), slowest(status), SLOWEST
+        ),
     ]
     if status.errors:
         parts += ["<h2>Errors</h2>", table("errors", ("task", "exception", "message"), status.errors, 50)]
@@ -116,7 +118,7 @@ def _around(status: ClusterStatus) -> list[str]:
 
 
 def provenance(home: Any) -> str:
-    """List the seed and the versions behind a report."""
+    """Return a table of the seed and the software versions."""
     seed = getattr(getattr(home, "_deployment", None), "seed", None)
     rows = [
         ("seed", seed),
@@ -125,11 +127,11 @@ def provenance(home: Any) -> str:
         ("system", f"{platform.system()} {platform.machine()}"),
         ("cores", os.cpu_count()),
     ]
-    return "<h2>Made with</h2>" + table("made with", ("what", "which"), rows)
+    return "<h2>Environment</h2>" + table("environment", ("name", "value"), rows)
 
 
 def checked_target(path: str | os.PathLike[str]) -> Path:
-    """Check the path of a report before the work begins.
+    """Validate the path of a report and return it.
 
     Examples
     --------
@@ -147,7 +149,7 @@ def checked_target(path: str | os.PathLike[str]) -> Path:
 
 
 def check_writable(path: str | os.PathLike[str]) -> None:
-    """Raise `InvalidConfig` before the work begins if its report could not be written."""
+    """Raise `InvalidConfig` if a report could not be written, so that a caller can fail before a long run."""
     target = checked_target(path)
     is_new = not target.exists()
     try:
@@ -155,7 +157,7 @@ def check_writable(path: str | os.PathLike[str]) -> None:
             pass
     except OSError as error:
         raise InvalidConfig(
-            f"the report cannot be written to {str(target)!r} ({error.strerror}); give another place",
+            f"the report cannot be written to {str(target)!r} ({error.strerror}); choose another path",
             field="path",
         ) from None
     if is_new:

@@ -1,4 +1,4 @@
-"""The view of a run: its progress, its graph, and when each worker worked on it."""
+"""The picture of a run: its progress, its graph and its Gantt chart."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def describe(run: RunStatus) -> str:
 
 
 def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw a run: bar, graph, Gantt, errors.
+    """Draw a run's progress bar, graph, Gantt chart and errors.
 
     Examples
     --------
@@ -93,7 +93,7 @@ def _header(run: RunStatus, width: float) -> str:
 
 
 def tries_of(run: RunStatus) -> dict[int, int]:
-    """How many attempts each task has had."""
+    """Return the number of attempts of each task."""
     found: dict[int, int] = {}
     for each in run.tries:
         found[each.task] = max(found.get(each.task, 0), each.number)
@@ -101,37 +101,37 @@ def tries_of(run: RunStatus) -> dict[int, int]:
 
 
 def critical_sum(run: RunStatus) -> str:
-    """The critical path in words."""
+    """Describe the critical path."""
     if not run.critical:
         return ""
     took = run.durations
     length = sum(took[task] for task in run.critical)
     if not any(run.needs) or len(run.critical) == 1:
         return f"longest: {run.ids[run.critical[-1]]}, {svg.seconds(length)}" if len(run.ids) > 1 else ""
-    return f"heavier line: the critical path, {plural(len(run.critical), 'task')}, {svg.seconds(length)}"
+    return f"thick line: the critical path, {plural(len(run.critical), 'task')}, {svg.seconds(length)}"
 
 
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """The graph alone."""
+    """Draw only the graph."""
     drawn, height = graph_part(run.ids, run.needs, run.states, run.critical, width - 2 * PAD, tries_of(run))
     head = svg.caption(PAD, 24, f"graph of {run.id}", critical_sum(run), width - 2 * PAD)
     return svg.document(width, height + 54, head + svg.group(PAD, 38, drawn), describe(run), theme)
 
 
 def gantt_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """The attempts alone."""
+    """Draw only the Gantt chart."""
     drawn, height = gantt(run, width - 2 * PAD)
     return svg.document(width, height + 24, svg.group(PAD, 12, drawn), describe(run), theme)
 
 
 def utilisation_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """How many attempts ran at once."""
+    """Draw the number of running attempts over time."""
     drawn, height = utilisation(run, width - 2 * PAD)
     return svg.document(width, height + 24, svg.group(PAD, 12, drawn), describe(run), theme)
 
 
 def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto") -> str:
-    """One task: its state, what it waits for, and its attempts."""
+    """Draw one task: its state, dependencies and attempts."""
     state = STATES[run.states[task]] if task < len(run.states) else "PENDING"
     head = svg.text(PAD, 30, f"{MARKS[state]} {run.ids[task]}".strip(), "t b", 14, width=width - 140)
     word = svg.text(width - PAD, 30, WORDS[state], "bad" if state == "FAILED" else "m", 12, "end")
@@ -142,7 +142,7 @@ def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto")
     for each in mine[-8:]:
         took = "running" if each.finished is None else svg.seconds(each.finished - each.started)
         parts.append(svg.rect(PAD, y - 8, 9, 9, f"s-{each.state.lower()}", 2))
-        said = f"try {each.number} on {each.worker}: {WORDS[each.state]}, {took}" + (
+        said = f"attempt {each.number} on {each.worker}: {WORDS[each.state]}, {took}" + (
             f" – {each.error}" if each.error else ""
         )
         parts.append(svg.text(PAD + 15, y, said, "t", 11.5, width=width - 2 * PAD - 15))

@@ -1,6 +1,6 @@
-"""The space-time diagram: each node is a line, each message an arrow, time runs from left to right (Lamport 1978).
+"""The space-time diagram: each node is a line, each message an arrow, and time runs left to right (Lamport 1978).
 
-Law: what a message is can be told without colour: heads are requests, rings are answers, crosses are losses.
+Messages can be distinguished without colour: requests end in arrowheads, replies in rings, and losses in crosses.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ PAD: Final = 16.0
 ROWS_AT_MOST: Final = 24
 LINES_AT_MOST: Final = 3
 SIDE: Final = 92.0
-"""What the names take in a strip."""
+"""The width of the node names in the player's strip."""
 
 TITLE_PX: Final = 240.0
-"""What a long title leaves to the rest of the caption."""
+"""The maximum width of the title in the caption."""
 
 NAMES_PX: Final = (56.0, 150.0)
-"""What the names of the nodes take at least and at most."""
+"""The minimum and maximum width of the node names."""
 
 _MANY: Final = {
     "heartbeat": "heartbeats",
@@ -49,14 +49,14 @@ def describe(story: SpaceTime) -> str:
 
 
 def spacetime_svg(story: SpaceTime, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw a stretch of a run.
+    """Draw a space-time diagram.
 
     Parameters
     ----------
     story : SpaceTime
-        What to show.
+        The diagram's data.
     width : float
-        In pixels.
+        The width in pixels.
     theme : {"auto", "light", "dark"}
         `auto` follows the viewer.
 
@@ -84,7 +84,9 @@ def spacetime_svg(story: SpaceTime, width: float = WIDE, theme: str = "auto") ->
         y += drawn.height
     if len(story.nodes) > len(rows):
         parts.append(
-            svg.text(PAD, y + 8, f"and {len(story.nodes) - len(rows)} more nodes; nodes= chooses", "m", 10.5)
+            svg.text(
+                PAD, y + 8, f"and {len(story.nodes) - len(rows)} more nodes; select with nodes=", "m", 10.5
+            )
         )
         y += 16
     key, high = legend(story, inner, any(piece.quiet for band in bands for piece in band.pieces))
@@ -93,9 +95,9 @@ def spacetime_svg(story: SpaceTime, width: float = WIDE, theme: str = "auto") ->
 
 
 def strip_svg(story: SpaceTime, band: Band, width: float) -> str:
-    """Draw a stretch of a run on one band, without a card: for a page that has the colours of pictures.
+    """Draw a diagram as a single band without background or styles, for embedding in the player.
 
-    Its height depends on the nodes alone, so that it stands still while time moves.
+    Its height depends only on the number of nodes, so the layout does not shift during playback.
 
     Examples
     --------
@@ -110,7 +112,7 @@ def strip_svg(story: SpaceTime, band: Band, width: float) -> str:
 
 
 def _lines(told: str, room: float) -> list[str]:
-    """A headline in up to three lines, broken between its parts."""
+    """Wrap a headline into at most three lines, breaking between its parts."""
     lines: list[str] = []
     for part in filter(None, told.split(" · ")):
         longer = f"{lines[-1]} · {part}" if lines else part
@@ -126,11 +128,13 @@ def _caption(story: SpaceTime) -> str:
     lost = f", {story.lost:,} lost" if story.lost else ""
     start, end = story.when(story.start), story.when(story.end)
     span = f"{start:.4g} s to {end:.4g} s" if end > start or not story.clock else f"all at {start:.4g} s"
-    events = f"{plural(len(story.clock), 'event')} in their order, " if story.clock else ""
+    events = f"{plural(len(story.clock), 'event')} in order, " if story.clock else ""
     said.append(f"{events}{span}, {plural(len(story.hops), 'message')}{lost}")
     if story.hidden:
         hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in story.hidden)
-        said.append(f"no room for {hidden}: give start= or end=" if story.thinned else f"not shown: {hidden}")
+        said.append(
+            f"no room for {hidden}: narrow with start= or end=" if story.thinned else f"not shown: {hidden}"
+        )
     return " · ".join(said)
 
 

@@ -1,7 +1,7 @@
-"""One band of the space-time diagram: the nodes' lines, the messages between them, faults, and the words to all that.
+"""Draws one band of a space-time diagram (node lines, messages, faults and labels), and the diagram's legend.
 
-Law: a label tells who stood, voted and led, and what was lost or cut, before it tells anything else; what finds no
-place is still in the tooltip.
+Labels for elections, losses and partitions are placed first. Text that does not fit remains available as
+a tooltip.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from agentflow.observe.status.message_labels import message_name
 from agentflow.observe.status.spacetime import Cut, Hop, Incident, Phase, SpaceTime, Stretch
 
 BAR: Final = 7.5
-"""Half of the height of who leads or stands: the words fit inside."""
+"""Half the height of a leader's or candidate's bar, which is tall enough for its label."""
 
 LINE: Final = 2.0
 TICKS_PX: Final = 16.0
@@ -32,14 +32,14 @@ BESIDE_PX: Final = 120.0
 """The longest value that is written beside its bar when it does not fit inside."""
 
 TURN: Final = 5.0
-"""How sharply the way of a message to oneself turns."""
+"""The corner radius of a message that a node sends to itself."""
 
 _LINED: Final = {"client": "blue", "agent": "blue", "work": "ink", "other": "ink", "heartbeat": "down"}
 _FILLED: Final = {"client": "bluefill", "agent": "bluefill", "heartbeat": "m"}
 
 
 class BandDrawing:
-    """One band of the diagram; a `steady` one is as high whatever happens on it."""
+    """Draws one band. The height of a `steady` band does not depend on its events."""
 
     def __init__(
         self, story: SpaceTime, rows: Sequence[str], band: Band, side: float, *, steady: bool = False
@@ -73,21 +73,21 @@ class BandDrawing:
         self.labels: list[Label] = []
         self.looks: list[str] = []
         self.said: list[str] = []
-        """Words that have their place: what nodes hold."""
+        """The labels drawn inside state bars, which need no placement."""
         self.shifts = shifts(story, band)
         self.spots = [self.x(m.time) + self.shifts.get(("mark", i), 0.0) for i, m in enumerate(story.marks)]
-        """Where the marks of the story stand."""
+        """The x position of each mark."""
 
     def x(self, time: float) -> float:
-        """Where an instant is."""
+        """Return the x position of a time."""
         return self.side + self.band.x(time)
 
     def _long(self, start: float, end: float) -> str:
-        """How long something lasted."""
+        """Format the duration between two positions on the axis."""
         return svg.seconds(self.story.when(end) - self.story.when(start))
 
     def body(self) -> str:
-        """All of it, what is behind first; words last, when it is known what they have to keep off."""
+        """Draw the band from back to front. Labels come last, once all obstacles are known."""
         behind = [*self._quiet(), *self._cuts(), *self._ticks(), *self._vacancies()]
         names = [
             svg.text(self.side - 10, y + 4, node, "t", 11.5, "end", self.side - 12)
@@ -98,7 +98,7 @@ class BandDrawing:
             part for each, x in zip(self.story.marks, self.spots, strict=True) for part in self._mark(each, x)
         ]
         if self.phases:
-            # What a node holds is read, so no line goes through it, and messages pass over it.
+            # Draw node lines behind the state bars to keep their text legible; messages go on top.
             behind += [*lines, *(self._phase(phase) for phase in self.phases)]
             lines = []
         hops = self._hops()
@@ -114,7 +114,7 @@ class BandDrawing:
     # --- time -------------------------------------------------------------------------------------------
 
     def _quiet(self) -> list[str]:
-        """Shaded where time is shortened, with how long it was."""
+        """Shade the compressed idle intervals, and label them with their duration."""
         parts = []
         for piece in self.band.pieces:
             if not piece.quiet:
@@ -122,7 +122,7 @@ class BandDrawing:
             x, length = self.side + piece.x, svg.seconds(piece.end - piece.start)
             parts.append(
                 svg.hint(
-                    f"{length} in which nothing shown here happens; drawn shorter",
+                    f"{length} without visible events, compressed",
                     svg.rect(x, self.top, piece.wide, self.bottom - self.top, "soft"),
                 )
             )
@@ -132,7 +132,7 @@ class BandDrawing:
         return parts
 
     def _numbers(self) -> list[str]:
-        """The numbers of events, and the time where it moves."""
+        """Draw the event numbers, and the time wherever it advances."""
         parts: list[str] = []
         for number in range(math.ceil(self.band.start), math.floor(self.band.end) + 1):
             x, when = self.x(number), self.story.when(number)
@@ -143,7 +143,7 @@ class BandDrawing:
         return parts
 
     def _ticks(self) -> list[str]:
-        """Round instants where time is true to scale."""
+        """Draw ticks at round times, outside the compressed intervals."""
         if self.story.clock:
             return self._numbers()
         parts: list[str] = []
@@ -155,7 +155,7 @@ class BandDrawing:
         return parts
 
     def _vacancies(self) -> list[str]:
-        """A red line above the rows for as long as nobody leads."""
+        """Draw a red line above the rows for each interval without a leader."""
         parts = []
         for begin, end in self.vacant:
             x1, x2 = self.x(begin), self.x(end)
@@ -186,14 +186,14 @@ class BandDrawing:
             if self.band.holds(cut.start):
                 parts.append(self._wall(cut.start, f"{_who(cut)}{length}", "bad"))
             elif x2 - x1 > 60:
-                self._head(self.side, "still cut", "bad")
+                self._head(self.side, "still partitioned", "bad")
             if cut.end is not None and self.band.holds(end):
                 follows = any(other.start == end for other in self.story.cuts)
                 parts.append(self._wall(end, "" if follows else "healed", "good"))
         return parts
 
     def _wall(self, time: float, words: str, cls: str, line: str = "badline none dash") -> str:
-        """A line through all rows, with words above it."""
+        """Draw a vertical line through all rows, with a label above it."""
         x = self.x(time)
         if words:
             self._head(x, words, cls)
@@ -201,7 +201,7 @@ class BandDrawing:
 
     def _head(self, x: float, words: str, cls: str) -> None:
         y = HEADS_PX - 4
-        # Short words come first: they have few places, and the long ones can be cut.
+        # Place short labels first: they have few positions, and long ones can be truncated.
         weight = 0.5 + len(words) / 1000
         places = [(x + 2, y, ""), (x - 2, y, "end")]
         self._say(Label(words, places, weight, 10, 400, least=110), cls)
@@ -211,7 +211,7 @@ class BandDrawing:
         return y - BAR - (5.5 if self.phases else 4), y + BAR + 11
 
     def _near(self, node: str) -> list[float]:
-        """Where the marks of a node stand."""
+        """Return the x positions of a node's marks."""
         return [x for each, x in zip(self.story.marks, self.spots, strict=True) if each.node == node]
 
     def _mark(self, each: Incident, x: float) -> list[str]:
@@ -259,7 +259,7 @@ class BandDrawing:
         return [svg.hint(f"{stretch.node}: {said} from {when:.3f} s for {long}", shape)]
 
     def _phase(self, phase: Phase) -> str:
-        """What a node holds, in a bar along its line: one colour for each value, and its words."""
+        """Draw a node's selected state as a labelled bar, with one colour for each value."""
         x1, x2, y = self.x(phase.start), self.x(phase.end), self.at[phase.node]
         colour = phase.number % len(TERMS)
         self.boxes.append((x1, y - BAR - 0.5, x2, y + BAR + 0.5))
@@ -271,7 +271,7 @@ class BandDrawing:
         left = max([x1 + 5, *(x + 10 for x in mine if abs(x - x1) < 30)])
         right = min([x2 - 4, *(x - 9 for x in mine if x > left)])
         wide = svg.measure(phase.said, 10)
-        # Long values are cut inside their bar: beside it, they would seem to belong to another.
+        # Truncate long values inside their bar; beside it, they would seem to belong to another bar.
         if wide <= right - left or (wide > BESIDE_PX and right - left > 30):
             self.said.append(svg.text(left, y + 3.5, phase.said, "t", 10, width=right - left))
         elif self.band.holds(phase.start):
@@ -280,7 +280,7 @@ class BandDrawing:
         return svg.hint(f"{phase.node}: {phase.said} from {self.story.when(phase.start):.3f} s", shape)
 
     def _bar(self, stretch: Stretch, x1: float, x2: float, y: float, lined: str) -> str:
-        """Who leads or stands, with the words inside where they fit."""
+        """Draw a leader's or candidate's bar, with its label inside if it fits."""
         leads, colour = stretch.role == "leader", term_class(stretch.term)
         if leads:
             shape = svg.rect(x1, y - BAR, x2 - x1, 2 * BAR, f"t{colour}", 2)
@@ -303,7 +303,7 @@ class BandDrawing:
     # --- messages ---------------------------------------------------------------------------------------
 
     def _hops(self) -> list[str]:
-        """Arrows; what is sent to many is said once, beside any of them."""
+        """Draw the arrows. A broadcast is labelled once, beside any of its arrows."""
         parts = []
         said: dict[tuple[str, float, str], list[Box]] = {}
         weights: dict[tuple[str, float, str], float] = {}
@@ -326,7 +326,7 @@ class BandDrawing:
         return parts
 
     def _way(self, hop: Hop) -> tuple[Box, bool] | None:
-        """Where a message runs on this band, and whether it is sent and ends here."""
+        """Return a message's line within this band and whether it lies entirely inside, or None if it is outside."""
         if hop.source not in self.at or hop.destination not in self.at:
             return None
         band, sent, ended = self.band, hop.sent, hop.ended
@@ -343,7 +343,7 @@ class BandDrawing:
         if hop.lost or ended is None:
             if not band.holds(sent):
                 return None
-            # Lost on the wire it never comes near; refused at its end it almost arrives.
+            # A message dropped by the network ends halfway; one sent to a dead node almost arrives.
             share = 0.6 if ended is None else 0.82 if hop.lost in ("down", "no such node") else 0.5
             x1 = self.x(sent) + leaves
             x2 = max(x1, min(x1 + 40 if ended is None else max(self.x(ended), x1 + 12), self.right))
@@ -358,14 +358,14 @@ class BandDrawing:
         return (x1, y1 + (y2 - y1) * from_, max(x1, self.x(b) + arrives), y1 + (y2 - y1) * to), whole
 
     def _edge(self, node: str, time: float) -> float:
-        """How far from the middle of its line a node's bar reaches at an instant."""
+        """Return half the thickness of a node's line at a time."""
         if any(each.node == node and each.start <= time <= each.end for each in self.phases):
             return BAR
         return max((_half(s) for s in self.lines[node] if s.start <= time <= s.end), default=LINE)
 
 
 def _half(stretch: Stretch) -> float:
-    """Half of the height of a stretch."""
+    """Return half the thickness of a stretch."""
     standing = stretch.role == "leader" or "candidate" in stretch.role
     return BAR if stretch.state == "up" and standing else LINE
 
@@ -375,19 +375,19 @@ def _role(stretch: Stretch) -> str:
 
 
 def _wordings(stretch: Stretch) -> tuple[str, ...]:
-    """What a bar says, from the longest to what fits into a narrow one."""
+    """Return the possible labels of a bar, longest first."""
     if stretch.role == "pre-candidate":
         return "pre-candidate", "pre"
     return f"{stretch.role}, term {stretch.term}", f"term {stretch.term}", f"{stretch.term}"
 
 
 def _who(cut: Cut) -> str:
-    """Who is cut off, where few are; the tooltip has all of it."""
+    """Return the label of a partition; the tooltip has the full description."""
     return f"cut off: {', '.join(cut.apart)}" if cut.apart else cut.said
 
 
 def _arrow(hop: Hop, arrow: Box, sent: float, ended: float) -> str:
-    """A message on its way, with what it says and when it was sent and ended in the tooltip."""
+    """Draw a message, with its content and timing in the tooltip."""
     x1, y1, x2, y2 = arrow
     saying = hop.saying
     lined, filled = _look(hop)
@@ -403,19 +403,19 @@ def _arrow(hop: Hop, arrow: Box, sent: float, ended: float) -> str:
         elif hop.ended is not None:
             shape += tip(x1, y1, x2, y2, saying.answer, saying.family, lined, filled)
     took = "" if hop.ended is None else f", {svg.seconds(ended - sent)}"
-    fate = f", lost ({hop.lost})" if hop.lost else took if took else ", under way"
+    fate = f", lost ({hop.lost})" if hop.lost else took if took else ", in flight"
     words = f"{hop.source} → {hop.destination} at {sent:.4f} s{fate}: {message_name(hop.type)}, {saying.said}"
     return svg.hint(words, shape)
 
 
 def _loop(x1: float, x2: float, y: float) -> str:
-    """The way of a message to oneself: up, along the line and down again."""
+    """Return the path data of a message that a node sends to itself."""
     t = n(TURN)
     return f"M{n(x1)} {n(y)}v-{t}q0-{t} {t}-{t}H{n(x2 - TURN)}q{t} 0 {t} {t}v{t}m-2.5-4l2.5 4 2.5-4"
 
 
 def _look(hop: Hop) -> tuple[str, str]:
-    """The classes of line and head: those of its term, or of its family."""
+    """Return the CSS classes of an arrow's line and head, by its term or else its family."""
     family = hop.saying.family
     if family in ("election", "append") and hop.saying.term:
         colour = term_class(hop.saying.term)
@@ -426,23 +426,27 @@ def _look(hop: Hop) -> tuple[str, str]:
 # --- spreading out the events of one instant ----------------------------------------------------------------
 
 MARK_PX: Final = 13.0
-"""The distance between two marks of one instant, if there is room."""
+"""The distance between simultaneous marks, if there is space."""
 
 Point: TypeAlias = tuple[Literal["mark", "sent", "ended"], int]
 """A mark by its index in the story, or one end of a message by the message's number."""
 
 _Event: TypeAlias = tuple[int, bool, str, Point]
-"""The number of its record, whether it is a mark, its node, and which point it is."""
+"""(sequence number, whether it is a mark, node, point)."""
 
 
 def shifts(story: SpaceTime, band: Band) -> dict[Point, float]:
-    """Return how many pixels points stand to the right of their instant; points that are not moved are left out.
+    """Spread simultaneous events along their nodes' lines so that their marks do not overlap.
+
+    Return the rightward offset in pixels of each point that moves. Order is preserved: a message leaves
+    no earlier than
+    the marks before it, arrives no earlier than it leaves, and no point moves past a later event of its node.
 
     Examples
     --------
     >>> from agentflow.observe.status.spacetime import Incident
     >>> from agentflow.notebook.pictures.time_axis import Piece
-    >>> marks = (Incident("a", 0.0, "ask", "told x", 0), Incident("a", 0.0, "ask", "told y", 1))
+    >>> marks = (Incident("a", 0.0, "ask", "request x", 0), Incident("a", 0.0, "ask", "request y", 1))
     >>> shifts(SpaceTime("", 0.0, 1.0, marks=marks), Band((Piece(0.0, 1.0, 0.0, 500.0),)))
     {('mark', 1): 13.0}
     """
@@ -487,7 +491,7 @@ def _slots(events: list[_Event]) -> dict[Point, int]:
 
 
 def _next(times: list[float], time: float, band: Band) -> float:
-    """Return where the next of some instants is; beyond the band there is room for one more mark."""
+    """Return the x position of the next of `times`. Past the band's end there is space for one more mark."""
     at = bisect.bisect_right(times, time)
     return band.x(times[at]) if at < len(times) and times[at] <= band.end else band.right + 2 * MARK_PX
 
@@ -498,7 +502,7 @@ def _next(times: list[float], time: float, band: Band) -> float:
 def tip(
     x1: float, y1: float, x2: float, y2: float, answer: bool, family: str, lined: str, filled: str
 ) -> str:
-    """A head for what is asked or told, a ring for an answer, a dot for a heartbeat."""
+    """Draw the end of an arrow: a head for a request, a ring for a reply, or a dot for a heartbeat."""
     length = math.hypot(x2 - x1, y2 - y1) or 1.0
     ux, uy = (x2 - x1) / length, (y2 - y1) / length
     if family == "heartbeat":
@@ -512,17 +516,17 @@ def tip(
 
 
 _MARKS: Final = {
-    "ask": "told by its user",
-    "answer": "answers its user",
-    "timer": "timer rings",
+    "ask": "user request",
+    "answer": "reply to user",
+    "timer": "timer fires",
     "log": "log",
-    "decide": "decides",
+    "decide": "decision",
     "violation": "violation",
 }
 
 
 def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
-    """The marks that occur, and what they mean."""
+    """Draw the legend for the symbols that occur in a diagram, and return it with its height."""
     roles = {s.role for s in story.stretches}
     states = {s.state for s in story.stretches}
     keys: list[tuple[str, str]] = []
@@ -545,7 +549,7 @@ def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
         )
     if any(hop.saying.answer for hop in story.hops):
         keys.append(
-            (svg.path("M0 -4H17", "ink", 0.9) + tip(0, -4, 23, -4, True, "", "ink", "inkfill"), "answer")
+            (svg.path("M0 -4H17", "ink", 0.9) + tip(0, -4, 23, -4, True, "", "ink", "inkfill"), "reply")
         )
     if any(hop.saying.trial for hop in story.hops):
         keys.append((svg.path("M0 -4H22", "ink dot", 1.4), "pre-vote"))
@@ -562,7 +566,7 @@ def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
             (svg.rect(0, -9, 22, 10, "zone") + svg.path("M0 -9H22M0 1H22", "badline none dash", 1), "cut off")
         )
     if quiet:
-        keys.append((svg.rect(0, -9, 22, 11, "soft"), "quiet time, shortened"))
+        keys.append((svg.rect(0, -9, 22, 11, "soft"), "idle time, compressed"))
     parts, x, y = [], 0.0, 12.0
     for shape, word in keys:
         wide = 28 + svg.measure(word, 10) + 16

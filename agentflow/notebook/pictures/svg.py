@@ -1,6 +1,6 @@
-"""Pieces of SVG, and the width of text.
+"""SVG primitives, text measurement, and formatting of numbers and times.
 
-Law: text enters a picture through `text` and `hint` only, escaped, and never wider than it was given room.
+Text must enter a picture through `text` or `hint`, which escape it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _WIDE: Final = frozenset("mwMW@%—…×✓✗↻▸⊘<>+=~#&→�")
 
 
 def advance(char: str) -> float:
-    """The width of a character, in sizes of the font; a little more than most fonts take."""
+    """Return a character's width in ems, slightly overestimated for most fonts."""
     if char in _NARROW:
         return 0.38
     if char in _WIDE:
@@ -30,7 +30,7 @@ def advance(char: str) -> float:
 
 
 def measure(text: str, size: float) -> float:
-    """How wide a text is at most, in pixels.
+    """Return an upper estimate of a text's width in pixels.
 
     Examples
     --------
@@ -41,7 +41,7 @@ def measure(text: str, size: float) -> float:
 
 
 def fit(text: str, width: float, size: float) -> str:
-    """The text, or as much of it as there is room for.
+    """Truncate text to a width in pixels.
 
     Examples
     --------
@@ -51,7 +51,7 @@ def fit(text: str, width: float, size: float) -> str:
     'waited…'
     """
     text = clean(text[:400] if isinstance(text, str) else str(text)[:400]).replace("\n", " ")
-    # Rounding: the room may have been made for exactly this text.
+    # Allow for rounding, because the width may have been measured from this same text.
     if measure(text, size) <= width + 1e-6:
         return text
     room = width - size * 0.95
@@ -65,7 +65,7 @@ def fit(text: str, width: float, size: float) -> str:
 
 
 def wrapped(text: str, width: float, size: float, most: int = 3) -> list[str]:
-    """The text in lines, broken between words; the last of `most` lines is cut.
+    """Wrap text at spaces into at most `most` lines, truncating the last.
 
     Examples
     --------
@@ -83,7 +83,7 @@ def wrapped(text: str, width: float, size: float, most: int = 3) -> list[str]:
 
 
 def n(value: float) -> str:
-    """A coordinate, as short as it can be written."""
+    """Format a coordinate with at most one decimal place."""
     if not math.isfinite(value):
         return "0"
     return f"{value:.1f}".rstrip("0").rstrip(".") or "0"
@@ -98,14 +98,14 @@ def text(
     anchor: str = "",
     width: float = math.inf,
 ) -> str:
-    """A line of text, cut to `width`."""
+    """Draw a line of text, truncated to `width`."""
     shown = fit(str(said), width, size) if width < math.inf else clean(said)
     at = f" text-anchor='{anchor}'" if anchor else ""
     return f"<text x='{n(x)}' y='{n(y)}' class='{cls}' font-size='{n(size)}'{at}>{escape(shown)}</text>"
 
 
 def rect(x: float, y: float, width: float, height: float, cls: str, rx: float = 0, extra: str = "") -> str:
-    """A box."""
+    """Draw a rectangle."""
     corner = f" rx='{n(rx)}'" if rx else ""
     return (
         f"<rect x='{n(x)}' y='{n(y)}' width='{n(max(0.0, width))}' height='{n(max(0.0, height))}' "
@@ -114,20 +114,20 @@ def rect(x: float, y: float, width: float, height: float, cls: str, rx: float = 
 
 
 def line(x1: float, y1: float, x2: float, y2: float, cls: str, width: float = 1) -> str:
-    """A straight line."""
+    """Draw a straight line."""
     return (
         f"<line x1='{n(x1)}' y1='{n(y1)}' x2='{n(x2)}' y2='{n(y2)}' class='{cls}' stroke-width='{n(width)}'/>"
     )
 
 
 def circle(x: float, y: float, r: float, cls: str, width: float = 0) -> str:
-    """A circle."""
+    """Draw a circle."""
     stroke = f" stroke-width='{n(width)}'" if width else ""
     return f"<circle cx='{n(x)}' cy='{n(y)}' r='{n(r)}' class='{cls}'{stroke}/>"
 
 
 def path(d: str, cls: str, width: float = 1) -> str:
-    """A path."""
+    """Draw a path."""
     return f"<path d='{d}' class='{cls}' stroke-width='{n(width)}'/>"
 
 
@@ -138,30 +138,30 @@ def curve(points: Sequence[tuple[float, float]]) -> str:
 
 
 def cross(x: float, y: float, r: float, cls: str = "badline", width: float = 1.6) -> str:
-    """Two strokes."""
+    """Draw a diagonal cross."""
     d = f"M{n(x - r)} {n(y - r)}L{n(x + r)} {n(y + r)}M{n(x - r)} {n(y + r)}L{n(x + r)} {n(y - r)}"
     return path(d, f"{cls} none", width)
 
 
 def group(x: float, y: float, *parts: str) -> str:
-    """Parts moved together."""
+    """Group parts and translate them."""
     return f"<g transform='translate({n(x)} {n(y)})'>{''.join(parts)}</g>"
 
 
 def hint(said: object, *parts: str) -> str:
-    """Parts with words that a pointer brings up, and that a screen reader reads."""
+    """Add a tooltip to parts. Screen readers also read it."""
     return f"<g><title>{escape(said)}</title>{''.join(parts)}</g>"
 
 
 def caption(x: float, y: float, title: str, sub: str = "", width: float = math.inf) -> str:
-    """The title of a part, and what it says in few words."""
+    """Draw a section's title and subtitle."""
     head = text(x, y, title.upper(), "m cap", 10.5)
     after = x + measure(title.upper(), 11.6) + 12
     return head + (text(after, y, sub, "m", 11, width=width - (after - x)) if sub else "")
 
 
 def document(width: float, height: float, body: str, label: str, theme: str = "auto") -> str:
-    """A whole picture: a card with its own background, named for screen readers."""
+    """Return a complete SVG document with its own background and an accessible label."""
     back = rect(0.5, 0.5, width - 1, height - 1, "bg", 8) + rect(0.5, 0.5, width - 1, height - 1, "edge", 8)
     return (
         f"<svg xmlns='http://www.w3.org/2000/svg' width='{n(width)}' height='{n(height)}' "
@@ -171,7 +171,7 @@ def document(width: float, height: float, body: str, label: str, theme: str = "a
 
 
 def brief(number: int) -> str:
-    """A number where there is little room.
+    """Format a number compactly.
 
     Examples
     --------
@@ -184,7 +184,7 @@ def brief(number: int) -> str:
 
 
 def seconds(value: float) -> str:
-    """A length of time with its unit; `static/dom.js` writes it alike.
+    """Format a duration with its unit. `static/dom.js` uses the same format.
 
     Examples
     --------
@@ -213,7 +213,7 @@ def seconds(value: float) -> str:
 
 
 def round_step(least: float) -> float:
-    """The shortest round length of time that is at least so long: 1, 2 or 5 of a unit, and whole minutes and hours.
+    """Return the smallest round duration of at least `least`: 1, 2 or 5 times a power of ten, or a clock interval.
 
     Examples
     --------
@@ -229,13 +229,13 @@ def round_step(least: float) -> float:
 
 
 def multiples(step: float, start: float, end: float) -> list[float]:
-    """The multiples of a step between two instants."""
+    """Return the multiples of a step between two times."""
     first, last = math.ceil(start / step - 1e-9), math.floor(end / step + 1e-9)
     return [round(i * step, 9) for i in range(first, last + 1)]
 
 
 def instant(at: float, step: float, end: float) -> str:
-    """A round instant on an axis with this step and end, in the unit that suits both.
+    """Format a tick label in the unit that suits the axis's step and end.
 
     Examples
     --------
@@ -251,7 +251,7 @@ def instant(at: float, step: float, end: float) -> str:
 
 
 def ticks(start: float, end: float, most: int = 8) -> list[tuple[float, str]]:
-    """Round instants between two, with their labels.
+    """Return round times between `start` and `end`, with their labels.
 
     Examples
     --------

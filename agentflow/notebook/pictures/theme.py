@@ -1,11 +1,12 @@
-"""The one place where colours are chosen.
+"""The colours of all pictures and live views.
 
-Law: state is never told by colour alone; each state has a mark or a line of its own beside its colour.
+State is never shown by colour alone: each state also has its own symbol or line style.
 
-An SVG in an `<img>` cannot see the page around it. So each picture is a card with a background of its
-own, light unless the viewer prefers dark; the notebook hands its theme on as the `color-scheme` of the
-image (`agentflow.notebook.html.STYLE`). Where that is stripped, as in an untrusted notebook, a light card
-on a dark page can still be read.
+An SVG in an `<img>` cannot see the surrounding page, so each picture has its own background, which is
+light unless the
+viewer prefers dark. The notebook passes its theme to the image as `color-scheme`
+(`agentflow.notebook.html.STYLE`). If
+that is stripped, as in an untrusted notebook, a light picture on a dark page is still legible.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ TERMS: Final = (
     ("#36998c", "#1c1d20"),
     ("#d6cf7e", "#1c1d20"),
 )
-"""Fill and ink of the five colours that terms cycle through; they stay apart for colour-blind readers."""
+"""The fill and text colours that terms cycle through. They remain distinct for colour-blind readers."""
 
 TERM_LINES: Final = (
     ("#345f96", "#7aa5dc"),
@@ -28,10 +29,10 @@ TERM_LINES: Final = (
     ("#217468", "#4fb8aa"),
     ("#837b1e", "#d6cf7e"),
 )
-"""The same for thin lines and small heads, which need more contrast: on a light card, on a dark one."""
+"""The terms' colours for thin lines and arrowheads, which need more contrast: (light theme, dark theme)."""
 
 BOTH: Final = "#6f7a86"
-"""An ink for what cannot know its page: it can be read on a light one and on a dark one."""
+"""A text colour that is legible on both light and dark backgrounds."""
 
 STATES: Final = (
     "PENDING",
@@ -43,7 +44,7 @@ STATES: Final = (
     "CANCELLED",
     "SKIPPED",
 )
-"""In the order in which a run counts them."""
+"""The task states, in the order of `StateCode`."""
 
 WORDS: Final = {
     "PENDING": "waiting",
@@ -56,7 +57,7 @@ WORDS: Final = {
     "SKIPPED": "skipped",
     "LOST": "lost",
     "TIMED_OUT": "timed out",
-    "POSTPONED": "too early",
+    "POSTPONED": "postponed",
 }
 
 MARKS: Final = {
@@ -75,7 +76,7 @@ MARKS: Final = {
 
 
 def tone(state: str) -> str:
-    """Name the colours of an attempt's state: the end of `s-`, `l-` and `n-`."""
+    """Return the suffix of the `s-`, `l-` and `n-` colour classes for an attempt's state."""
     return "ready" if state == "POSTPONED" else state.lower()
 
 
@@ -89,7 +90,7 @@ BAR_ORDER: Final = (
     "SKIPPED",
     "PENDING",
 )
-"""From the left: what is done, what is at work, what went wrong, what is still to come."""
+"""The order of states in a progress bar, from left to right."""
 
 # class: (property, light, dark)
 _COLOURS: Final[dict[str, tuple[str, str, str]]] = {
@@ -167,7 +168,7 @@ def _term_rules() -> str:
 
 
 def style(theme: str = "auto") -> str:
-    """The style sheet of a picture.
+    """Return a picture's style sheet.
 
     Parameters
     ----------
@@ -181,7 +182,7 @@ def style(theme: str = "auto") -> str:
 
 
 def colour(name: str, *, dark: bool = False) -> str:
-    """The colour of a class, for those who draw without a style sheet.
+    """Return the colour of a CSS class, for drawing without a style sheet.
 
     Examples
     --------
@@ -192,7 +193,7 @@ def colour(name: str, *, dark: bool = False) -> str:
 
 
 def variables(*, dark: bool) -> str:
-    """The colours as variables of a style sheet: `--af-bg`, and `--af-t0`, `--af-k0` and `--af-a0` for the first term."""
+    """Return the colours as CSS variables: `--af-bg` and so on, and `--af-t0`, `--af-k0`, `--af-a0` for a term."""
     terms = (f"--af-t{i}:{fill};--af-k{i}:{ink}" for i, (fill, ink) in enumerate(TERMS))
     lines = (f"--af-a{i}:{pair[dark]}" for i, pair in enumerate(TERM_LINES))
     colours = (f"--af-{name}:{entry[2 if dark else 1]}" for name, entry in _COLOURS.items())
@@ -200,7 +201,7 @@ def variables(*, dark: bool) -> str:
 
 
 def style_within(scope: str) -> str:
-    """The style sheet of pictures that stand in a page of their own colours: see `variables`.
+    """Return the style sheet for pictures embedded under a selector, using the colours of `variables`.
 
     Examples
     --------
@@ -216,7 +217,7 @@ def style_within(scope: str) -> str:
 
 
 def themed(selector: str) -> str:
-    """Return the rules that give an element of a notebook these variables, light or dark as the notebook is.
+    """Return the CSS that defines the colour variables on a selector, following the notebook's theme.
 
     Examples
     --------
@@ -233,7 +234,7 @@ def themed(selector: str) -> str:
 
 
 def term_class(term: int) -> int:
-    """Which of the five colours a term has.
+    """Return the index of a term's colour.
 
     Examples
     --------

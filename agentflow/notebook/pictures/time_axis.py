@@ -1,7 +1,8 @@
-"""A time axis for events that come in bursts: what happens gets the width, quiet time is a narrow break.
+"""A time axis for bursty events, in which idle intervals are compressed to narrow breaks.
 
-Law: a band fills its room. Outside of breaks every pixel of a band is the same length of time, and a break keeps its
-own start and end, so its length can be written. An axis that can be read without breaks has none.
+An axis is wrapped into bands, and each band fills the available width. Outside the breaks, a band has a
+constant scale.
+A break keeps its start and end, so its duration can be labelled. An axis that is legible without breaks has none.
 """
 
 from __future__ import annotations
@@ -17,42 +18,42 @@ import msgspec
 from agentflow.notebook.pictures import svg
 
 QUIET_PX: Final = (66.0, 44.0, 30.0, 18.0)
-"""The most that a time without events may take: the first that leaves messages the width they need."""
+"""The candidate maximum widths of an idle interval. The first that leaves messages enough width is used."""
 
 WORTH: Final = 1.6
-"""A break has to save something: a gap that would take less than so many times that is drawn true to scale."""
+"""An idle interval is compressed only if it would otherwise exceed this multiple of the maximum width."""
 
 BREAK_SHARE: Final = 0.6
-"""How much of that is the break; the rest is time at the usual scale on both sides of it."""
+"""The fraction of that maximum width used by the break itself. The rest is drawn to scale on both sides."""
 
 WISHED_PX: Final = 18.0
-"""What a usual message takes at least, if a few bands are room enough."""
+"""The minimum width of a typical message, if it can be reached within the limit on bands."""
 
 LONGEST_SHARE: Final = 0.25
-"""What a usual message takes at most, as a share of the room."""
+"""The maximum width of a typical message, as a fraction of the band."""
 
 LONG: Final = 8.0
-"""What lasts so many times as long as usual may be broken: its two ends are what happens."""
+"""A message that takes this many times the typical latency may span a break."""
 
 BANDS_AT_MOST: Final = 5
 
 GAP_PX: Final = 40.0
-"""A break on a strip."""
+"""The width of a break in the player's strip."""
 
 BURST_PX: Final = 16.0
-"""What a burst on a strip takes beside its time: half before, half after."""
+"""The padding of a burst in the player's strip, half on each side."""
 
 QUIET_FACTOR: Final = 5.0
-"""How many times as long as a usual message nothing happens before a strip calls that quiet."""
+"""In the player's strip, an interval without events is idle after this many typical latencies."""
 
 TICK_PX: Final = 64.0
 
 EVENT_PX: Final = 44.0
-"""What an event takes at least where events are laid out in their order."""
+"""The minimum width of an event in a diagram laid out by events."""
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """A stretch of time on a band; `quiet` ones are breaks and not true to scale."""
+    """An interval of a band. A `quiet` piece is a break and is not to scale."""
 
     start: float
     end: float
@@ -62,7 +63,7 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """A round instant, where it is, and how it is written."""
+    """A tick on the axis: its time, position and label."""
 
     time: float
     x: float
@@ -70,45 +71,45 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Band(msgspec.Struct, frozen=True):
-    """One line of the picture, from left to right."""
+    """One line of a wrapped time axis."""
 
     pieces: tuple[Piece, ...]
     last: bool = True
 
     def holds(self, time: float) -> bool:
-        """Whether an instant is on this band; one that ends a band begins the next."""
+        """Whether a time lies on this band. The boundary between two bands belongs to the later one."""
         return self.start <= time < self.end or (self.last and time == self.end)
 
     @property
     def start(self) -> float:
-        """Its first instant."""
+        """The band's start time."""
         return self.pieces[0].start
 
     @property
     def end(self) -> float:
-        """Its last instant."""
+        """The band's end time."""
         return self.pieces[-1].end
 
     @property
     def right(self) -> float:
-        """Where it ends."""
+        """The x position of the band's end."""
         return self.pieces[-1].x + self.pieces[-1].wide
 
     def x(self, time: float) -> float:
-        """Where an instant is; what lies outside is at the edge."""
+        """Return the x position of a time, clamped to the band."""
         time = min(max(time, self.start), self.end)
         piece = next((each for each in self.pieces if time <= each.end), self.pieces[-1])
         span = piece.end - piece.start
         return piece.x + (piece.wide * (time - piece.start) / span if span > 0 else 0.0)
 
     def time(self, x: float) -> float:
-        """The instant at a place: what a click there means."""
+        """Return the time at an x position."""
         x = min(max(x, 0.0), self.right)
         piece = next((each for each in self.pieces if x <= each.x + each.wide), self.pieces[-1])
         return piece.start + (piece.end - piece.start) * (x - piece.x) / (piece.wide or 1.0)
 
     def ticks(self, apart: float = TICK_PX) -> list[Tick]:
-        """Round instants, at least so many pixels apart; a burst that holds none has its roundest."""
+        """Return ticks at round times, at least `apart` pixels apart. A burst too short for one uses a finer step."""
         true = [piece for piece in self.pieces if not piece.quiet and piece.end > piece.start]
         if not true:
             return []
@@ -132,18 +133,18 @@ def axis(
     room: float,
     bands: int = BANDS_AT_MOST,
 ) -> list[Band]:
-    """Lay out the time from `start` to `end` on bands that are all as wide as the room.
+    """Lay out the time from `start` to `end` on bands of equal width.
 
     Parameters
     ----------
     start, end : float
-        Seconds.
+        The interval, in seconds.
     happenings : iterable of (float, float)
-        From when to when something happens: a message flies, or, with twice the same instant, a node changes.
+        The start and end of each message, or the same time twice for an instantaneous event.
     room : float
-        Pixels of a band.
+        The width of a band, in pixels.
     bands : int
-        How many bands it may take; one is enough unless messages would be too steep to follow.
+        The maximum number of bands. More than one is used only if arrows would be too steep to follow.
 
     Examples
     --------
@@ -168,18 +169,18 @@ def axis(
 
 
 def strip(start: float, end: float, instants: Iterable[float], usual: float, scale: float) -> Band:
-    """Lay out time on one band, as long as it gets.
+    """Lay out time on a single band at a fixed scale, with no limit on its width.
 
     Parameters
     ----------
     start, end : float
-        Seconds.
+        The interval, in seconds.
     instants : iterable of float
-        When something happens.
+        The times of events.
     usual : float
-        How long a usual message takes; a few times that without anything is quiet.
+        The typical message latency. A few times this without an event counts as idle.
     scale : float
-        Pixels a second outside of breaks.
+        Pixels per second outside the breaks.
 
     Examples
     --------
@@ -194,14 +195,14 @@ def strip(start: float, end: float, instants: Iterable[float], usual: float, sca
 
 
 def in_order(count: int, room: float) -> list[Band]:
-    """Lay out events in their order, all with the same room: event 1 is at 1, and a band begins half an event before.
+    """Lay out evenly spaced events. Event 1 is at position 1, and each band starts half an event early.
 
     Parameters
     ----------
     count : int
-        How many events.
+        The number of events.
     room : float
-        Pixels of a band.
+        The width of a band, in pixels.
 
     Examples
     --------
@@ -219,7 +220,7 @@ def in_order(count: int, room: float) -> list[Band]:
 
 
 def busy_times(known: Sequence[float], usual: float) -> list[tuple[float, float]]:
-    """Stretches of time, from first to last instant, within which it is never quiet for long.
+    """Group sorted event times into bursts, and return the first and last time of each.
 
     Examples
     --------
@@ -236,7 +237,7 @@ def busy_times(known: Sequence[float], usual: float) -> list[tuple[float, float]
 
 
 def _usual(known: Sequence[tuple[float, float]], span: float) -> float:
-    """How long things take; where nothing takes time, half of what lies between two."""
+    """Return the median duration or, if all durations are zero, half the median spacing."""
     lengths = [b - a for a, b in known if b > a]
     if lengths:
         return median(lengths)
@@ -245,7 +246,7 @@ def _usual(known: Sequence[tuple[float, float]], span: float) -> float:
 
 
 def _joined(known: Iterable[tuple[float, float]], longest: float) -> list[tuple[float, float]]:
-    """Stretches in which something happens all the time."""
+    """Merge overlapping durations into busy intervals. Of a very long one, only the two ends count."""
     ends = [(a, b) for a, b in known if b - a <= longest]
     ends += [(at, at) for a, b in known if b - a > longest for at in (a, b)]
     found: list[tuple[float, float]] = []
@@ -258,7 +259,7 @@ def _joined(known: Iterable[tuple[float, float]], longest: float) -> list[tuple[
 
 
 def _gaps(spans: Sequence[tuple[float, float]], start: float, end: float) -> list[tuple[float, float]]:
-    """What lies between the stretches."""
+    """Return the idle intervals between the busy ones."""
     edges = [start, *(at for span in spans for at in span if start <= at <= end), end]
     if any(a < start <= b for a, b in spans):
         edges = edges[1:]
@@ -270,7 +271,7 @@ def _gaps(spans: Sequence[tuple[float, float]], start: float, end: float) -> lis
 def _scale(
     spans: Sequence[tuple[float, float]], start: float, end: float, room: float, usual: float
 ) -> tuple[float, float]:
-    """Pixels a second, and the most that a gap may take, so that all of it fills the room."""
+    """Return the pixels per second and the maximum gap width with which the axis fills `room`."""
     gaps = sorted(b - a for a, b in _gaps(spans, start, end))
     busy = end - start - sum(gaps)
     scale, most = 0.0, QUIET_PX[0]
@@ -290,7 +291,7 @@ def _scale(
 def _pieces(
     spans: Sequence[tuple[float, float]], start: float, end: float, room: float, usual: float
 ) -> tuple[Piece, ...]:
-    """The time between two instants, as wide as the room."""
+    """Lay out an interval so that it fills `room`."""
     gaps = _gaps(spans, start, end)
     if gaps == [(start, end)]:
         return (Piece(start, end, 0.0, float(room)),)
@@ -298,7 +299,7 @@ def _pieces(
     narrow, longest = most * BREAK_SHARE, most * WORTH
     highest = max(LONGEST_SHARE * room / usual, room / (end - start))
     if scale > highest:
-        # There is more room than messages need: the time around them gets it.
+        # Messages do not need all the width, so the idle intervals get the rest.
         scale = highest
         most = _filled([(b - a) * scale for a, b in gaps], room - scale * (end - start - _total(gaps)))
         longest = most
@@ -322,7 +323,7 @@ def _laid(
     narrow: float,
     edge: float,
 ) -> tuple[Piece, ...]:
-    """Time at one scale, but for gaps that would take more than `most`, or `edge` at the ends: those are broken."""
+    """Lay out time at one scale, with a break for each gap wider than `most`, or than `edge` at either end."""
     found: list[Piece] = []
     at, x = start, 0.0
     for a, b in gaps:
@@ -346,7 +347,7 @@ def _total(gaps: Iterable[tuple[float, float]]) -> float:
 
 
 def _filled(widths: Iterable[float], room: float) -> float:
-    """The most that each may take so that together they fill the room."""
+    """Return the cap on each width at which their sum equals `room`."""
     ordered = sorted(widths)
     for i, wide in enumerate(ordered):
         share = room / (len(ordered) - i)
@@ -357,7 +358,7 @@ def _filled(widths: Iterable[float], room: float) -> float:
 
 
 def _cuts(pieces: Sequence[Piece], room: float, count: int) -> list[float]:
-    """Where one long band is cut into several: after a break if there is one near."""
+    """Return the times at which to wrap one long band into several, preferring the ends of breaks."""
     found: list[float] = []
     right = pieces[-1].x + pieces[-1].wide
     at = 0.0

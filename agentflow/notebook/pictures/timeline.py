@@ -1,4 +1,4 @@
-"""Leaders and candidates over time, which runs from left to right."""
+"""Draws leaders and candidates over time."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from agentflow.observe.status.milestones import WORDS
 REIGNS_AT_MOST: Final = 10
 CANDIDATES_AT_MOST: Final = 12
 GAP_PX: Final = 40.0
-"""What the time without a leader takes between two terms, however long it was."""
+"""The width of an interval without a leader, regardless of its duration."""
 
 MARK_PX: Final = 11.0
-"""What the mark at the end of a term covers of its bar."""
+"""The width of the mark at the end of a term's bar."""
 
 TOP: Final = 36.0
 
 
 def elections(status: ClusterStatus, width: float) -> tuple[str, float]:
-    """Draw a bar for each term in its colour, how it ended, and the time without a leader between them.
+    """Draw a bar for each term, a mark for how it ended, and the intervals without a leader.
 
     Bars are as long as the terms where there is room, and never too short for the leader's name.
     """
@@ -74,7 +74,7 @@ def _reign(reign: Reign, x: float, wide: float, now: float) -> str:
 
 
 def _gap(x: float, room: float, length: float, still: bool) -> str:
-    """A bracket under the gap, with how long it was."""
+    """Draw a bracket under a leaderless interval, labelled with its duration."""
     bracket = svg.path(f"M{n(x + 2)} 67v4h{n(room - 4)}v-4", "badline none", 1)
     said = svg.text(
         x + room / 2, 83, svg.seconds(length), "bad b" if still else "bad", 10, "middle", room + 30
@@ -83,7 +83,7 @@ def _gap(x: float, room: float, length: float, still: bool) -> str:
 
 
 def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
-    """Draw one row for each node, true to time: who led and who stood, who went down, and when nobody led."""
+    """Draw a row for each master, to scale: leaderships, lost candidacies, downtime and leaderless intervals."""
     names = [master.id for master in status.masters]
     for who in (*(reign.leader for reign in status.reigns), *(stand.candidate for stand in status.stands)):
         if who not in names:
@@ -95,7 +95,7 @@ def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
     end = max(status.now, 1e-3)
     scale = (width - side - 6) / end
     height = TOP + 4 + 30 * len(names)
-    note = "filled: led · dashed: stood and lost · red: no leader"
+    note = "filled: leader · dashed: lost election · red: no leader"
     parts = [svg.caption(0, 11, "elections", note, width)]
     for at, label in svg.ticks(0, end, int((width - side) // 80)):
         x = side + at * scale
@@ -133,7 +133,7 @@ def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
 
 
 def _down(status: ClusterStatus, node: str) -> list[tuple[float, float]]:
-    """The times in which a node was not up."""
+    """Return the intervals in which a node was not up."""
     found: list[tuple[float, float]] = []
     since: float | None = None
     for each in status.milestones:
@@ -147,9 +147,9 @@ def _down(status: ClusterStatus, node: str) -> list[tuple[float, float]]:
 
 
 def _stand(stand: Candidacy, y: float, side: float, scale: float, now: float) -> str:
-    """A candidacy that was not won."""
+    """Draw a candidacy that was not won."""
     wide = max(6.0, ((stand.decided or now) - stand.started) * scale)
-    said = f"{stand.candidate} stood for term {stand.term}: {stand.outcome}, {stand.votes} of {stand.voters} votes ({stand.cause})"
+    said = f"{stand.candidate} campaigned for term {stand.term}: {stand.outcome}, {stand.votes} of {stand.voters} votes ({stand.cause})"
     look = f"a{term_class(stand.term)} none dash"
     return svg.hint(
         said, svg.rect(side + stand.started * scale, y + 1.5, wide, 15, look, 3, " stroke-width='1.4'")
@@ -171,7 +171,7 @@ def _timeline_reign(reign: Reign, row: dict[str, float], side: float, scale: flo
         else ""
     )
     return svg.hint(
-        f"{reign.leader} led term {reign.term} from {reign.started:.3f} s for {svg.seconds((reign.ended or now) - reign.started)}",
+        f"{reign.leader} was the leader in term {reign.term} from {reign.started:.3f} s for {svg.seconds((reign.ended or now) - reign.started)}",
         svg.rect(x, y, wide, 18, f"t{colour}", 3),
         shown,
     )

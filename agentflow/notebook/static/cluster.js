@@ -7,7 +7,7 @@ import { broken, promises, verdicts } from "./verdicts.js";
 import { alerts, elections, fly, controls, header, logs, ring, runs } from "./nodes.js";
 
 const SPEEDS = [0, 0.01, 0.05, 0.2, 1];
-// The button beside a worker, by its state; a worker that is starting has none.
+// The action that recovers a worker, by status. A starting worker has none.
 const REVIVE = { DOWN: "restart", OFFLINE: "restart", PAUSED: "resume" };
 const SINGLY = 8;
 const ABSENT = 4;
@@ -46,7 +46,7 @@ function queue(data) {
         LAYERS.map((name, layer) => h("path", { key: name, d: steps(layer), style: `fill:var(--af-p${layer + 1})` }))),
       h("div", { key: "axis", class: "af-ends" }, h("span", null, `${seconds(span)} ago`), h("span", null, `at most ${count(top)}`), h("span", null, "now")),
       h("div", { key: "legend", class: "af-legend" }, LAYERS.map((name, i) => h("span", { key: name }, h("i", { style: `background:var(--af-p${i + 1})` }), `${name} ${count(data.waiting[i])}`))),
-    ] : h("div", { key: "none", class: "af-soft" }, "nothing has waited"));
+    ] : h("div", { key: "none", class: "af-soft" }, "no task has waited"));
 }
 
 function workers(state, ui, act) {
@@ -57,7 +57,7 @@ function workers(state, ui, act) {
   const sum = (list, name) => list.reduce((total, each) => total + each[name], 0);
   let rows = all;
   if (all.length > SINGLY) {
-    // One row a group, and below them those that need somebody.
+    // One row for each group, followed by the workers that need attention.
     const groups = [...new Set(all.map((each) => each.group))].map((group) => {
       const mine = all.filter((each) => each.group === group);
       const there = mine.filter((each) => !each.gone);
@@ -102,11 +102,11 @@ function draw(state) {
   root.setAttribute("aria-label", `cluster ${data.title}`);
   root.classList.toggle("af-stale", Boolean(state.stale));
   const quick = free ? [
-    !data.paced ? null : data.speed === 0 ? button("▶ go on", { key: "go", onClick: () => act("speed", { value: ui.before || 1 }) })
+    !data.paced ? null : data.speed === 0 ? button("▶ resume time", { key: "go", onClick: () => act("speed", { value: ui.before || 1 }) })
       : button("‖ stop time", { key: "stop", onClick: () => { ui.before = data.speed; act("speed", { value: 0 }); } }),
     button("kill leader", { key: "kill", disabled: !data.leader, onClick: () => act("kill", { node: data.leader }) }),
     button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") }),
-    button("check", { key: "check", disabled: ui.judging, onClick: () => { ui.judging = true; act("check"); } }, "have everything judged that has happened so far"),
+    button("check", { key: "check", disabled: ui.judging, onClick: () => { ui.judging = true; act("check"); } }, "check the history so far for violations"),
   ] : null;
   patch(root, [
     header(state, [h("span", { key: "rate" }, "tasks/s ", h("b", null, count(data.rate))),
@@ -139,7 +139,7 @@ export default {
       name: "cluster",
       draw: (state) => {
         state.ui = ui;
-        state.hint = state.page.readonly || state.data.closed ? "" : "each click shows the line of Python that does the same";
+        state.hint = state.page.readonly || state.data.closed ? "" : "each click shows the equivalent line of Python";
         state.answered = (said) => {
           ui.judging = false;
           if (said.verdicts) Object.assign(ui, { verdicts: said.verdicts, judged: state.data.now });

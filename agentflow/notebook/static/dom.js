@@ -1,4 +1,4 @@
-// What all views draw with: elements kept by key, numbers in words, and the theme's colours.
+// Helpers shared by all views: a small keyed virtual DOM, number formatting, and theme colours.
 
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(
@@ -9,12 +9,12 @@ function there(kid) {
   return kid !== null && kid !== undefined && typeof kid !== "boolean";
 }
 
-/** Describe an element. Text among its children is never read as HTML. */
+/** Describe an element. Text children are never parsed as HTML. */
 export function h(tag, props, ...kids) {
   return { tag, props: props || {}, kids: kids.flat(Infinity).filter(there) };
 }
 
-/** Give an element these children, changing only what differs: a pressed button and the focus survive an update. */
+/** Update an element's children in place, so that focus and a pressed button survive the update. */
 export function patch(parent, children) {
   const kids = children.flat(Infinity).filter(there);
   const keyed = new Map();
@@ -53,7 +53,7 @@ export function patch(parent, children) {
     used.add(node);
     return node;
   });
-  // Old elements go first, so that the others need not move: moving an element ends a press on it and its focus.
+  // Remove old elements first so that the rest need not move; moving an element cancels its press and focus.
   for (const node of [...parent.childNodes]) if (!used.has(node)) node.remove();
   wanted.forEach((node, at) => {
     const here = parent.childNodes[at];
@@ -70,7 +70,7 @@ function dress(node, props) {
     } else if (name === "ref") {
       value(node);
     } else if (name === "value") {
-      // Do not disturb a field that somebody is using.
+      // Do not overwrite a field that has the focus.
       if (node.value !== String(value) && document.activeElement !== node) node.value = value;
     } else if (before[name] !== value) {
       if (value === false || value === null || value === undefined) node.removeAttribute(name);
@@ -86,7 +86,7 @@ function dress(node, props) {
   node.afProps = props;
 }
 
-// --- numbers and words ------------------------------------------------------------------------------------
+// --- formatting ------------------------------------------------------------------------------------
 
 export const STATES = ["PENDING", "READY", "RUNNING", "COMPLETED", "FAILED", "RETRYING", "CANCELLED", "SKIPPED"];
 export const WORDS = ["waiting", "ready", "running", "done", "failed", "retrying", "cancelled", "skipped"];
@@ -97,11 +97,11 @@ export function count(number) {
   return Number(number).toLocaleString("en-US");
 }
 
-export function many(number, noun) {
-  return `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export function many(number, noun, irregular) {
+  return `${count(number)} ${number === 1 ? noun : irregular || `${noun}s`}`;
 }
 
-/** A length of time with its unit; `pictures/svg.py` writes it alike. */
+/** Format a duration with its unit, as `pictures/svg.py` does. */
 export function seconds(value) {
   if (value <= 0) return "0 s";
   if (value < 0.00005) return "< 0.1 ms";
@@ -114,7 +114,7 @@ export function seconds(value) {
 
 const CLOCK = [20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21600, 43200, 86400];
 
-/** Round instants from 0 to `end` seconds, with their labels: all in one unit. */
+/** Return ticks at round times from 0 to `end` seconds, labelled in one unit. */
 export function ticks(end, most) {
   const least = Math.max(end, 1e-6) / Math.max(1, most);
   const base = 10 ** Math.floor(Math.log10(least));
@@ -127,7 +127,7 @@ export function ticks(end, most) {
 export function fit(text, most) {
   const said = String(text);
   if (said.length <= most) return said;
-  // A part of a number reads as another number, so one that would be split is left out whole.
+  // A truncated number would be misread, so omit it entirely.
   const end = Math.max(1, most - 1);
   const split = [...said.slice(0, end + 32).matchAll(/\d+(?:[.,]\d+)*/g)].find((each) => each.index < end && end < each.index + each[0].length && each[0].length <= 15);
   return `${said.slice(0, split ? split.index : end)}…`;
@@ -153,7 +153,7 @@ export function button(label, props, title) {
   return h("button", { type: "button", class: "af-button", title: title || null, ...props }, label);
 }
 
-/** Tasks by state as one bar, and in words. */
+/** Draw task counts by state as a bar and as text. */
 export function bar(counts, extra) {
   const total = counts.reduce((a, b) => a + b, 0);
   const said = BAR_ORDER.filter((state) => counts[state]).map((state) => `${count(counts[state])} ${WORDS[state]}`);
@@ -168,7 +168,7 @@ export function bar(counts, extra) {
   ];
 }
 
-/** Empty a canvas of this size, as sharp as its screen, and give its pen. */
+/** Clear a canvas, size it for the device's pixel ratio, and return its 2D context. */
 export function emptied(canvas, width, height) {
   const ratio = window.devicePixelRatio || 1;
   if (canvas.width !== Math.round(width * ratio) || canvas.height !== Math.round(height * ratio)) {

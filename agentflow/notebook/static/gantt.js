@@ -1,4 +1,4 @@
-// Who worked when: a row for each worker, a lane for each attempt that it ran at the same time, and what happened to the cluster.
+// The Gantt chart: a row for each worker, a lane for each concurrent attempt, and marks for cluster events.
 
 import { h, caption, colour, count, emptied, fit, many, seconds, ticks } from "./dom.js";
 import { ATTEMPT, BAD, pickTask } from "./task.js";
@@ -12,12 +12,12 @@ const NAMED = 30;
 export function ganttPart(state) {
   const { ui, data } = state;
   if (!ui.rows.length && !data.running.length) {
-    return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", data.known ? "nothing has started" : "no longer known"));
+    return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", data.known ? "nothing has started" : "no longer available"));
   }
   const retried = ui.rows.reduce((n, row) => n + (row[5] > 1 ? 1 : 0), 0);
   const lost = ui.rows.reduce((n, row) => n + (row[4] === 4 ? 1 : 0), 0);
   const missing = data.done && data.attempts > ui.rows.length ? `, the first ${count(ui.rows.length)} shown` : "";
-  const said = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${count(retried)} ${retried === 1 ? "retry" : "retries"}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
+  const said = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
   const happened = data.marks.filter(([, kind]) => kind !== "elected").map((each) => each[2]);
   return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", said),
     h("canvas", {
@@ -43,7 +43,7 @@ function under(state, event) {
   return (state.ui.bars || []).findLast(([x1, y1, wide, tall]) => x >= x1 - 1 && x <= x1 + Math.max(wide, 2) + 1 && y >= y1 && y <= y1 + tall);
 }
 
-/** Give each attempt the first lane of its worker that is free when it begins: as few lanes as it ever ran at once. */
+/** Put each attempt in its worker's first free lane, which minimizes the number of lanes. */
 function lanes(state) {
   const { ui, data } = state;
   const kept = ui.lanes || (ui.lanes = { upto: 0, order: [] });
@@ -132,12 +132,12 @@ function paintGantt(state, canvas) {
       pen.strokeStyle = ink;
       pen.strokeRect(x - 1.5, up - 1.5, long + 3, high + 3);
     }
-    return [x, up, long, high, task, () => `${state.fixed.ids[task]}, try ${number} on ${data.workers[worker]}: ${ATTEMPT[kind].replace("_", " ")}${kind ? `, took ${seconds(length / 1000)}` : ""}`];
+    return [x, up, long, high, task, () => `${state.fixed.ids[task]}, attempt ${number} on ${data.workers[worker]}: ${ATTEMPT[kind].replace("_", " ")}${kind ? `, took ${seconds(length / 1000)}` : ""}`];
   });
   over();
 }
 
-/** Paint the time without a leader behind the bars. Returns what paints the other marks over them. */
+/** Paint the leaderless intervals behind the bars. Return a function that paints the other marks on top. */
 function happened(state, pen, { scale, end, top, height, middle }) {
   const [bad, badline, good, soft, zone, back] = ["bad", "badline", "l-completed", "m", "zone", "bg"].map((name) => colour(state.root, name));
   const labels = [];
@@ -172,7 +172,7 @@ function happened(state, pen, { scale, end, top, height, middle }) {
       pen.stroke();
       pen.lineWidth = 1;
     }
-    // What has no room is left out; the time without a leader comes first.
+    // Labels that do not fit are omitted; those of leaderless intervals take precedence.
     const taken = [];
     for (const [x, said, ink] of labels) {
       const wide = pen.measureText(said).width;

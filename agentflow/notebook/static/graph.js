@@ -1,7 +1,7 @@
-// The graph of a run: a box a task, and boxes of many that show each of theirs as a tile, a cell or a part of a bar.
+// The graph of a run: a box for each task, or for a group whose tasks are shown as tiles, cells or a bar.
 //
-// The kernel lays it out once, by the sizes of `pictures/boxes.py`. Without an edge there is nothing to lay out: the
-// boxes stand in rows as wide as the view.
+// The kernel lays it out once, with the sizes of `pictures/boxes.py`. A graph without edges needs no layout: its
+// boxes wrap into rows as wide as the view.
 
 import { h, button, caption, count, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
 import { pickTask } from "./task.js";
@@ -18,7 +18,7 @@ function members(spans) {
   return found;
 }
 
-/** Keep the graph that the kernel laid out, and which box holds which task. */
+/** Store the kernel's layout, and index the box of each task. */
 export function keepGraph(ui, graph) {
   ui.boxes = graph ? graph.boxes.map((box) => ({ ...box, members: members(box.tasks) })) : [];
   ui.home = [];
@@ -33,7 +33,7 @@ function joint(counts) {
   return [3, 6, 7].reduce((best, state) => (counts[state] > counts[best] ? state : best), 3);
 }
 
-/** Put the boxes of a graph without edges into rows, like words. Returns how high they are together. */
+/** Wrap the boxes of a graph without edges into rows, and return the total height. */
 function flow(ui, width) {
   let x = 0;
   let y = 0;
@@ -62,14 +62,14 @@ export function graphPart(state, states) {
   const { ui, data } = state;
   const { graph, zoom } = ui;
   if (!graph || !ui.boxes.length) {
-    const said = state.fixed.ids.length ? "laying it out…" : data.done ? "none" : "none yet";
+    const said = state.fixed.ids.length ? "computing the layout…" : data.done ? "none" : "none yet";
     return h("div", { key: "graph", class: "af-part af-pad" }, caption("tasks", said));
   }
   const loose = !graph.edges.length;
   const last = data.critical[data.critical.length - 1];
   const chain = !data.critical.length || state.fixed.ids.length < 2 ? ""
     : loose || data.critical.length === 1 ? `longest: ${state.fixed.ids[last]}, ${seconds(data.critical_s)}`
-      : `heavier line: the critical path, ${many(data.critical.length, "task")}, ${seconds(data.critical_s)}`;
+      : `thick line: the critical path, ${many(data.critical.length, "task")}, ${seconds(data.critical_s)}`;
   const heavy = new Set();
   const onPath = new Set(loose ? [] : data.critical.map((task) => ui.home[task]));
   for (let i = 1; i < data.critical.length; i += 1) heavy.add(`${ui.home[data.critical[i - 1]]}-${ui.home[data.critical[i]]}`);
@@ -163,7 +163,7 @@ function taskBox(state, box, i, states, onPath) {
     h("text", { key: "l", x: box.x + (MARKS[now] ? 24 : 11), y: box.y + 18, class: "af-boxlabel" }, box.label));
 }
 
-// --- a box of many ------------------------------------------------------------------------------------------------
+// --- group boxes ------------------------------------------------------------------------------------------------
 
 function groupBox(state, box, i, states, onPath) {
   const { ui } = state;
@@ -186,7 +186,7 @@ function groupBox(state, box, i, states, onPath) {
     state.paint();
   };
   const failed = box.members.findIndex((task) => states[task] === 4);
-  // Where every task can be seen, each can be chosen: with the pointer, and with the arrow keys.
+  // If the tasks are drawn individually, each can be selected with the pointer or the arrow keys.
   const acts = !across ? pressed(open) : {
     onClick: () => choose(failed),
     onKeydown: (event) => {
@@ -223,7 +223,7 @@ function barOf(box, counts) {
   })];
 }
 
-/** Each task with its number. */
+/** Draw a numbered tile for each task. */
 function tilesOf(state, box, states) {
   const [across, wide, tall] = box.grid;
   return box.members.map((task, place) => {
@@ -242,7 +242,7 @@ function tilesOf(state, box, states) {
   });
 }
 
-/** A cell a task, all of one state as one path; neighbours that would touch are one. */
+/** Draw a cell for each task, with one path per state. Cells that touch are merged. */
 function cellsOf(state, box, states) {
   const { ui } = state;
   const [across, wide, tall] = box.grid;
@@ -267,7 +267,7 @@ function cellsOf(state, box, states) {
     return `M${x + wide / 2 - 0.75 - r} ${y + tall / 2 - 0.75 - r}l${2 * r} ${2 * r}m${-2 * r} 0l${2 * r} ${-2 * r}`;
   }).join("");
   const chosen = box.members.indexOf(ui.task);
-  /** The task under the pointer; a failed one close by wins, however small its cell. */
+  /** Return the task under the pointer, preferring a nearby failed task because cells can be tiny. */
   const under = (event) => {
     const matrix = event.currentTarget.getScreenCTM();
     if (!matrix) return undefined;

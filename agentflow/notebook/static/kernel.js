@@ -1,20 +1,20 @@
-// The connection to the kernel: snapshots come in, actions go out, and a view whose kernel is silent says so.
+// The connection to the kernel: receives snapshots, sends actions, and detects an unresponsive kernel.
 
 import { colour, h, patch } from "./dom.js";
 
 const BEAT_MS = 4000;
 const PATIENCE_MS = 9000;
 
-// What a page without a notebook does differently; its model has a `page` of its own.
+// The defaults for a notebook. The web page overrides them through `model.page`.
 const NOTEBOOK = {
   readonly: false,
-  gone: "The kernel has ended.",
-  silent: "The kernel does not answer.",
-  /** The address of something that a view names. */
+  gone: "The kernel has stopped.",
+  silent: "The kernel is not responding.",
+  /** A function that returns the URL of an object, such as a run. */
   link: null,
-  /** The task that is chosen at first. */
+  /** The initially selected task. */
   task: undefined,
-  /** Called with the name of the task that was chosen, or null. */
+  /** Called with the name of the selected task, or null. */
   picked() {},
 };
 
@@ -25,14 +25,14 @@ function read(model, name) {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
-/** Begin a view: `draw(data)` is called with every snapshot, `data.fixed` and what `keep` made of it. */
+/** Mount a view. `draw(state)` is called for each snapshot, and `keep(state)` when the fixed data changes. */
 export function view(model, el, { name, draw, keep, history }) {
   const root = document.createElement("div");
   root.className = `af-live af-${name}`;
   root.tabIndex = -1;
   root.setAttribute("role", "region");
   root.dataset.testid = `af-${name}`;
-  // In a row of widgets each gets the same share of the width, whatever its contents.
+  // Give each widget in a row an equal share of the width, regardless of its content.
   el.style.width = "100%";
   el.style.minWidth = "0";
   el.appendChild(root);
@@ -40,7 +40,7 @@ export function view(model, el, { name, draw, keep, history }) {
   let asked = 0;
   let frozen = false;
 
-  // Sending to a kernel that has ended fails: the view says so, and no error appears on the console.
+  // Sending to a stopped kernel fails. Show that in the view rather than on the console.
   function send(what) {
     const asked = what.what === "do" || what.what === "ask";
     try {
@@ -56,7 +56,7 @@ export function view(model, el, { name, draw, keep, history }) {
     send({ what: "do", do: name, ...given });
     paint();
   };
-  /** Like `do`, for questions of the view itself: the line of Python below it stays that of the last click. */
+  /** Like `do`, but for the view's own queries, which do not replace the line of Python in the footer. */
   state.ask = (name, given) => send({ what: "ask", do: name, ...given });
   state.resync = () => {
     const now = performance.now();
@@ -110,13 +110,13 @@ export function view(model, el, { name, draw, keep, history }) {
       paint();
     }
   }
-  // What has ended needs no kernel until it is asked something.
+  // A finished view needs no kernel until the user sends a query.
   function gone(asked) {
     if ((frozen && asked !== true) || state.dead) return;
     state.dead = true;
     settle();
   }
-  // Say why the view is out of date, if it is.
+  // Update the message that explains why the view is stale.
   function settle() {
     const now = performance.now();
     const before = state.stale;
@@ -125,7 +125,7 @@ export function view(model, el, { name, draw, keep, history }) {
     if (state.dead) state.stale = state.page.gone + last;
     else if (now - state.answeredAt > PATIENCE_MS && now - state.updatedAt > PATIENCE_MS) state.stale = state.page.silent + last;
     else if (failed) state.stale = `This view is out of date, because it could not be drawn: ${failed}`;
-    else if (now - state.updatedAt > PATIENCE_MS) state.stale = "The kernel answers, but the cluster does not: its event loop is blocked.";
+    else if (now - state.updatedAt > PATIENCE_MS) state.stale = "The kernel is responding, but the cluster is not: its event loop is blocked.";
     else state.stale = "";
     if (before !== state.stale) paint();
   }
@@ -145,7 +145,7 @@ export function view(model, el, { name, draw, keep, history }) {
   model.on("msg:custom", message);
   model.on("comm:close", gone);
 
-  // The first call comes as soon as the view stands in its page.
+  // The observer fires as soon as the view is attached to the page.
   let visible = null;
   const observer = new IntersectionObserver((entries) => {
     const now = entries[entries.length - 1].isIntersecting;
@@ -167,13 +167,13 @@ export function view(model, el, { name, draw, keep, history }) {
   }
   document.addEventListener("visibilitychange", tell);
   const beat = setInterval(() => {
-    // On a page, a run that has ended may be tried again by somebody else.
+    // On the web page, keep polling a finished run: another client may retry it.
     if (!seen() || (frozen && !model.page)) return;
     tell();
     if (model.comm_live !== false && !frozen) settle();
   }, BEAT_MS);
 
-  // What is drawn fits one width and one theme, and a run that has ended sends nothing by which it would be drawn again.
+  // Redraw when the width or theme changes, because a finished run sends no further snapshots.
   const look = () => `${root.clientWidth} ${colour(root, "bg")}`;
   let drawn = look();
   const dressed = () => {
@@ -210,7 +210,7 @@ export function view(model, el, { name, draw, keep, history }) {
   };
 }
 
-/** The last line of every view: the Python line of the last click, or why the view is out of date. */
+/** Draw the footer: the line of Python for the last click, or why the view is stale. */
 export function foot(state) {
   const last = state.last;
   const stale = state.data && state.data.frozen && !state.dead ? "" : state.stale;
@@ -219,6 +219,6 @@ export function foot(state) {
     stale ? h("span", { key: "rest", class: "af-bad", "data-testid": "af-stale" }, stale) : null,
     last && last.line ? h("code", { key: "code", "data-testid": "af-line" }, last.line) : null,
     last && last.error ? h("span", { key: "err", class: "af-bad", "data-testid": "af-error" }, last.error) : null,
-    last && last.line && !last.error ? h("span", { key: "did", class: "af-soft" }, "# what you just did") : null,
+    last && last.line && !last.error ? h("span", { key: "did", class: "af-soft" }, "# your last action") : null,
     !last && !stale ? h("span", { key: "hint", class: "af-soft" }, state.hint || "") : null);
 }

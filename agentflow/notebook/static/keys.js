@@ -1,6 +1,6 @@
-// Keys for what is done often. They work only while the focus is inside the view, and none of them is one of JupyterLab's.
+// Keyboard shortcuts. They work only while the view has the focus, and none conflicts with JupyterLab's.
 
-/** Let keys press buttons: `keys` names the test id of the button for each. */
+/** Bind keys to buttons. `keys` maps each key to a button's test id. */
 export function listen(root, keys) {
   root.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.shiftKey) return;

@@ -1,8 +1,8 @@
-// A cluster in a line or two. What it says is decided in `cluster_line.py`.
+// The one-line summary of a cluster. Its text is composed in `live/line.py`.
 
 import { h, button, BAR_ORDER, fit, term } from "./dom.js";
 
-/** The line; `unfold` is called by its button. */
+/** Draw the line. Its button calls `unfold`. */
 export function line(said, unfold) {
   return h("div", { key: "line", class: "af-line", "data-testid": "af-line-view" },
     h("b", { key: "title" }, said.title),

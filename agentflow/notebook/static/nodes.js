@@ -9,7 +9,7 @@ const NS = "http://www.w3.org/2000/svg";
 export function places(masters, width, height) {
   const n = masters.length;
   const r = n === 1 ? 0 : Math.min(width / 2 - 74, height / 2 - 52);
-  // Of four or six, one stands at the very bottom, with two lines of words below it.
+  // With four or six masters, one is at the very bottom and needs two lines of text below it.
   const middle = height / 2 - (n === 4 || n === 6 ? 10 : 0);
   const found = {};
   masters.forEach((each, i) => {
@@ -19,7 +19,7 @@ export function places(masters, width, height) {
   return found;
 }
 
-/** Where a topology has its nodes, with room for their names. */
+/** Scale a topology's node positions to the view, leaving space for names. */
 function spread(found, width, height) {
   return Object.fromEntries(Object.entries(found).map(([id, [x, y]]) => [id, [50 + x * (width - 100), 34 + y * (height - 92)]]));
 }
@@ -36,7 +36,7 @@ function arc(x, y, r, share) {
   return `M${x} ${y - r}A${r} ${r} 0 ${share > 0.5 ? 1 : 0} 1 ${x + r * Math.sin(angle)} ${y - r * Math.cos(angle)}`;
 }
 
-/** Where a name stands: below its disc, or outside of the ring where many discs are close together. */
+/** Draw a master's name below its disc, or outside the ring if that is crowded. */
 function nameOf(master, [x, y], size, middle) {
   const away = middle ? Math.hypot(x - middle[0], y - middle[1]) : 0;
   if (!away) return h("text", { key: "id", x, y: y + size + 20, class: "af-name" }, fit(master.id, 20));
@@ -51,7 +51,7 @@ function outside(master, [x, y], size, middle) {
   return { x: x + ux * (size + 8), y: y + uy * (size + 13) + 4, anchor, said: fit(master.id, 11) };
 }
 
-/** The masters whose names have room around the ring: first the leaders, and those that are chosen or away. */
+/** Return the masters whose names fit around the ring, preferring leaders, selected and unavailable masters. */
 function named(data, at, size, middle, picked) {
   const rank = (each) => (roleWord(each) === "leader" ? 0 : picked.has(each.id) ? 1 : each.state !== "up" ? 2 : 3);
   const taken = [];
@@ -69,7 +69,7 @@ function disc(master, at, picked, size, pick, middle, isNamed) {
   const [x, y] = at;
   const word = roleWord(master);
   const colour = term(master.term);
-  // A leader that is cut off keeps its role until it hears of a later term, so there can be several.
+  // A leader that is cut off keeps its role until it sees a later term, so there can be several.
   const leads = word === "leader";
   const dim = word === "crashed" || word === "paused";
   const stands = word.includes("candidate");
@@ -105,7 +105,7 @@ function disc(master, at, picked, size, pick, middle, isNamed) {
   );
 }
 
-/** The ring. `ui` keeps the chosen masters and the line that is dragged; `act` runs an action. */
+/** Draw the ring. `ui` holds the selected masters and the line being dragged; `act` runs an action. */
 export function ring(state, ui, act, height = 330, extra = null) {
   const data = state.data;
   const width = 420;
@@ -114,7 +114,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
   ui.at = at;
   const crowd = data.masters.length > 7;
   const middle = crowd ? [width / 2, height / 2] : null;
-  // In a ring of many the discs shrink, and the wires are those of the leader alone.
+  // In a large ring the discs shrink, and only the leader's links are drawn.
   const many = data.masters.length > MANY && !data.places;
   const size = many ? Math.max(4, Math.min(15, (Math.PI * (height / 2 - 52)) / data.masters.length - 1.5)) : crowd ? 15 : 24;
   const names = many ? named(data, at, size, middle, ui.picked) : null;
@@ -143,7 +143,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
     return [((event.clientX - box.left) / box.width) * width, ((event.clientY - box.top) / box.height) * height];
   };
   return h("svg", {
-    key: "ring", viewBox: `0 0 ${width} ${height}`, class: `af-ringsvg${state.page.readonly ? " af-still" : ""}`, role: "group", "aria-label": state.page.readonly ? "masters" : "masters; drag a line across to cut the network",
+    key: "ring", viewBox: `0 0 ${width} ${height}`, class: `af-ringsvg${state.page.readonly ? " af-still" : ""}`, role: "group", "aria-label": state.page.readonly ? "masters" : "masters; drag a line across to partition the network",
     onPointerdown: (event) => {
       if (event.target.closest("[data-node]") || event.button || state.page.readonly) return;
       ui.drag = [spot(event), spot(event)];
@@ -175,12 +175,12 @@ export function ring(state, ui, act, height = 330, extra = null) {
     h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.sky = node; } }),
     data.masters.map((each) => disc(each, at[each.id], ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
-    data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `network cut for ${seconds(longest)}`) : null,
+    data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
     ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
   );
 }
 
-/** Animate the messages of a snapshot. For viewers who prefer no motion, draw them where they are. */
+/** Animate the messages of a snapshot. With reduced motion, draw them without animation. */
 export function fly(state, ui) {
   const sky = ui.sky;
   if (!sky || !sky.isConnected) return;
@@ -239,7 +239,7 @@ function brief(number) {
 
 const MARK = { leader: "●", follower: "○", candidate: "◌", "pre-candidate": "◌", crashed: "✕", paused: "‖", learner: "◇" };
 
-/** The newest entries of every log, as many as fit. */
+/** Draw as many of each log's newest entries as fit. */
 export function logs({ data, root }) {
   const wide = root.clientWidth > 760;
   const room = (wide ? 0.62 * root.clientWidth - 160 : root.clientWidth - 132) - 110;
@@ -247,7 +247,7 @@ export function logs({ data, root }) {
   const last = Math.max(0, ...data.masters.map((each) => each.last));
   const first = Math.max(1, last - shown + 1);
   return h("div", { key: "logs", class: "af-part" },
-    caption("replicated log", "solid: committed · dashed: not yet"),
+    caption("replicated log", "solid: committed · dashed: uncommitted"),
     h("div", { class: `af-logs${data.masters.length > LOGS ? " af-manylogs" : ""}`, role: "table", "aria-label": "replicated log", tabindex: data.masters.length > LOGS ? 0 : null }, data.masters.map((each) => {
       const word = roleWord(each);
       const tail = each.tail.filter(([index]) => index >= first);
@@ -265,15 +265,15 @@ export function logs({ data, root }) {
             style: index <= each.commit ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)})`,
           }, t < 1000 ? t : "…")) : null),
         h("div", { class: "af-numbers", role: "cell", title: "commit / last index" }, word === "crashed" ? "–" : `${count(each.commit)} / ${count(each.last)}`,
-          data.peers && data.peers[each.id] ? h("small", { title: `what ${data.leader} knows of this log: it matches its own up to ${data.peers[each.id][0]}, and ${data.peers[each.id][1]} is sent next` }, `match ${count(data.peers[each.id][0])} · next ${count(data.peers[each.id][1])}`) : null));
+          data.peers && data.peers[each.id] ? h("small", { title: `${data.leader} knows that this log matches its own up to index ${data.peers[each.id][0]}, and sends index ${data.peers[each.id][1]} next` }, `match ${count(data.peers[each.id][0])} · next ${count(data.peers[each.id][1])}`) : null));
     })));
 }
 
-/** The latest runs, each with its progress. */
+/** Draw the latest runs with their progress. */
 export function runs({ data, page }) {
   if (!data.runs.length) {
     const known = !data.masters.length || data.masters.some((each) => each.state !== "down");
-    return h("div", { key: "runs", class: "af-part" }, caption("runs", known ? "none yet: cluster.submit(flow)" : "not known while no master is up"));
+    return h("div", { key: "runs", class: "af-part" }, caption("runs", known ? "none yet: cluster.submit(flow)" : "unknown while all masters are down"));
   }
   return h("div", { key: "runs", class: "af-part" }, data.runs.map((run) => h("div", { key: run.id, class: "af-run" },
     caption("run", page.link ? h("a", { href: page.link("run", run.id) }, `${run.id} ${run.name}`) : `${run.id} ${run.name}`),
@@ -284,7 +284,7 @@ export function runs({ data, page }) {
 const REIGN_PX = 74;
 const GAP_PX = 50;
 
-/** Who led, and for how long nobody did: the newest terms, as many as have room for the name of their leader. */
+/** Draw the newest terms that fit, with their leaders and the leaderless intervals between them. */
 export function elections({ data, root }, share) {
   const wide = root.clientWidth > 760;
   const room = (wide ? share : 1) * root.clientWidth - 30;
@@ -329,7 +329,7 @@ export function header(state, extra) {
     h("span", { class: "af-push" }), extra);
 }
 
-/** Each kind of message has its shape: arrow heads carry entries, rings are answers, small dots are heartbeats. */
+/** Draw a message: an arrowhead for entries, a ring for a reply, a small dot for a heartbeat. */
 export function messageMark(kind, t, angle, lost) {
   const cls = `af-m af-m-${kind}${lost ? " af-m-lost" : ""}`;
   const style = kind !== "beat" && kind !== "work" && t > 0 ? `--af-mine:var(--af-a${term(t)})` : "";
@@ -338,13 +338,13 @@ export function messageMark(kind, t, angle, lost) {
     : h("circle", { class: cls, style, r: kind === "beat" ? 3 : 4.5 });
 }
 
-/** Warnings. They come and go, so they stand at the bottom, where they move no button. */
+/** Draw the warnings. They are at the bottom so that buttons do not move when one appears. */
 export function alerts(data) {
   return data.alerts.length ? h("div", { key: "alerts", class: "af-alerts", role: "alert" },
     data.alerts.map((each) => h("div", { key: each }, h("b", { "aria-hidden": "true" }, "! "), each))) : null;
 }
 
-/** The actions for the masters that are chosen. */
+/** Draw the buttons for the selected masters. */
 export function controls(state, ui, act) {
   const data = state.data;
   const known = new Set(data.masters.map((each) => each.id));
@@ -353,12 +353,12 @@ export function controls(state, ui, act) {
   const each = (name) => () => {
     picked.forEach((node) => act(name, { node }));
   };
-  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, "click nodes to choose them, or drag a line across the ring to cut the network");
-  return h("div", { key: "controls", class: "af-controls", role: "toolbar", "aria-label": "actions for the chosen nodes" },
+  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, "click nodes to select them, or drag a line across the ring to partition the network");
+  return h("div", { key: "controls", class: "af-controls", role: "toolbar", "aria-label": "actions for the selected nodes" },
     h("b", null, picked.join(", ")),
     one && one.state === "down" ? button("restart", { key: "restart", "data-testid": "af-kill", onClick: each("restart") }) : button("kill", { key: "kill", "data-testid": "af-kill", onClick: each("kill") }),
     one && one.state === "paused" ? button("resume", { key: "resume", onClick: each("resume") }) : button("pause", { key: "pause", onClick: each("pause") }),
     one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", onClick: each("transfer") }) : null,
-    picked.length < data.masters.length ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "cut the network between these and the others") : null,
-    button("✕", { key: "none", "aria-label": "pick none", onClick: () => { ui.picked.clear(); state.paint(); } }));
+    picked.length < data.masters.length ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "partition these nodes from the others") : null,
+    button("✕", { key: "none", "aria-label": "clear selection", onClick: () => { ui.picked.clear(); state.paint(); } }));
 }

@@ -1,4 +1,4 @@
-// Nodes of one's own: what each holds, its timers and its decisions.
+// Custom nodes: their attributes, timers and decisions.
 
 import { h, button, caption, fit } from "./dom.js";
 
@@ -10,21 +10,21 @@ function node(each, free, act) {
     h("div", { class: "af-held", role: "cell" },
       each.held.map(([name, value, changed]) => h("span", { key: name, class: changed ? "af-changed" : "", title: `${name} = ${value}${changed ? ", changed by this event" : ""}` }, h("small", null, `${name} `), value)),
       each.decided.map((value, i) => h("span", { key: `d${i}`, class: "af-decided" }, h("span", { "aria-hidden": "true" }, "◆ "), `decides ${value}`)),
-      free ? each.timers.map(([name, at]) => button(`ring ${fit(name, 16)}`, { key: `t${name}`, class: "af-mini af-ring", "data-testid": "af-timer", onClick: () => act("timeout", { node: each.id, name }) }, `timer ${name} is set for ${Number(at.toFixed(4))} s; let it ring now`)) : null));
+      free ? each.timers.map(([name, at]) => button(`fire ${fit(name, 16)}`, { key: `t${name}`, class: "af-mini af-ring", "data-testid": "af-timer", onClick: () => act("timeout", { node: each.id, name }) }, `timer ${name} is set for ${Number(at.toFixed(4))} s; fire it now`)) : null));
 }
 
-/** Everything that the nodes hold; what the last event changed is marked. */
+/** Draw the nodes' attributes, highlighting those that the last event changed. */
 export function holdings(data, free, act) {
-  return h("div", { key: "own", class: "af-part" }, caption("nodes", "marked: changed by this event"),
-    h("div", { class: "af-ownrows", role: "table", tabindex: 0, "aria-label": "what the nodes hold" }, data.nodes.map((each) => node(each, free, act))),
+  return h("div", { key: "own", class: "af-part" }, caption("nodes", "highlighted: changed by this event"),
+    h("div", { class: "af-ownrows", role: "table", tabindex: 0, "aria-label": "state of the nodes" }, data.nodes.map((each) => node(each, free, act))),
     data.more_own ? h("div", { key: "more", class: "af-soft" }, `and ${data.more_own} more`) : null);
 }
 
-/** Say something to a node as its user would. */
+/** Draw the input that sends a user request to a node. */
 export function telling(name, ui, act) {
   const say = () => act("tell", { node: name, value: ui.said || "" });
   return h("span", { key: "tell", class: "af-row" },
-    h("input", { key: "said", class: "af-input", placeholder: `tell ${fit(name, 12)} …`, "aria-label": `what ${name} is told`, "data-testid": "af-said",
+    h("input", { key: "said", class: "af-input", placeholder: `request to ${fit(name, 12)} …`, "aria-label": `request to ${name}`, "data-testid": "af-said",
       onInput: (event) => { ui.said = event.target.value; }, onKeydown: (event) => { event.stopPropagation(); if (event.key === "Enter") say(); } }),
-    button("tell", { key: "say", "data-testid": "af-tell", onClick: say }, "call its on_local with this; what is not a Python value is text"));
+    button("send", { key: "say", "data-testid": "af-tell", onClick: say }, "pass this to the node's on_local; input that is not a Python literal is sent as a string"));
 }

@@ -12,7 +12,7 @@ const PACES = [0.001, 0.01, 0.1, 0.5, 1, 2, 10];
 const KEYS = { p: "af-play", ",": "af-back", ".": "af-step", n: "af-next", w: "af-write", s: "af-kill" };
 const CORNERS = [[34, 30], [386, 30], [34, 262], [386, 262]];
 
-// --- messages under way, one by one ----------------------------------------------------------------------------
+// --- messages in flight ----------------------------------------------------------------------------
 
 function choose(state, ui, number) {
   ui.message = ui.message === number ? null : number;
@@ -21,7 +21,7 @@ function choose(state, ui, number) {
   state.paint();
 }
 
-/** Clients stand in the corners, so that what they ask is seen to travel. */
+/** Draw the clients in the corners, so that their requests visibly travel. */
 function clients(data, at) {
   return data.clients.map((name, i) => {
     const [x, y] = at[name] = CORNERS[i];
@@ -40,10 +40,10 @@ function inTheAir(state, ui) {
     const way = Math.hypot(to[0] - from[0], to[1] - from[1]);
     const rim = Math.min(0.35, (size + 8) / way);
     const waiting = arrives === null ? (held[`${source}|${destination}`] = (held[`${source}|${destination}`] || 0) + 1) : 0;
-    // Those held on one wire stand in a row, the first in front.
+    // Messages held on one link queue up, the oldest in front.
     const share = arrives === null ? Math.max(rim, 0.62 - 0.09 * waiting) : rim + (1 - 2 * rim) * Math.min(1, Math.max(0, (data.now - sent) / Math.max(1e-9, arrives - sent)));
     const angle = (Math.atan2(to[1] - from[1], to[0] - from[0]) * 180) / Math.PI;
-    // To the right of the line, seen in its direction, so that messages in both directions do not cover each other.
+    // Offset to the right of the direction of travel, so that opposing messages do not overlap.
     const [ox, oy] = [(-(to[1] - from[1]) / way) * 5, ((to[0] - from[0]) / way) * 5];
     const x = from[0] + (to[0] - from[0]) * share + ox;
     const y = from[1] + (to[1] - from[1]) * share + oy;
@@ -65,7 +65,7 @@ function inTheAir(state, ui) {
   })];
 }
 
-/** What an event or a message says, one fact beside the other. */
+/** Draw the fields of an event or a message. */
 function facts(fields) {
   return h("div", { key: "facts", class: "af-facts" }, fields.map(([name, value]) => h("span", { key: name }, h("span", { class: "af-soft" }, `${name} `), value)));
 }
@@ -75,22 +75,22 @@ function pendingPart(state, ui, act) {
   const rows = data.pending.slice(0, 14);
   const held = data.pending.some((each) => each[7] === null);
   return h("div", { key: "pending", class: "af-part" },
-    h("div", { class: "af-row" }, caption("messages under way", data.under_way ? many(data.under_way, "message") : "none"),
+    h("div", { class: "af-row" }, caption("messages in flight", data.under_way ? many(data.under_way, "message") : "none"),
       h("span", { class: "af-push" }), held ? button("release all", { class: "af-mini", onClick: () => act("release") }) : null),
     h("ul", { class: "af-pending" }, rows.map(([number, source, destination, type, , , , arrives]) => h("li", { key: number, class: ui.message === number ? "af-on" : "", "data-testid": "af-pending" },
-      h("button", { type: "button", class: "af-link-button af-kind", "aria-expanded": String(ui.message === number), title: "what it says", onClick: () => choose(state, ui, number) }, type),
+      h("button", { type: "button", class: "af-link-button af-kind", "aria-expanded": String(ui.message === number), title: "show its fields", onClick: () => choose(state, ui, number) }, type),
       h("span", { class: "af-soft af-way" }, `${source} → ${destination}`),
-      h("small", { title: "when it arrives" }, arrives === null ? "held" : instant(arrives)),
-      button("deliver", { class: "af-mini", "aria-label": `deliver ${type} to ${destination}`, onClick: () => act("deliver", { message: number }) }, "let it arrive now"),
+      h("small", { title: "arrival time" }, arrives === null ? "held" : instant(arrives)),
+      button("deliver", { class: "af-mini", "aria-label": `deliver ${type} to ${destination}`, onClick: () => act("deliver", { message: number }) }, "deliver it now"),
       arrives === null
         ? button("release", { key: "r", class: "af-mini", "aria-label": `release ${type} to ${destination}`, onClick: () => act("release", { message: number }) })
-        : button("hold", { key: "h", class: "af-mini", "aria-label": `hold ${type} to ${destination}`, onClick: () => act("hold", { message: number }) }, "keep messages of this kind on this wire"),
-      button("drop", { class: "af-mini", "aria-label": `drop ${type} to ${destination}`, onClick: () => act("drop", { message: number }) }, "lose it"),
+        : button("hold", { key: "h", class: "af-mini", "aria-label": `hold ${type} to ${destination}`, onClick: () => act("hold", { message: number }) }, "hold all messages of this type on this link"),
+      button("drop", { class: "af-mini", "aria-label": `drop ${type} to ${destination}`, onClick: () => act("drop", { message: number }) }, "drop this message"),
       ui.message === number && ui.fields ? facts(ui.fields) : null))),
     data.under_way > rows.length ? h("div", { class: "af-soft" }, `and ${count(data.under_way - rows.length)} more`) : null);
 }
 
-// --- everything -----------------------------------------------------------------------------------------------------
+// --- the whole view -----------------------------------------------------------------------------------------------------
 
 function story(data, act) {
   const told = data.story;
@@ -102,7 +102,7 @@ function story(data, act) {
     button(last ? "end of the story" : "next ▶", { "data-testid": "af-next", disabled: last, onClick: () => act("next") }, "the next step of the story (key N)"));
 }
 
-/** Faults, repairs and violations below the slider; a click goes there. */
+/** Draw faults, recoveries and violations below the slider. A click seeks to one. */
 function marks(data, act) {
   return (data.marks || []).map(([share, tone, said, at]) => h("button", {
     key: `m${at}`, type: "button", class: `af-tick af-tick-${tone}`, style: `left:calc(8px + (100% - 16px) * ${share})`, title: said, "aria-label": `go to: ${said}`, "data-testid": "af-tick",
@@ -114,22 +114,22 @@ function deck(state, act) {
   const { data } = state;
   const masters = data.masters.length > 0;
   return h("div", { key: "deck", class: "af-deck", role: "toolbar", "aria-label": "time" },
-    button("◀ step", { "data-testid": "af-back", onClick: () => act("back") }, "to the event before (key ,)"),
-    button(data.playing ? "‖ pause" : "▶ play", { key: "play", "data-testid": "af-play", onClick: () => act(data.playing ? "pause_play" : "play") }, data.playing ? "stop time (key P)" : "let time go on (key P)"),
-    button("step ▶", { "data-testid": "af-step", onClick: () => act("step") }, "one event (key .)"),
-    h("label", { class: "af-slider" }, "pace", h("select", { "aria-label": "pace", "data-testid": "af-pace", title: "auto: slow motion while messages fly, quickly over quiet time", onChange: (e) => act("pace", { value: e.target.value === "auto" ? "auto" : Number(e.target.value) }) },
+    button("◀ step", { "data-testid": "af-back", onClick: () => act("back") }, "previous event (key ,)"),
+    button(data.playing ? "‖ pause" : "▶ play", { key: "play", "data-testid": "af-play", onClick: () => act(data.playing ? "pause_play" : "play") }, data.playing ? "pause (key P)" : "play (key P)"),
+    button("step ▶", { "data-testid": "af-step", onClick: () => act("step") }, "next event (key .)"),
+    h("label", { class: "af-slider" }, "pace", h("select", { "aria-label": "pace", "data-testid": "af-pace", title: "auto: slow motion while messages are in flight, fast-forward while idle", onChange: (e) => act("pace", { value: e.target.value === "auto" ? "auto" : Number(e.target.value) }) },
       h("option", { key: "auto", value: "auto", selected: data.pace === null }, "auto"),
       [...new Set([...PACES, ...(data.pace === null ? [] : [data.pace])])].sort((a, b) => a - b).map((each) => h("option", { key: each, value: String(each), selected: each === data.pace }, `×${each}`)))),
-    h("div", { key: "track", class: "af-track" }, h("input", { key: "scrub", type: "range", class: "af-scrub", min: 0, max: 1000, step: 1, value: Math.round(1000 * data.share), "aria-label": "go to an instant", "aria-valuetext": instant(data.now), "data-testid": "af-scrub",
+    h("div", { key: "track", class: "af-track" }, h("input", { key: "scrub", type: "range", class: "af-scrub", min: 0, max: 1000, step: 1, value: Math.round(1000 * data.share), "aria-label": "seek", "aria-valuetext": instant(data.now), "data-testid": "af-scrub",
       onInput: (e) => {
         state.ui.scrub = Number(e.target.value) / 1000;
         if (!state.ui.scrubbing) state.ui.scrubbing = setTimeout(() => { state.ui.scrubbing = 0; act("scrub", { value: state.ui.scrub }); }, 90);
       } }), marks(data, act)),
-    h("span", { class: "af-soft", "data-testid": "af-where" }, data.events !== undefined ? `event ${count(data.number)} of ${count(data.events)}` : data.past ? `looking back ${instant(data.end - data.now)}` : `end: ${instant(data.end)}`),
+    h("span", { class: "af-soft", "data-testid": "af-where" }, data.events !== undefined ? `event ${count(data.number)} of ${count(data.events)}` : data.past ? `${instant(data.end - data.now)} before the end` : `end: ${instant(data.end)}`),
     data.past ? button("to the end", { key: "end", "data-testid": "af-end", onClick: () => act("scrub", { value: 1 }) }) : null,
-    masters && !data.leader && !data.past ? button("until a leader", { key: "lead", "data-testid": "af-until", onClick: () => act("until_leader") }, "let time pass until there is one") : null,
+    masters && !data.leader && !data.past ? button("until a leader", { key: "lead", "data-testid": "af-until", onClick: () => act("until_leader") }, "run until a leader is elected") : null,
     masters ? button("write", { key: "write", "data-testid": "af-write", onClick: () => act("write") }, "a client sets a key (key W)") : null,
-    data.busy ? h("span", { key: "busy", class: "af-bad" }, "a cell is moving this simulation") : null);
+    data.busy ? h("span", { key: "busy", class: "af-bad" }, "a cell is running this simulation") : null);
 }
 
 function happened({ event, number }) {
@@ -137,7 +137,7 @@ function happened({ event, number }) {
     event.cause ? h("span", { key: "cause", class: "af-soft" }, `because ${event.cause}`) : null) : null;
 }
 
-/** The key S kills or restarts what is chosen; the leader if nothing is. */
+/** Draw the target of key S when no node is selected: kill the leader, or restart a crashed node. */
 function killKey(data, ui, act) {
   const nodes = data.masters.length ? data.masters : data.own;
   if (nodes.some((each) => ui.picked.has(each.id))) return null;
@@ -167,7 +167,7 @@ function draw(state) {
       h("span", null, "at ", h("b", { "data-testid": "af-now" }, instant(data.now))),
       masters ? h("span", { key: "leader" }, "leader ", h("b", { "data-testid": "af-leader" }, data.leader || "none")) : null,
       h("span", { class: "af-push" }), verdicts(data.verdicts, ui, state.paint)),
-    broken(data.verdicts, (at) => free && typeof at === "number" ? button("go there", { class: "af-mini", onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }) }, "to the first event that broke it") : null),
+    broken(data.verdicts, (at) => free && typeof at === "number" ? button("go there", { class: "af-mini", onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }) }, "go to the first event that violated it") : null),
     promises(data.verdicts, ui),
     free ? story(data, act) : null,
     free ? deck(state, act) : null,
@@ -177,18 +177,18 @@ function draw(state) {
       h("div", { key: "left", class: "af-left" }, shown.data.masters.length ? ring(shown, ui, act, 300, inTheAir(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
         data.more_own ? h("div", { key: "others", class: "af-none af-soft" }, `and ${many(data.more_own, "more node")}`) : null,
         free ? controls(shown, ui, act) : null,
-        free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "mend the network"),
-          data.nodes ? [...ui.picked].slice(0, 1).map((node) => telling(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "let its timer run out now")),
-          button("script", { onClick: () => act("script") }, "everything done by hand, as Python")) : null),
+        free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),
+          data.nodes ? [...ui.picked].slice(0, 1).map((node) => telling(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
+          button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
       h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? runs(state) : null, data.nodes ? holdings(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
-    ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "repeats this run anywhere"), h("span", { class: "af-push" }),
+    ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),
       h("pre", { tabindex: 0, "data-testid": "af-script" }, ui.script)) : null,
     alerts(data),
     foot(state),
   ]);
-  // A button that goes away takes the focus with it, and the keys would no longer work.
+  // Removing a focused button loses the focus, which would disable the shortcuts.
   if (focused && !root.contains(document.activeElement)) root.focus({ preventScroll: true });
 }
 
@@ -203,7 +203,7 @@ export default {
         state.hint = state.data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
           : `Keys: [P] play, [,] step back, [.] step forward${state.data.masters.length ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
         state.answered = (said) => {
-          // What only looks leaves no line, and the hint can be read again.
+          // An action without a line of Python restores the hint.
           if (!said.line && !said.error) state.last = null;
           if (said.script) { ui.script = said.script; ui.copied = false; }
           if (said.fields && said.message === ui.message) ui.fields = said.fields;

@@ -1,4 +1,4 @@
-// The view of a run: bar, graph, attempts by worker, and one task in full.
+// The view of a run: bar, graph, attempts by worker, and the details of one task.
 
 import { h, patch, bar, button, caption, count, fit, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
@@ -16,7 +16,7 @@ function spread(runs, size) {
   return found;
 }
 
-// --- what is kept between snapshots ----------------------------------------------------------------------
+// --- state kept between snapshots ----------------------------------------------------------------------
 
 function take(state, from, rows) {
   const ui = state.ui;
@@ -37,7 +37,7 @@ function keep(state) {
   }
 }
 
-// --- everything -------------------------------------------------------------------------------------------------
+// --- the whole view -------------------------------------------------------------------------------------------------
 
 function failures(state) {
   const { data } = state;
@@ -53,17 +53,17 @@ function draw(state) {
   const { root, data, ui } = state;
   if (!state.fixed) return;
   ui.width = root.clientWidth - 30;
-  state.hint = state.fixed.ids.length ? "click a task to see why it waits or failed" : "";
+  state.hint = state.fixed.ids.length ? "click a task to see why it is waiting or why it failed" : "";
   const size = Math.max(state.fixed.ids.length, data.counts.reduce((a, b) => a + b, 0));
   const states = spread(data.states, size);
   const settled = data.counts[3] + data.counts[4] + data.counts[6] + data.counts[7];
   const free = !data.frozen && !data.done && !state.stale && !state.page.readonly;
   const toGo = (data.now / Math.max(1, settled)) * (size - settled);
-  // Once nothing has ended for twice as long as all of it took, what is left is slower, and the guess would only grow.
+  // Hide the estimate once no task has finished for twice the time until the last one did: it would only grow.
   const ended = ui.rows.length ? (ui.rows[ui.rows.length - 1][2] + ui.rows[ui.rows.length - 1][3]) / 1000 : 0;
   const left = settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
   const end = !data.done ? "running for" : size === data.counts[3] ? "done in" : "ended after";
-  const took = data.timed ? `${end} ${seconds(data.now)}${data.done ? "" : left}` : "the masters no longer keep its tables";
+  const took = data.timed ? `${end} ${seconds(data.now)}${data.done ? "" : left}` : "the masters have released this run";
   root.setAttribute("aria-label", `run ${state.fixed.id} of ${state.fixed.name}`);
   root.classList.toggle("af-stale", Boolean(state.stale));
   if (ui.box !== null && !ui.boxes[ui.box]) ui.box = null;
@@ -71,7 +71,7 @@ function draw(state) {
   patch(root, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
       h("span", { "data-testid": "af-progress" }, h("b", null, `${size ? Math.floor((100 * settled) / size) : 100} %`)),
-      !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: nothing new starts") : null,
+      !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       ui.box === null && size > 1 ? finder(state) : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),

@@ -1,4 +1,4 @@
-// The player's space-time diagram. The kernel draws it and says where which time is; here are the cursor and the clicks.
+// The player's space-time diagram. The kernel sends the SVG and its time axis; this module adds the cursor and clicks.
 
 import { h, button, caption } from "./dom.js";
 
@@ -19,7 +19,7 @@ function timeOf(place, drawn) {
   return start + (end - start) * Math.min(1, Math.max(0, (at - x) / Math.max(1e-9, wide)));
 }
 
-/** Put the drawing in, and on it a cursor with a veil over what comes later. */
+/** Insert the SVG, and add a cursor that dims everything after it. */
 function hang(node, state, ui) {
   const drawn = state.fixed;
   if (ui.hung !== drawn || !node.firstChild) {
@@ -54,11 +54,11 @@ export function spacetime(state, ui, act) {
   const span = data.ordered ? `events ${Math.ceil(from)} to ${Math.floor(to)} of ${data.events}` : `${instant(from)} to ${instant(Math.min(to, data.end))}`;
   return h("div", { key: "diagram", class: "af-part af-pad" },
     h("div", { class: "af-row" }, caption("space-time", !drawn.svg ? "" : `${span}${drawn.hidden ? ` · not shown: ${drawn.hidden}` : ""}`), h("span", { class: "af-push" }),
-      data.ordered === undefined ? null : h("label", { key: "by", class: "af-slider" }, h("input", { type: "checkbox", "data-testid": "af-by", checked: data.ordered, onChange: (event) => act("by", { value: event.target.checked ? "events" : "time" }) }), "a place for each event"),
+      data.ordered === undefined ? null : h("label", { key: "by", class: "af-slider" }, h("input", { type: "checkbox", "data-testid": "af-by", checked: data.ordered, onChange: (event) => act("by", { value: event.target.checked ? "events" : "time" }) }), "space events evenly"),
       h("label", { class: "af-slider" }, h("input", { type: "checkbox", checked: data.beats, onChange: (event) => act("beats", { value: event.target.checked }) }), "heartbeats"),
       button("−", { class: "af-mini", "aria-label": "show more time", onClick: zoom(0.5) }, "show more time"),
-      data.zoom === 1 ? null : button("fit", { key: "fit", class: "af-mini", onClick: () => act("zoom", { value: 1 }) }, "show all of what happens here"),
+      data.zoom === 1 ? null : button("fit", { key: "fit", class: "af-mini", onClick: () => act("zoom", { value: 1 }) }, "reset the zoom"),
       button("+", { class: "af-mini", "aria-label": "show less time", onClick: zoom(2) }, "show less time")),
     drawn.svg ? h("div", { key: "drawn", own: true, class: "af-drawn", "data-testid": "af-diagram", onClick: seek, ref: (node) => hang(node, state, ui) })
-      : h("div", { key: "none", class: "af-soft" }, data.nodes ? "nothing has happened yet; click a node and tell it something, or play" : "nothing has happened yet; play, and messages appear here"));
+      : h("div", { key: "none", class: "af-soft" }, data.nodes ? "nothing has happened yet; select a node and send it a request, or press play" : "nothing has happened yet; press play to see messages here"));
 }

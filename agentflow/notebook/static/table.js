@@ -1,4 +1,4 @@
-// The views that are a table, with a filter over the rows.
+// The table views, with a row filter.
 
 import { h, patch, caption, count, fit } from "./dom.js";
 import { foot, view } from "./kernel.js";

@@ -1,4 +1,4 @@
-// One task in full, and the tasks of a box that is too small to show each of them.
+// The details of one task, and the task list of a box that is too small to draw its tasks.
 
 import { h, button, caption, colour, count, emptied, fit, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
 
@@ -14,7 +14,7 @@ export function pickTask(state, task) {
   state.page.picked(task === null ? null : state.fixed.ids[task]);
 }
 
-/** Ask why the chosen task is as it is: at once when its state changes, else from time to time.
+/** Request the selected task's explanation: immediately when its state changes, otherwise periodically.
  *
  * A visible view is drawn every few seconds even if nothing changes, so the last change is not missed.
  */
@@ -137,6 +137,6 @@ export function detail(state, states) {
     answer ? h("p", { key: "said" }, answer.said) : null,
     answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, `after ${answer.after.join(", ")}${answer.more_after ? ` and ${count(answer.more_after)} more` : ""}`) : null,
     mine.length ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
-      h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `try ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, began at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
+      h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
     answer && answer.traceback ? h("pre", { key: "trace", tabindex: 0, "aria-label": "traceback", "data-testid": "af-traceback" }, answer.traceback) : null);
 }

@@ -21,13 +21,13 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["diagnose"]
 
-LATELY_SECS: Final = 10.0
+RECENT_SECS: Final = 10.0
 """Events older than this are not reported."""
 
 STALL_SECS: Final = 0.5
 """Shorter stalls are not reported: a busy machine has many."""
 
-WAITS_LONG_SECS: Final = 5.0
+LONG_WAIT_SECS: Final = 5.0
 """A task that waits longer than this for a worker is reported."""
 
 
@@ -51,49 +51,49 @@ def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     known = any(snapshot.deployment.master(master) is not None for master in snapshot.deployment.master_ids)
     for worker_id in snapshot.deployment.worker_specs:
         found += _worker(snapshot, worker_id, leader) if known or snapshot.state(worker_id) != "up" else []
-    found += _others(snapshot)
+    found += _other_nodes(snapshot)
     found += _waiting(snapshot)
     found += _stalled(snapshot)
-    found += dead_letters(snapshot, LATELY_SECS)
+    found += dead_letters(snapshot, RECENT_SECS)
     for worker_id, why in snapshot.troubles.items():
-        said = f"{worker_id} cannot work: {why}. cluster.add_worker(executor=...) adds one with another executor."
+        said = f"{worker_id} cannot run tasks: {why}. cluster.add_worker(executor=...) adds a worker with another executor."
         found.append(Finding("executor", said, {"worker": worker_id}))
     if snapshot.expiring:
         found.append(_expiring(snapshot.expiring))
     if snapshot.overdue:
         left = tuple(snapshot.overdue.values())
-        said = f"Given up, but still running in threads that cannot be stopped: {', '.join(left)}."
+        said = f"Abandoned, but still running in threads that cannot be stopped: {', '.join(left)}."
         found.append(Finding("leaked", said, {"leaked": tuple(sorted(snapshot.overdue))}))
-    return found or [_with_scope(snapshot, _calm(snapshot) if leader is None else _led(snapshot, leader))]
+    return found or [_with_scope(snapshot, _healthy_without_masters(snapshot) if leader is None else _healthy_with_leader(snapshot, leader))]
 
 
-def _led(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
+def _healthy_with_leader(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
     """Describe a healthy cluster that has a leader."""
     count = sum(worker.alive for worker in snapshot.plane.workers.values())
     waiting = sum(snapshot.plane.queue.depth)
     retrying = sum(run.counts[StateCode.RETRYING] for run in snapshot.plane.runs.values())
-    later = f", {plural(retrying, 'task')} will be tried again" if retrying else ""
+    later = f", {plural(retrying, 'task')} will be retried" if retrying else ""
     return Finding(
         "well",
-        f"All is well: {leader} leads, {plural(count, 'worker')} {'is' if count == 1 else 'are'} "
-        f"registered, {plural(waiting, 'task waits', 'tasks wait') if waiting else 'no task waits'}{later}.",
+        f"All is well: {leader} is the leader, {plural(count, 'worker')} {'is' if count == 1 else 'are'} "
+        f"registered, {plural(waiting, 'task is queued', 'tasks are queued') if waiting else 'no tasks are queued'}{later}.",
         {"leader": leader, "workers": count, "waiting": waiting},
     )
 
 
-def _with_scope(snapshot: ClusterSnapshot, well: Finding) -> Finding:
+def _with_scope(snapshot: ClusterSnapshot, healthy: Finding) -> Finding:
     """Extend the "All is well" finding with what was and was not checked."""
     unreached = (
-        f"{each} (the leader hears it, but this client has no connection to it)"
+        f"{each} (the leader receives its heartbeats, but this client has no connection to it)"
         for each in snapshot.machines.unreached
     )
     checked, unchecked = snapshot.checked, (*unreached, *snapshot.unchecked)
-    said = well.said
+    said = healthy.said
     if checked:
         said += f" Also checked: {listed(checked)}."
     if unchecked:
         said += f" Not checked: {listed(unchecked)}."
-    return Finding(well.cause, said, {**well.facts, "checked": checked, "unchecked": unchecked})
+    return Finding(healthy.cause, said, {**healthy.facts, "checked": checked, "unchecked": unchecked})
 
 
 def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
@@ -106,19 +106,21 @@ def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
     )
     said = (
         f"The {whose} {'' if len(nodes) == 1 else 'soon, the first '}on {day}. Run the same `agentflow certs` again, and "
-        "copy each of them its folder."
+        "copy each node's folder to its machine."
     )
     return Finding("certificate", said, {"nodes": nodes, "expires": expiring[first]})
 
 
-def _calm(snapshot: ClusterSnapshot) -> Finding:
+def _healthy_without_masters(snapshot: ClusterSnapshot) -> Finding:
     """Describe a healthy cluster without masters: one of agents, clients or custom nodes."""
     deployment = snapshot.deployment
     host = deployment.host
     count = len(host.nodes)
     up = sum(host.state(node_id) == "up" for node_id in host.nodes)
     if up < count:
-        said = f"All is well: {plural(count - up, 'node starts', 'nodes start')} as soon as time passes."
+        said = (
+            f"All is well: {plural(count - up, 'node starts', 'nodes start')} as soon as the clock advances."
+        )
     else:
         said = f"All is well: {count} of {count} nodes are up."
         if deployment.trace.next == count > 0:
@@ -126,7 +128,7 @@ def _calm(snapshot: ClusterSnapshot) -> Finding:
     return Finding("well", said, {"up": up})
 
 
-def _others(snapshot: ClusterSnapshot) -> list[Finding]:
+def _other_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
     """Report the agents, clients and custom nodes that are down or paused."""
     host, deployment = snapshot.deployment.host, snapshot.deployment
     found = []
@@ -152,29 +154,29 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
     facts = {"worker": worker_id, "state": state}
     if worker_id in snapshot.machines.unanswered:
         return []  # reported by `silent_nodes`
-    if _is_out_of_reach(snapshot, worker_id, worker):
+    if _is_unreachable(snapshot, worker_id, worker):
         return [no_answer(snapshot, worker_id)]
     if state != "up":
         paused = state == "paused"
-        way = f"cluster.resume({worker_id!r})" if paused else snapshot.way_back(worker_id)
-        said = f"{worker_id} is {state}{'' if state == 'starting' else f'; {way} brings it back'}."
+        fix = f"cluster.resume({worker_id!r})" if paused else snapshot.way_back(worker_id)
+        said = f"{worker_id} is {state}{'' if state == 'starting' else f'; {fix} brings it back'}."
         if state == "down" and not snapshot.deployment.starts_nodes and _went_silent(worker):
             said += (
-                " It went silent with its connection open, so its process may still run: if a task holds the "
-                "interpreter lock (GIL), it returns by itself, and `--executor processes` prevents that."
+                " It stopped responding with its connection open, so its process may still be running. If a task is "
+                "holding the interpreter lock (GIL), the worker recovers by itself; `--executor processes` prevents this."
             )
         return [Finding("worker_paused" if paused else "worker_down", said, facts)]
     cut = leader is not None and snapshot.is_cut(worker_id, leader)
-    mend = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
+    advice = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
     if worker is None or not worker.alive:
-        return [_absent(snapshot, worker_id, worker, mend, leader)]
+        return [_unregistered(snapshot, worker_id, worker, advice, leader)]
     if cut:
         if leader is not None and heirs(snapshot, leader):
             return []  # the leader is the isolated node; workers will follow its successor
         silence = snapshot.silence(worker_id)
         limit = snapshot.deployment.health.offline_after_secs
         heard = "" if silence is None else f" for {silence:.1f} s"
-        said = f"{worker_id} has been silent{heard} and will be declared dead after {limit:g} s: {mend}"
+        said = f"{worker_id} has sent no heartbeat{heard} and will be declared dead after {limit:g} s: {advice}"
         return [Finding("worker_cut", said, {**facts, "silence_s": silence, "leader": leader})]
     if worker.draining:
         running = len(worker.running)
@@ -188,7 +190,7 @@ def _went_silent(worker: WorkerState | None) -> bool:
     return worker is not None and not worker.alive and (worker.reason or "").endswith(STILL_CONNECTED)
 
 
-def _is_out_of_reach(snapshot: ClusterSnapshot, worker_id: NodeId, worker: WorkerState | None) -> bool:
+def _is_unreachable(snapshot: ClusterSnapshot, worker_id: NodeId, worker: WorkerState | None) -> bool:
     """Whether neither this client nor the leader can reach the worker."""
     if worker_id not in snapshot.machines.unreached or worker is None:
         return False
@@ -196,17 +198,17 @@ def _is_out_of_reach(snapshot: ClusterSnapshot, worker_id: NodeId, worker: Worke
     return _went_silent(worker) or (worker.alive and silence > snapshot.deployment.health.suspect_after_secs)
 
 
-def _absent(
+def _unregistered(
     snapshot: ClusterSnapshot,
     worker_id: NodeId,
     worker: WorkerState | None,
-    mend: str,
+    advice: str,
     leader: NodeId | None,
 ) -> Finding:
     """Explain why a worker that is up is not registered."""
-    without = "that needs a leader."
-    why = mend or ("its registration is under way." if leader is not None else without)
-    facts = {"worker": worker_id, "leader": leader, "is_cut": bool(mend)}
+    without = "registration requires a leader."
+    why = advice or ("its registration is in progress." if leader is not None else without)
+    facts = {"worker": worker_id, "leader": leader, "is_cut": bool(advice)}
     if worker is None:
         return Finding("not_registered", f"{worker_id} has not registered: {why}", facts)
     return Finding(
@@ -219,14 +221,14 @@ def _absent(
 def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
     at, seconds = snapshot.deployment.host.stalled
     ago = snapshot.now - at
-    if not snapshot.deployment.holds_nodes or seconds < STALL_SECS or not 0 <= ago <= LATELY_SECS:
+    if not snapshot.deployment.holds_nodes or seconds < STALL_SECS or not 0 <= ago <= RECENT_SECS:
         return []
     when = f", {ago:.1f} s ago" if ago >= 0.1 else " just now"
     return [
         Finding(
             "stalled",
             f"The kernel was blocked for {seconds:.2f} s{when}: one long call held the interpreter lock, or the machine slept. "
-            'Elections had to wait meanwhile; Cluster(executor="processes") keeps what tasks call out of the kernel; large results are unpacked in it.',
+            'Elections were delayed. Cluster(executor="processes") runs tasks outside the kernel, though large results are still unpickled in it.',
             {"stall_s": seconds, "ago_s": ago},
         )
     ]
@@ -240,7 +242,7 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     eldest = snapshot.plane.queue.eldest()
     if eldest is None:
         return []
-    is_long = eldest.at < snapshot.now - WAITS_LONG_SECS
+    is_long = eldest.at < snapshot.now - LONG_WAIT_SECS
     if not is_long and any(worker.alive for worker in snapshot.plane.workers.values()):
         return []
     return [why_ready(snapshot, eldest.run, eldest.task, placed=False)]

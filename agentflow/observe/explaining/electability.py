@@ -29,7 +29,7 @@ class Voter(msgspec.Struct, frozen=True):
     Parameters
     ----------
     conf : ConfState
-        The configuration that it uses.
+        Its current configuration.
     since : int
         The log index at which that configuration began.
     coming : ConfState

@@ -45,8 +45,8 @@ def _pace(snapshot: ClusterSnapshot) -> list[Finding]:
         return [
             Finding(
                 "slowed",
-                f"The cluster is slowed down: {snapshot.speed:g} of its seconds pass in a real second. "
-                "cluster.speed = 1 ends that.",
+                f"The cluster is slowed down: {snapshot.speed:g} cluster seconds pass per real second. "
+                "cluster.speed = 1 restores normal speed.",
                 {"speed": snapshot.speed},
             )
         ]
@@ -69,7 +69,7 @@ def _leaderless(snapshot: ClusterSnapshot) -> Finding:
         reach = max(sum(other == each or not snapshot.is_cut(each, other) for other in up) for each in up)
         return Finding(
             "cut",
-            f"There is no leader: the network is cut so that no {need} masters can reach one another. cluster.heal() reconnects them.",
+            f"There is no leader: the network is partitioned so that no {need} masters can reach one another. cluster.heal() reconnects them.",
             {**facts, "reach": reach},
         )
     down = tuple(node_id for node_id in half if node_id not in up)
@@ -91,7 +91,9 @@ def _missing(snapshot: ClusterSnapshot, masters: tuple[NodeId, ...]) -> str:
         state = snapshot.state(each)
         if failure := _disk_failure(snapshot, each):
             # In a single process, disk faults are always injected, so the user knows the reason.
-            state = "silent with a failed disk" + ("" if snapshot.deployment.holds_nodes else f" ({failure})")
+            state = "unresponsive with a failed disk" + (
+                "" if snapshot.deployment.holds_nodes else f" ({failure})"
+            )
         found.setdefault(state, []).append(each)
     return " ".join(
         f"{listed(names)} {'is' if len(names) == 1 else 'are'} {state}." for state, names in found.items()
@@ -116,12 +118,10 @@ def _way_back(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
     if snapshot.state(node_id) == "paused" and not failure:
         return f"cluster.resume({node_id!r})"
     is_full = any(words in failure for words in NO_ROOM)
-    if (
-        failure and not snapshot.deployment.holds_nodes
-    ):  # a master process reopens its disk every few seconds
+    if failure and not snapshot.deployment.holds_nodes:  # a master process reopens its disk every few seconds
         repair = "" if is_full else ", or repairing it"
-        return f"making room on the disk of {node_id}{repair} (it retries by itself)"
-    room = " (once its disk has room)" if is_full else ""
+        return f"freeing space on the disk of {node_id}{repair} (it retries automatically)"
+    room = " (once its disk has free space)" if is_full else ""
     return f"{snapshot.way_back(node_id)}{room}"
 
 
@@ -135,7 +135,7 @@ def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
     without_s = snapshot.leaderless()
     won = next((each for each in machines if (each.raft.role, each.raft.term) == (Role.LEADER, term)), None)
     if won is not None and without_s <= ROUNDS * round_s:
-        said = f"{won.id} has won term {term}, and serves as soon as a majority of the masters has its first entry."
+        said = f"{won.id} has won term {term}, and starts serving as soon as a majority of the masters has its first entry."
         return Finding("election", said, facts)
     if without_s <= ROUNDS * round_s:
         return Finding(
@@ -146,10 +146,10 @@ def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
     answer_ms = 2 * (max(wires_ms.get("latency_ms", (0.0,))) + sum(wires_ms.get("slow", {}).values()))
     answer_ms += sum(ms for *_, ms in wires_ms.get("slow_links", ()))
     why = (
-        f"An answer takes up to {answer_ms:g} ms, and a master waits {patience_ms:g} ms for a leader: make the network "
-        "faster, or election_timeout_ms longer."
+        f"A round trip takes up to {answer_ms:g} ms, but the election timeout is {patience_ms:g} ms: reduce the "
+        "network's latency, or increase election_timeout_ms."
         if answer_ms >= patience_ms
-        else "cluster.frames.elections() shows how each went."
+        else "cluster.frames.elections() shows the outcome of each."
     )
     return Finding(
         "no_winner",
@@ -164,11 +164,11 @@ def _next_election(snapshot: ClusterSnapshot, masters: list[Master], round_s: fl
     rafts = [each.raft for each in masters]
     terms = [each.term + (each.role is Role.PRE_CANDIDATE) for each in rafts if each.role in STANDING]
     if terms:
-        return f"an election for term {max(terms)} is under way. A round takes up to {round_s:g} s."
+        return f"an election for term {max(terms)} is in progress. A round takes up to {round_s:g} s."
     due = min((each.election_base + each.election_timeout for each in rafts), default=math.inf) - snapshot.now
     if not 0 < due < math.inf:
         return "an election is about to begin."
-    return f"the masters hold an election in {due:.1f} s."
+    return f"the next election starts in {due:.1f} s."
 
 
 def _disk_failure(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
@@ -183,13 +183,13 @@ def wires(snapshot: ClusterSnapshot) -> list[Finding]:
     facts = snapshot.deployment.host.network.describe()
     found = []
     if loss := facts.get("loss"):
-        said = f"The network loses {loss:.0%} of all messages; cluster.network.loss = 0 ends that."
+        said = f"The network drops {loss:.0%} of all messages; cluster.network.loss = 0 stops this."
         found.append(Finding("lossy", said, {"loss": loss}))
     for node_id, ms in facts.get("slow", {}).items():
         found.append(
             Finding(
                 "slow_link",
-                f"Every message from or to {node_id} takes {ms:g} ms longer; cluster.slow({node_id!r}, 0) ends that.",
+                f"Every message from or to {node_id} is delayed by {ms:g} ms; cluster.slow({node_id!r}, 0) removes the delay.",
                 {"node": node_id, "ms": ms},
             )
         )
@@ -197,8 +197,8 @@ def wires(snapshot: ClusterSnapshot) -> list[Finding]:
         found.append(
             Finding(
                 "slow_link",
-                f"Every message from {source} to {destination} takes {ms:g} ms longer; "
-                f"cluster.slow({source!r}, 0, to={destination!r}) ends that.",
+                f"Every message from {source} to {destination} is delayed by {ms:g} ms; "
+                f"cluster.slow({source!r}, 0, to={destination!r}) removes the delay.",
                 {"node": source, "to": destination, "ms": ms},
             )
         )
@@ -208,7 +208,7 @@ def wires(snapshot: ClusterSnapshot) -> list[Finding]:
     )
     if held:
         senders = tuple(sorted({sent.source for sent in held}))
-        said = f"sim.hold() holds back {plural(len(held), 'message')} from {some(senders)}; sim.release() lets them go."
+        said = f"sim.hold() is holding {plural(len(held), 'message')} from {some(senders)}; sim.release() releases them."
         found.append(Finding("wires_held", said, {"held": len(held), "senders": senders}))
     return found
 
@@ -224,8 +224,8 @@ def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
     spare = min((len(there.intersection(half)) - majority(half) for half in halves), default=0)
     if leader is not None and (others := heirs(snapshot, leader)):
         said = (
-            f"The leader {leader} is cut off from {listed(others)}, so nothing is decided until they have elected "
-            "another. cluster.heal() reconnects them."
+            f"The leader {leader} is cut off from {listed(others)}, so nothing is committed until they elect "
+            "a new leader. cluster.heal() reconnects them."
         )
         facts = {"master": leader, "there": len(there), "masters": len(masters), "spare": 0}
         return [Finding("master_cut", said, facts)]
@@ -245,7 +245,7 @@ def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
             mend = "" if state == "starting" else f" {back}."
             found.append(Finding(cause, f"{node_id} is {state}{count}.{mend}", facts))
         elif reason:
-            said = f"{node_id} is silent because its disk failed ({reason}){count}. {back if deployment.holds_nodes else back[0].upper() + back[1:]}."
+            said = f"{node_id} is not responding because its disk failed ({reason}){count}. {back if deployment.holds_nodes else back[0].upper() + back[1:]}."
             found.append(Finding("master_disk", said, {**facts, "reason": reason}))
         else:
             said = f"{node_id} is cut off from the leader {leader}{count}. cluster.heal() reconnects it."
@@ -266,8 +266,8 @@ def _left(spare: int) -> str:
     if spare > 0:
         return f"and {spare} more may fail"
     if spare == 0:
-        return "just a majority, so no more may fail"
-    return "too few for a majority, so nothing is decided"
+        return "a bare majority, so no more may fail"
+    return "too few for a majority, so nothing is committed"
 
 
 def changing(snapshot: ClusterSnapshot) -> list[Finding]:
@@ -283,19 +283,19 @@ def changing(snapshot: ClusterSnapshot) -> list[Finding]:
         elif node_id in conf.learners:
             waits = "it is still copying the log"
         else:
-            waits = "the masters have not agreed on it yet"
+            waits = "the membership change is not committed yet"
         said = f"{node_id} is joining and does not vote yet: {waits}. cluster.remove_master({node_id!r}) cancels this."
         found.append(Finding("master_joining", said, {"joining": node_id}))
     for node_id in changes.leaving:
         if changes.has_majority() and (missed := changes.missed_without(node_id)):
             waits = f"without it the others would lack a majority until {some(missed)} can be reached"
         else:
-            waits = "that needs a leader" if conf is None else "the others have not agreed on it yet"
+            waits = "this requires a leader" if conf is None else "the membership change is not committed yet"
         found.append(Finding("master_leaving", f"{node_id} is leaving: {waits}.", {"leaving": node_id}))
     for node_id in deployment.outsiders():
         said = (
             f"{node_id} is up and does not vote. Unless another client is adding or removing it, cluster.add_master() "
-            f"admits it, and cluster.remove_master({node_id!r}) ends it."
+            f"admits it, and cluster.remove_master({node_id!r}) stops it."
         )
         found.append(Finding("master_outside", said, {"master": node_id}))
     return found

@@ -21,15 +21,15 @@ __all__ = ["arrivals", "dead_letters", "explain_message"]
 _LOST: Final = {
     "partition": (
         "lost_in_partition",
-        "the network was cut between the two. heal() reconnects them; then send it again.",
+        "a network partition separated the two agents. heal() reconnects them; then send it again.",
     ),
     "cut": (
         "lost_in_partition",
-        "the network was cut between the two. heal() reconnects them; then send it again.",
+        "a network partition separated the two agents. heal() reconnects them; then send it again.",
     ),
     "loss": (
         "lost_by_chance",
-        "the network lost it, as network.loss allows. request() tells whether a message arrived.",
+        "the network dropped it at random (network.loss). Use request() to confirm that a message arrived.",
     ),
     "down": ("receiver_down", "its receiver was down, or had left. Restart it, and send it again."),
     "the agent went down": (
@@ -38,9 +38,9 @@ _LOST: Final = {
     ),
 }
 _LOST_ANSWER: Final = {
-    **dict.fromkeys(("partition", "cut"), "the network was cut between the two"),
-    "loss": "the network lost it, as network.loss allows",
-    "down": "the asker was down",
+    **dict.fromkeys(("partition", "cut"), "a network partition separated the two agents"),
+    "loss": "the network dropped it at random (network.loss)",
+    "down": "the requester was down",
 }
 _DEAD: Final = {
     Reason.NO_RESPONDERS: ("no_responders", "there is no such agent. agent.peers lists the names."),
@@ -54,27 +54,27 @@ _DEAD: Final = {
     ),
     Reason.EXPIRED: (
         "expired",
-        "its time to live was over before a handler started on it. Give it a longer ttl, or add agents.",
+        "it expired before a handler started on it. Give it a longer ttl, or add agents.",
     ),
     Reason.DISPLACED: (
         "mailbox_full",
-        "a newer message took its place in a full mailbox. Give the mailbox a larger capacity=.",
+        "a newer message displaced it from a full mailbox. Give the mailbox a larger capacity=.",
     ),
     Reason.SUPERSEDED: (
         "mailbox_full",
-        "a newer message of its kind took its place, because only the last one counts.",
+        "a newer message of the same kind superseded it.",
     ),
     Reason.UNHANDLED: ("undelivered", "its receiver has no handler for it. agent.on(...) registers one."),
     Reason.LATE_REPLY: (
         "undelivered",
-        "it is an answer that came after the request had timed out. Ask with a longer timeout.",
+        "it is a reply that arrived after the request had timed out. Use a longer timeout.",
     ),
-    Reason.FORGED: ("undelivered", "an agent sent it in the name of another."),
+    Reason.FORGED: ("undelivered", "an agent sent it under another agent's name."),
     Reason.CANCELLED: (
         "cancelled",
-        "its sender cancelled it. It was taken out of the mailbox, or its handler was stopped at work.",
+        "its sender cancelled it. It was removed from the mailbox, or its running handler was cancelled.",
     ),
-    Reason.STALE: ("undelivered", "it is a second copy, or a later message arrived before it."),
+    Reason.STALE: ("undelivered", "it is a duplicate, or a later message arrived before it."),
 }
 
 
@@ -90,7 +90,7 @@ def explain_message(
     message : AgentMessage or str
         The message, or its id.
     pending : mapping, optional
-        When each message on the wires will arrive, if that is known; `inf` for one that is held.
+        The arrival time of each message in flight, if known; `inf` for a held message.
 
     Examples
     --------
@@ -99,7 +99,7 @@ def explain_message(
     """
     message_id = message if isinstance(message, str) else message.id
     if not message_id:
-        raise InvalidConfig("the message has no id; give the id that send_to_agent returned", field="message")
+        raise InvalidConfig("the message has no id; pass the id that send_to_agent returned", field="message")
     rows, answers, timeout = _read(records, message_id)
     sent = next((row for row in rows if row.event == "sent"), None)
     last = _decisive(rows)
@@ -159,18 +159,16 @@ def _answer(last: AuditRow, answers: list[AuditRow], timeout: _Timeout | None) -
     if timeout is not None:
         said = f"The request timed out at t={timeout.at:.3f} s, after {timeout.secs:g} s."
         if not (late or lost or last.event in ("lost", "dead")):
-            said += (
-                " Its answer has not arrived; it is late, and will be dropped. Ask with a longer timeout_ms."
-            )
+            said += " Its reply has not arrived, and will be dropped if it does. Use a longer timeout_ms."
         yield Finding("request_timed_out", said, {"timed_out_at": timeout.at, "timeout_s": timeout.secs})
     if lost is not None:
         why = _LOST_ANSWER.get(lost.reason, lost.reason)
-        said = f"Its answer was lost at t={lost.time:.3f} s: {why}. Ask again if the work may be done twice."
+        said = f"Its reply was lost at t={lost.time:.3f} s: {why}. Repeat the request if it is safe to handle twice."
         yield Finding("answer_lost", said, {"answer_lost_at": lost.time})
     elif late is not None and timeout is not None:
         said = (
-            f"Its answer came late, at t={late.time:.3f} s, {late.time - timeout.at:.3f} s after that, and is among "
-            f"the dead_letters of {late.agent!r}. Ask with a longer timeout_ms."
+            f"Its reply arrived late, at t={late.time:.3f} s, {late.time - timeout.at:.3f} s after the timeout, and is among "
+            f"the dead_letters of {late.agent!r}. Use a longer timeout_ms."
         )
         yield Finding("answer_late", said, {"answered_at": late.time, "late_s": late.time - timeout.at})
 
@@ -201,7 +199,7 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
                 facts,
             )
         case "delivered":
-            said = f"{who} arrived {at} and waits in the mailbox of {last.agent!r}: its handler is busy, or it has none."
+            said = f"{who} arrived {at} and is waiting in the mailbox of {last.agent!r}: its handler is busy, or it has none."
             return Finding("waits_in_mailbox", said, facts)
         case "lost":
             cause, why = _LOST.get(last.reason, ("undelivered", f"{last.reason}."))
@@ -211,11 +209,11 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
             return Finding(cause, f"{who} was not delivered {at}: {why}", facts)
     arrival = pending.get(facts["message"])
     if arrival == float("inf"):
-        said = f"{who} was sent {at} and is held back by sim.hold(). sim.release() or sim.deliver() lets it arrive."
+        said = f"{who} was sent {at} and is held by sim.hold(). sim.release() or sim.deliver() delivers it."
         return Finding("held", said, facts)
-    when = "" if arrival is None else f", and arrives at t={arrival:.3f} s"
+    when = "" if arrival is None else f"; it will arrive at t={arrival:.3f} s"
     return Finding(
-        "on_its_way", f"{who} was sent {at} and is on its way{when}.", {**facts, "arrives": arrival}
+        "on_its_way", f"{who} was sent {at} and is in flight{when}.", {**facts, "arrives": arrival}
     )
 
 
@@ -233,7 +231,7 @@ def dead_letters(snapshot: ClusterSnapshot, lately_secs: float) -> list[Finding]
                 Finding(
                     "dead_letters",
                     f"{plural(len(letters), 'message')} of agent {node_id!r} {'was' if len(letters) == 1 else 'were'} not "
-                    f"delivered lately ({', '.join(reasons)}). cluster.agent({node_id!r}).dead_letters lists them; "
+                    f"delivered recently ({', '.join(reasons)}). cluster.agent({node_id!r}).dead_letters lists them; "
                     f"cluster.diagnose({letters[-1].message.id!r}) explains the last one.",
                     {"agent": node_id, "letters": len(letters), "reasons": reasons},
                 )

@@ -16,8 +16,8 @@ MOVING = (StateCode.READY, StateCode.RETRYING, StateCode.RUNNING, StateCode.PEND
 """The states of tasks that can block a run. Tasks in later states wait for tasks in earlier ones."""
 
 WAY_OUT = (
-    "Let such a task return a Workflow instead of waiting for a run: the workflow's tasks then take its place, with "
-    'any executor. Or use executor="threads", which lends out the slot of a waiting task'
+    "Let such a task return a Workflow instead of waiting for a run: the workflow's tasks then replace it, with "
+    'any executor. Or use executor="threads", which frees the slot of a waiting task'
 )
 
 
@@ -34,15 +34,15 @@ def waits_inside(
         return []
     run_id, lends = snapshot.waits[attempt]
     facts = {"waits_for": run_id, "lends": lends}
-    said = f"Its function waits for {run_id} and lends its slot to other tasks meanwhile."
+    said = f"Its function is waiting for {run_id}, and other tasks can use its slot meanwhile."
     if not lends:
-        said = f"Its function waits for {run_id} and keeps its slot, which that run may need. {WAY_OUT}."
+        said = f"Its function is waiting for {run_id} and holds its slot, which that run may need. {WAY_OUT}."
     last, circle = _down(snapshot, attempt)
     if circle:
-        said += f" But {last} waits for one of these tasks, so none of them can end: cancel one."
+        said += f" But {last} is waiting for one of these tasks, so they are deadlocked: cancel one."
     elif (run := snapshot.plane.runs.get(last)) is not None and (task := first_of(run)) is not None:
         why = say(run, task)
-        said += f" There, {why.said}" if last == run_id else f" {last} holds it up: {why.said}"
+        said += f" In that run, {why.said}" if last == run_id else f" It is blocked by {last}: {why.said}"
         facts["comes_down_to"] = last
     return [Finding("waits_for_run", said, facts)]
 
@@ -79,7 +79,7 @@ def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[A
 
 
 def slots_kept(
-    snapshot: ClusterSnapshot, kept: dict[AttemptId, RunId], waited: str = "Nothing moves"
+    snapshot: ClusterSnapshot, kept: dict[AttemptId, RunId], waited: str = "No task can proceed"
 ) -> Finding:
     """Report the deadlock in which every slot is held by a task that waits for another run."""
     live = snapshot.plane.live
@@ -89,7 +89,7 @@ def slots_kept(
     more = f" and {len(kept) - 4} more" if len(kept) > 4 else ""
     return Finding(
         "slots_kept",
-        f"{waited}: every running task waits inside its function for another run and keeps its slot, so these runs "
-        f"find none ({names}{more}). {WAY_OUT}.",
+        f"{waited}: every running task holds its slot while waiting for another run, so those runs "
+        f"cannot get a slot ({names}{more}). {WAY_OUT}.",
         {"keepers": tuple(sorted(kept))},
     )

@@ -1,6 +1,4 @@
-"""Problems of individual nodes: unresponsive processes, full disks, too many open files, and exclusion from
-the cluster.
-"""
+"""Problems of single nodes: unresponsive processes, full disks, too many open files, and exclusion."""
 
 from __future__ import annotations
 
@@ -25,12 +23,12 @@ def shortages(snapshot: ClusterSnapshot) -> list[Finding]:
     found = [_unwritable(folder, error) for folder, error in machines.unwritable.items()]
     full = tuple(node for node, free in machines.free_bytes.items() if free < LEAST_FREE_BYTES)
     if full and not any(each.cause == "disk_full" for each in found):
-        said = f"The disk of {listed(full)} is full. Make room there; masters then continue by themselves."
+        said = f"The disk of {listed(full)} is full. Free some space; the masters then recover automatically."
         found.append(Finding("disk_full", said, {"nodes": full}))
     if starved := tuple(machines.out_of_files):
         said = (
             f"Too many open files in {listed(starved)}: no file or connection can be opened there until others are "
-            "closed. Close what is not needed, or raise the limit (`ulimit -n`) before the process starts."
+            "closed. Close unused files, or raise the limit (`ulimit -n`) before the process starts."
         )
         found.append(Finding("out_of_files", said, {"nodes": starved}))
     return found
@@ -40,11 +38,11 @@ def _unwritable(folder: str, error: OSError) -> Finding:
     facts = {"folder": folder, "reason": error.strerror}
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         said = (
-            f"The disk of {folder} is full ({error.strerror}). Make room there; nodes that are up then "
-            "continue by themselves."
+            f"The disk of {folder} is full ({error.strerror}). Free some space; running nodes then "
+            "recover automatically."
         )
         return Finding("disk_full", said, facts)
-    said = f"Cannot write in {folder} ({error.strerror}), so no value can be stored. Check that folder and its disk."
+    said = f"Cannot write to {folder} ({error.strerror}), so no result can be stored. Check that folder and its disk."
     return Finding("unwritable", said, facts)
 
 
@@ -53,7 +51,7 @@ def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
     return [
         Finding(
             "node_failed",
-            f"{node} ended with an error: {stopped(error.rstrip('.'))}",
+            f"{node} exited with an error: {stopped(error.rstrip('.'))}",
             {"node": node, "error": error},
         )
         for node, error in snapshot.machines.last_errors.items()
@@ -67,15 +65,15 @@ def silent_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
 
 def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
     """Report that a node is unresponsive rather than dead, with the likely causes."""
-    said = f"{node} does not answer, but is not known to have ended"
+    said = f"{node} is not responding, but is not known to have exited"
     if node not in snapshot.deployment.worker_specs:
         why = "its process is busy, stopped or unreachable, so its state could not be checked"
         return Finding("no_answer", f"{said}: {why}.", {"node": node})
     worker, limit = snapshot.plane.workers.get(node), snapshot.deployment.health.offline_after_secs
     if worker is not None and not worker.alive:
-        fate = "The masters have given up its tasks, and it registers again when it answers"
+        fate = "The masters have declared it dead, and it will register again when it responds"
     else:
-        fate = f"After {limit:g} s of silence its tasks start again"
+        fate = f"After {limit:g} s without a heartbeat its tasks are rescheduled"
     if snapshot.deployment.starts_nodes:
         remedy = (
             "Open the home with executor='processes', or with a longer "
@@ -85,7 +83,7 @@ def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
         remedy = "Start such a worker with `--executor processes`"
     return Finding(
         "no_answer",
-        f"{said}: a task may hold the interpreter lock (GIL) in one long call, or its process is stopped or "
+        f"{said}: a task may be holding the interpreter lock (GIL) in one long call, or its process is stopped or "
         f"overloaded. {fate}. {remedy} if its tasks make such calls.",
         {"node": node, "offline_after_s": limit},
     )
@@ -99,10 +97,10 @@ _REJOIN: Final = (
 )
 
 _WAYS_BACK: Final = {
-    "lost_disk": f"It neither votes nor counts. Put its own disk back, or {_REJOIN}. If no majority is left, use "
+    "lost_disk": f"It does not vote or count towards a majority. Restore its original disk, or {_REJOIN}. If no majority is left, use "
     "`agentflow recover` or `agentflow restore`.",
-    "other_history": f"It is not heard. If it is another cluster's, correct the addresses. To take it back, {_REJOIN}; "
-    "what only its disk holds is then lost.",
+    "other_history": f"Its messages are ignored. If it belongs to another cluster, correct the addresses. To readmit it, {_REJOIN}; "
+    "data that exists only on its disk is then lost.",
     "other_founders": "Start all masters with the same --peers.",
     "waiting_for_masters": "Start the missing masters; if their disks are lost, start them with empty ones.",
     "other_objects": "Start every worker with the right --objects.",

@@ -46,7 +46,7 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
         names = tuple(sorted(worker.id for worker in fitting))
         return Finding(
             "draining",
-            f"{waited}: every worker that could take it is draining ({some(names)}). {_adding(snapshot)} adds one.",
+            f"{waited}: every worker that could run it is draining ({some(names)}). {_adding(snapshot)} adds one.",
             {**facts, "workers": names},
         )
     return _occupied(
@@ -64,7 +64,7 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     if lease is not None:
         facts |= {"owner": lease.owner, "token": lease.token, "expires_at": lease.expires_at}
         until = (
-            f" Its lease ends at {lease.expires_at:%H:%M:%S} UTC, in {max(0.0, lease.remaining_s):.1f} s, unless "
+            f" Its lease expires at {lease.expires_at:%H:%M:%S} UTC, in {max(0.0, lease.remaining_s):.1f} s, unless "
             "it is renewed."
         )
     for key in locks:
@@ -78,7 +78,7 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
             )
     held = plane.gate.held_up.get(locks)
     if held is None:
-        return Finding("lock_asked", f"{waits}: its worker is asking for it.", facts)
+        return Finding("lock_asked", f"{waits}: its worker is acquiring it.", facts)
     said = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
     return Finding("lock", said, {**facts, "reason": held.reason})
 
@@ -86,7 +86,7 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
 _PLAIN = TaskOptions()
 
 
-# --- no worker can take it --------------------------------------------------------------------------------------
+# --- no worker can run it ---------------------------------------------------------------------------------------
 
 
 def _lacking(
@@ -116,11 +116,11 @@ def _lacking(
             missing[attribute] = value
     closest = min(workers, key=lambda worker: (*_distance(worker, options), worker.id))
     lacks = _short_of(closest, options)
-    what = ", ".join(wants) or "no single worker has all of it"
+    what = ", ".join(wants) or "no single worker has all of them"
     near = f" {closest.id} comes closest but lacks {' and '.join(lacks)}." if len(lacks) != len(wants) else ""
     return Finding(
         "lacking",
-        f"{waited}: no worker offers what it asks for: {what}.{near} {_adding(snapshot, options)} adds one that fits.",
+        f"{waited}: no worker meets its requirements: {what}.{near} {_adding(snapshot, options)} adds one that fits.",
         {**facts, "missing": missing, "closest": closest.id, "closest_lacks": lacks},
     )
 
@@ -162,7 +162,7 @@ def _adding(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
     return f"cluster.add_worker({', '.join(given)})"
 
 
-# --- a worker could take it -------------------------------------------------------------------------------------
+# --- a worker could run it --------------------------------------------------------------------------------------
 
 
 def _occupied(
@@ -182,7 +182,7 @@ def _occupied(
         ahead = _ahead(snapshot, run, task)
         facts |= {"place": ahead + 1, "queue": sum(snapshot.plane.queue.depth)}
         tasks = "no task is" if not ahead else "1 task is" if ahead == 1 else f"{ahead} tasks are"
-        place = f"; {tasks} served before it (place {ahead + 1} of {facts['queue']} in the queue)"
+        place = f"; {tasks} ahead of it (position {ahead + 1} of {facts['queue']} in the queue)"
     with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
     probe = snapshot.plane.probe
     reserved = None if probe is None else snapshot.plane.reserved_worker(probe)
@@ -190,8 +190,8 @@ def _occupied(
         suspect = probe.run.ids[probe.task]
         return Finding(
             "kept",
-            f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is tried alone because workers died while "
-            f"they ran it{place}. {_adding(snapshot)} adds slots.",
+            f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is being retried alone because workers died while "
+            f"running it{place}. {_adding(snapshot)} adds slots.",
             {**facts, "kept_for": suspect},
         )
     with_slot = [worker for worker in with_slot if worker is not reserved]
@@ -204,11 +204,11 @@ def _occupied(
         slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
         waits = f" ({plural(lent, 'task')} there waiting for other runs)" if lent else ""
         busy = (
-            "the only slot that could take it is busy"
+            "the only slot that could run it is busy"
             if slots == 1
-            else f"all {slots} slots of {able[0].id}, the only worker that could take it, are busy"
+            else f"all {slots} slots of {able[0].id}, the only worker that could run it, are busy"
             if len(able) == 1
-            else f"all {slots} slots of the {len(able)} workers that could take it are busy"
+            else f"all {slots} slots of the {len(able)} workers that could run it are busy"
         )
         first = " Tasks with a higher priority= go first." if facts.get("place", 1) > 1 else ""
         return Finding(
@@ -222,7 +222,7 @@ def _occupied(
     if larger:
         return Finding(
             "reserved",
-            f"{waited}: what it asks for is reserved for {larger!r}, which asks for more and has waited longer{place}.",
+            f"{waited}: its resources are reserved for {larger!r}, which needs more and has waited longer{place}.",
             {**facts, "reserved_for": larger},
         )
     return Finding("next", f"{waited}: one is free, and the task is about to start there{place}.", facts)
@@ -256,8 +256,8 @@ def _in_use(
     free = round(closest.free[name], 6)
     return Finding(
         "in_use",
-        f"{waited}: it asks for {name}={amount:g}, and {closest.id}, which comes closest, has {free:g} of "
-        f"{closest.total[name]:g} free; {some(holders)} {'has' if len(holders) == 1 else 'have'} the rest{place}.",
+        f"{waited}: it needs {name}={amount:g}, and {closest.id}, which comes closest, has {free:g} of "
+        f"{closest.total[name]:g} free; {some(holders)} {'is' if len(holders) == 1 else 'are'} using the rest{place}.",
         {**facts, "resource": name, "free": free, "closest": closest.id, "holders": tuple(holders)},
     )
 

@@ -1,6 +1,4 @@
-"""`ClusterSnapshot`: the cluster state that explanations are computed from, taken between two iterations of
-its loop.
-"""
+"""`ClusterSnapshot`: the state that explanations are computed from, read between two iterations of the loop."""
 
 from __future__ import annotations
 
@@ -65,31 +63,31 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     plane : Plane
         The control plane to read from.
     now, speed : float
-        Seconds since the start, and how many of them pass in a real second.
+        Seconds since the start, and cluster seconds per real second.
     closed : str
-        Why the cluster does nothing any more; empty while it is open.
+        A message saying that the cluster is closed; empty while it is open.
     threads : collection of str
         Workers whose tasks run in threads of this process.
     asking : collection of int
         Attempts that wait for their locks.
     overdue : mapping
-        Attempts that were given up and still run, each with a description.
+        Abandoned attempts that are still running, each with a description.
     troubles : mapping
-        Workers whose executors cannot work, each with the reason.
+        Workers whose executors cannot run tasks, each with the reason.
     queued : collection of int
-        Attempts that an executor has not begun yet, where that is known.
+        Attempts that an executor has queued but not started, if known.
     waits : mapping
-        Attempts whose functions wait for runs: the run, and whether the slot is lent out meanwhile.
+        Attempts whose functions wait for runs: the run, and whether other tasks may use the slot meanwhile.
     leases : mapping
         The locks that the explained task needs, and who holds them.
     expiring : mapping
-        The nodes whose certificates expire soon, each with the Unix time of that.
+        The nodes whose certificates expire soon, each with the expiry as Unix time.
     objections : mapping
-        The nodes that take no part because of their history, disk or place for values.
+        The nodes that are excluded because of their history, disk or object store.
     machines : Machines
         The state of nodes that are processes.
     checked, unchecked : tuple of str
-        What was found in order besides the nodes, and what the cluster depends on that was not examined.
+        The cluster's other dependencies that passed a check, and those that were not checked.
     """
 
     deployment: Deployment

@@ -25,10 +25,10 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 __all__ = ["explain_task", "first_left", "locks_of"]
 
 NOW: Final = {
-    StateCode.PENDING: "is waiting too",
-    StateCode.READY: "is ready and waits for a worker",
+    StateCode.PENDING: "is also waiting",
+    StateCode.READY: "is ready and waiting for a worker",
     StateCode.RUNNING: "is running",
-    StateCode.RETRYING: "failed and will be tried again",
+    StateCode.RETRYING: "failed and will be retried",
 }
 """Descriptions of the states of an unfinished task."""
 
@@ -59,7 +59,7 @@ def explain_task(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> E
     if knows is None:
         return Explanation([*found, *wrong])
     # A follower's state may be stale. The missing leader matters more, so it is reported first.
-    first = msgspec.structs.replace(found[0], said=f"As far as {knows} knows: {found[0].said}")
+    first = msgspec.structs.replace(found[0], said=f"According to {knows}: {found[0].said}")
     return Explanation([*wrong, first, *found[1:]])
 
 
@@ -71,7 +71,7 @@ def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list
         return [
             Finding(
                 "unknown",
-                f"No master that is up knows {what}: the run was released, or the masters that know "
+                f"No available master has a record of {what}: the run was released, or the masters that have "
                 "it are down.",
                 {"run": run_id, "task": task_id},
             )
@@ -120,17 +120,17 @@ def _pending(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         "comes_down_to": tuple(run.ids[each] for each in first),
     }
     doing = ", ".join(f"{run.ids[each]!r} {_doing(run, each)}" for each in first[:3])
-    further = "" if set(first) <= set(before) else "; tasks further back hold it up"
-    tail = f"{further}: {doing}. run.explain({run.ids[first[0]]!r}) says more." if first else "."
+    further = "" if set(first) <= set(before) else "; it is blocked further upstream"
+    tail = f"{further}: {doing}. run.explain({run.ids[first[0]]!r}) gives details." if first else "."
     waits = some(run.ids[each] for each in before)
     if task in run.grafts:
-        return Finding("grown", f"{name!r} returned a workflow and waits for its {waits}{tail}", facts)
+        return Finding("grown", f"{name!r} returned a workflow and is waiting for its {waits}{tail}", facts)
     have = "have" if len(before) > 1 else "has"
-    return Finding("dependency", f"{name!r} waits for {waits}, which {have} not ended{tail}", facts)
+    return Finding("dependency", f"{name!r} is waiting for {waits}, which {have} not finished{tail}", facts)
 
 
 def _doing(run: RunState, task: int) -> str:
-    return "waits until it is called again" if _is_postponed(run, task) else NOW[StateCode(run.state[task])]
+    return "is waiting to be called again" if _is_postponed(run, task) else NOW[StateCode(run.state[task])]
 
 
 def _is_postponed(run: RunState, task: int) -> bool:
@@ -161,11 +161,11 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     source = snapshot.plane.runs.get(source_id)
     doing = ""
     if source is not None:
-        doing = f": it {NOW.get(StateCode(source.state[source.ids.index(name)]), 'has just ended')}"
+        doing = f": it {NOW.get(StateCode(source.state[source.ids.index(name)]), 'has just finished')}"
     return Finding(
         "other_run",
-        f"{run.ids[task]!r} takes the value of {name!r} of {source_id}, which has not ended{doing}. "
-        f"cluster.attach({source_id!r}).explain({name!r}) says more.",
+        f"{run.ids[task]!r} needs the result of {name!r} in {source_id}, which has not finished{doing}. "
+        f"cluster.attach({source_id!r}).explain({name!r}) gives details.",
         {"task": run.ids[task], "source_run": source_id, "source_task": name},
     )
 
@@ -184,18 +184,18 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     if last is not None and _is_postponed(run, task):
         why = f": {stopped(error.message)}" if error is not None and error.message else "."
         is_outage = error is not None and error.type == "StoreUnavailable"
-        fact = "waits for the store of values" if is_outage else "says that it is too early"
+        fact = "is waiting for the object store" if is_outage else "is postponed"
         return Finding(
             "not_yet",
-            f"{name!r} {fact}{why} It is called again in {max(0.0, due - snapshot.now):.1f} s, "
-            f"at t={due:.1f} s; so far it was called {plural(last.number, 'time')}.",
+            f"{name!r} {fact}{why} It will be called again in {max(0.0, due - snapshot.now):.1f} s, "
+            f"at t={due:.1f} s; so far it has been called {plural(last.number, 'time')}.",
             {"task": name, "until": due, "calls": last.number},
         )
     said = f" with {error_words(error)}" if error is not None else ""
     tries, most = run.failures.get(task, 1), run.option(task).retries + 1
     return Finding(
         "backoff",
-        f"{name!r} failed (try {tries} of {most}){said}; the next try is in {max(0.0, due - snapshot.now):.1f} s, "
+        f"{name!r} failed (attempt {tries} of {most}){said}; the next attempt is in {max(0.0, due - snapshot.now):.1f} s, "
         f"at t={due:.1f} s.",
         {
             "task": name,
@@ -209,26 +209,26 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int) -> Finding:
     plane, name = snapshot.plane, run.ids[task]
-    how = "died" if snapshot.deployment.holds_nodes else "died or went silent"
-    died = f"{plural(deaths, 'worker')} {how} while they ran {name!r}"
+    how = "died" if snapshot.deployment.holds_nodes else "died or stopped responding"
+    died = f"{plural(deaths, 'worker')} {how} while running {name!r}"
     facts: dict[str, Any] = {"task": name, "deaths": deaths}
     probe = plane.probe
     if probe is None or probe.run is not run or probe.task != task:
         return Finding(
             "suspect",
-            f"{died}. Another task that workers died of is being tried first, alone, so that the next death shows "
+            f"{died}. Another suspect task is being retried first, alone on a worker, to find out "
             "which of them is the cause.",
             facts,
         )
     kept = plane.reserved_worker(probe)
     if kept is None:
-        said = "no worker can take it now"
+        said = "no worker can run it now"
     else:
         said = f"{kept.id} is reserved for it and has {plural(len(kept.running), 'task')} to finish first"
         facts |= {"worker": kept.id, "ahead": len(kept.running)}
     return Finding(
         "alone",
-        f"{died}. It will be tried alone next, so that another death would prove it the cause: {said}.",
+        f"{died}. It will be retried alone on a worker, to find out whether it is the cause: {said}.",
         facts,
     )
 
@@ -245,15 +245,15 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
     attempt, live = _attempt_of(snapshot.plane, run, task)
     if attempt in snapshot.asking:
-        asking = f"{name!r} is on {live.worker.id} and waits"
+        asking = f"{name!r} is on {live.worker.id} and is waiting"
         return lock_held(snapshot, run, task, asking)
     run_s = max(0.0, snapshot.now - live.assigned)
-    ago = f"{run_s:.1f} s ago (try {live.number})"
+    ago = f"{run_s:.1f} s ago (attempt {live.number})"
     return Finding(
         "running",
         f"{name!r} started on {live.worker.id} {ago}."
         if _is_silent(snapshot, live.worker.id)
-        else f"{name!r} runs on {live.worker.id} and started {ago}.",
+        else f"{name!r} is running on {live.worker.id} and started {ago}.",
         {"task": name, "worker": live.worker.id, "run_s": run_s, "attempt": attempt, "number": live.number},
     )
 
@@ -291,7 +291,7 @@ def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding
     mend = {"up": "cluster.heal()", "paused": f"cluster.resume({worker!r})"}.get(
         state, snapshot.way_back(worker)
     )
-    unheard = "" if silence is None else f" and was last heard {silence:.1f} s ago"
+    unheard = "" if silence is None else f" and sent its last heartbeat {silence:.1f} s ago"
     return [
         Finding(
             "silent_worker",
@@ -315,7 +315,7 @@ def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
         Finding(
             "shared_core",
             f"{len(beside)} tasks on {plural(len(workers), 'worker')} run in threads of this kernel, which share "
-            "one core for pure Python code (the interpreter lock). Tasks that wait or compute in C are not slowed down; "
+            "one core for pure Python code (the interpreter lock). Tasks that wait for I/O or compute in C are not slowed down; "
             'the others are faster with Cluster(executor="processes").',
             {"tasks": len(beside), "workers": tuple(sorted(workers))},
         )
@@ -334,8 +334,8 @@ def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Findi
     return [
         Finding(
             "new_leader",
-            f"It was started while {before.leader} led, which is {state} now. {now.leader} has led since "
-            f"t={now.started:.1f} s (term {now.term}); it asked the workers what they run and lets {name!r} continue.",
+            f"It was started while {before.leader} was the leader, which is {state} now. {now.leader} has been the leader since "
+            f"t={now.started:.1f} s (term {now.term}); it checked the workers' running tasks and lets {name!r} continue.",
             {"leader": now.leader, "term": now.term, "since": now.started, "before": before.leader},
         )
     ]
@@ -347,12 +347,12 @@ def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]
     if not rows:
         return []
     row = rows[max(rows)]
-    why = "passed its time-out" if row.state is AttemptState.TIMED_OUT else "was given up"
+    why = "timed out" if row.state is AttemptState.TIMED_OUT else "was abandoned"
     return [
         Finding(
             "leaked",
-            f"Try {row.number} {why}, and its function still runs in a thread of {row.worker}, which cannot be "
-            "stopped. Its result will be ignored, and another thread has taken its place. Processes can be "
+            f"Attempt {row.number} {why}, but its function is still running in a thread of {row.worker}, which cannot be "
+            "stopped. Its result will be ignored, and a new thread has replaced it. Processes can be "
             'stopped: Cluster(executor="processes").',
             {"leaked": tuple(sorted(rows)), "worker": row.worker, "number": row.number},
         )
@@ -369,11 +369,11 @@ def completed(run: RunState, task: int) -> Finding:
     if row is None or row.state is not AttemptState.COMPLETED or task in run.borrowed:
         return Finding(
             "taken_over",
-            f"{name!r} did not run: its value was reused from attempt {run.value[task]} of an earlier run.",
+            f"{name!r} did not run: its result was reused from attempt {run.value[task]} of an earlier run.",
             {"task": name, "made_by": AttemptId(run.value[task])},
         )
-    tries = f" at try {row.number}" if row.number > 1 else ""
-    grown = "; its value is that of the workflow it returned" if run.kind(task) is TaskKind.JOIN else ""
+    tries = f" on attempt {row.number}" if row.number > 1 else ""
+    grown = "; its result is that of the workflow it returned" if run.kind(task) is TaskKind.JOIN else ""
     took = row.finished - row.started
     return Finding(
         "completed",
@@ -403,22 +403,22 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         which = f"tasks=[{source_task!r}]" if was_let_go else ""
         return Finding(
             "source_failed",
-            f"{name!r} needs a value of another run, which has none: {stopped(error_words(error))} "
-            f"cluster.attach({source_id!r}).retry({which}) computes it again; then run.retry() takes it.",
+            f"{name!r} needs a result that another run does not have: {stopped(error_words(error))} "
+            f"cluster.attach({source_id!r}).retry({which}) computes it again; then run.retry() uses it.",
             {**facts, "source_run": source_id, "source_task": source_task},
         )
     deaths = run.deaths.get(task, 0)
     if deaths >= POISON_DEATHS or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
         is_silent = STILL_CONNECTED in said  # in that case the error names the cause
-        ask = "" if is_silent else " Does it use up memory, kill its process, or keep it from answering?"
+        ask = "" if is_silent else " Does it run out of memory, crash its process, or block it?"
         why = error.message if error is not None and is_silent else said.removeprefix("TaskFailed: ")
         return Finding(
             "poison",
             f"{name!r} failed: {stopped(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
             {**facts, "deaths": deaths, "is_silent": is_silent},
         )
-    after = f" after {plural(tries, 'try', 'tries')}" if tries else ""
+    after = f" after {plural(tries, 'attempt')}" if tries else ""
     if last is not None and last.state is AttemptState.TIMED_OUT:
         return Finding(
             "timed_out",
@@ -426,7 +426,7 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             {**facts, "timeout_s": run.option(task).timeout},
         )
     earlier = [each for each in dict.fromkeys(errors) if each != said]
-    before = f" Before that: {stopped('; '.join(earlier[:4]))}" if earlier else ""
+    before = f" Earlier errors: {stopped('; '.join(earlier[:4]))}" if earlier else ""
     return Finding(
         "failed",
         f"{name!r} failed{after}: {stopped(said)}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
@@ -437,7 +437,7 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 def cancelled(run: RunState, task: int) -> Finding:
     name = run.ids[task]
     return Finding(
-        "cancelled", f"{name!r} was cancelled. run.retry(tasks=[{name!r}]) runs it after all.", {"task": name}
+        "cancelled", f"{name!r} was cancelled. run.retry(tasks=[{name!r}]) runs it again.", {"task": name}
     )
 
 
@@ -456,7 +456,7 @@ def skipped(run: RunState, task: int) -> Finding:
         )
         return Finding(
             "rule",
-            f"{name!r} was skipped: the tasks before it did not meet its trigger rule {rule!r} ({ends}).",
+            f"{name!r} was skipped: its dependencies did not meet its trigger rule {rule!r} ({ends}).",
             {"task": name, "rule": rule},
         )
     first = run.ids[root]
@@ -464,7 +464,7 @@ def skipped(run: RunState, task: int) -> Finding:
     if run.state[root] == StateCode.CANCELLED:
         return Finding(
             "upstream_cancelled",
-            f"{name!r} never ran, because {first!r} was cancelled. run.retry() runs both after all.",
+            f"{name!r} never ran, because {first!r} was cancelled. run.retry() runs both.",
             facts,
         )
     error = run.errors.get(root)

@@ -143,7 +143,7 @@ def _alerts(cluster: Facade) -> tuple[str, ...]:
     found = tuple(each.said for each in cluster.diagnose().findings if each.cause != "well")
     is_cut = not cluster.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
     if is_cut and not any("heal()" in each for each in found):
-        return (*found, "The network is cut; cluster.heal() reconnects it.")
+        return (*found, "The network is partitioned; cluster.heal() reconnects it.")
     return found
 
 
@@ -184,7 +184,7 @@ def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
     )
 
 
-# --- what the trace tells ------------------------------------------------------------------------------------
+# --- reading the trace ------------------------------------------------------------------------------------
 
 
 def queue_of(records: Iterable[Record]) -> list[QueuePoint]:

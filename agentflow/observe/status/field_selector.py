@@ -69,6 +69,6 @@ class ChosenFact:
         """Raise `InvalidConfig` if items were read and all of them lacked the value."""
         if self._why and not self._is_known:
             raise InvalidConfig(
-                f"{self._argument}={self.asked!r} {self._none_has_it}: {self._why}; choose one that they have",
+                f"{self._argument}={self.asked!r} {self._none_has_it}: {self._why}; choose a field that exists",
                 field=self._argument,
             )

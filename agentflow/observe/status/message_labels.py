@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.control import commands
 from agentflow.core.control.commands import in_words
@@ -25,31 +26,31 @@ FAMILIES: Final = ("election", "append", "heartbeat", "client", "work", "agent",
 
 NAMES: Final[dict[str, str]] = {
     Raft.VOTE: "vote request",
-    Raft.VOTE_RESP: "vote answer",
+    Raft.VOTE_RESP: "vote reply",
     Raft.PRE_VOTE: "pre-vote request",
-    Raft.PRE_VOTE_RESP: "pre-vote answer",
+    Raft.PRE_VOTE_RESP: "pre-vote reply",
     Raft.APP: "append request",
-    Raft.APP_RESP: "append answer",
+    Raft.APP_RESP: "append reply",
     Raft.HEARTBEAT: "heartbeat",
-    Raft.HEARTBEAT_RESP: "heartbeat answer",
+    Raft.HEARTBEAT_RESP: "heartbeat reply",
     Raft.SNAP: "snapshot",
-    Raft.TIMEOUT_NOW: "order to stand",
+    Raft.TIMEOUT_NOW: "timeout-now request",
     Raft.PROP: "proposal",
     Raft.TRANSFER_LEADER: "transfer request",
     Raft.READ_INDEX: "read request",
-    Raft.READ_INDEX_RESP: "read answer",
+    Raft.READ_INDEX_RESP: "read reply",
     "Ask": "request",
     "Asks": "requests",
-    "Tell": "answer",
-    "Tells": "answers",
-    "Unsure": "unsure answer",
+    "Tell": "reply",
+    "Tells": "replies",
+    "Unsure": "uncertain reply",
     "Redirect": "redirect",
     "Follow": "follow request",
     "Unfollow": "unfollow request",
     "Progress": "progress",
     "Enrol": "registration",
     "Greet": "greeting",
-    "Orders": "orders",
+    "Orders": "task assignment",
     "Pulse": "worker heartbeat",
     "Report": "report",
 }
@@ -165,9 +166,11 @@ def saying(record: Record) -> Saying:
     if isinstance(message, _CLIENT):
         return _client(message)
     if isinstance(message, talk.Redirect):
-        words = f"{message.leader} leads" if message.leader else "no leader"
+        words = f"{message.leader} is the leader" if message.leader else "no leader"
         family, weight = ("client", 2) if message.number >= 0 else ("work", 6)
-        return Saying(family, words if family == "client" else "", f"not me: {words}", 0, True, weight=weight)
+        return Saying(
+            family, words if family == "client" else "", f"not the leader: {words}", 0, True, weight=weight
+        )
     known = _work(message)
     return known if known is not None else _other(record.type, message)
 
@@ -190,12 +193,14 @@ def _raft(message: Message) -> Saying:
         said = f"no entries, commit {message.commit}"
     elif message.type is Raft.APP_RESP:
         label = "no" if message.reject else ""
-        said = f"no, has up to {message.reject_hint}" if message.reject else f"has up to {message.index}"
+        said = (
+            f"no, log reaches {message.reject_hint}" if message.reject else f"matches up to {message.index}"
+        )
     elif message.type is Raft.SNAP and message.snapshot is not None:
         at = f"{message.snapshot.term}/{message.snapshot.index}"
         label, said, weight = f"snapshot {at}", f"up to {at} (term/index)", 1
     elif message.type is Raft.TIMEOUT_NOW:
-        label, said = message_name(message.type), f"leadership is handed over, in term {term}"
+        label, said = message_name(message.type), f"leadership transfer in term {term}"
     return Saying(family, label, said, term, answer, trial, weight)
 
 
@@ -210,21 +215,21 @@ def _agent(message: AgentMessage) -> Saying:
 def _client(message: Any) -> Saying:
     if isinstance(message, talk.Ask):
         words = in_words(message.command)
-        return Saying("client", brief(words), f"asks: {words}", weight=2)
+        return Saying("client", brief(words), f"request: {words}", weight=2)
     if isinstance(message, talk.Tell):
         if message.denied is not None:
             words = f"denied: {message.denied.error}"
         else:
-            words = "done" if message.result is None else f"answer: {short(message.result)}"
+            words = "done" if message.result is None else f"reply: {short(message.result)}"
         return Saying("client", brief(words), words, 0, True, weight=2)
     if isinstance(message, talk.Asks):
         words = f"{len(message.asks)} requests"
         return Saying("client", words, words, weight=2)
     if isinstance(message, talk.Tells):
-        words = f"{len(message.tells)} answers"
+        words = f"{len(message.tells)} replies"
         return Saying("client", words, words, 0, True, weight=2)
     if isinstance(message, talk.Progress):
-        words = "run done" if message.done else f"{len(message.tasks)} settled" if message.tasks else ""
+        words = "run done" if message.done else f"{len(message.tasks)} finished" if message.tasks else ""
         return Saying("client", words, f"progress of {message.run}: {words or 'none'}", 0, True, weight=4)
     word = type(message).__name__.lower()
     return Saying("client", "" if word in ("follow", "unfollow") else word, word, weight=4)
@@ -235,12 +240,12 @@ def _work(message: Any) -> Saying | None:
         if message.start:
             first = message.start[0].id
             label = f"run {first}" if len(message.start) == 1 else f"run {len(message.start)} tasks"
-            return Saying("work", brief(label), f"orders: start {', '.join(o.id for o in message.start[:8])}")
+            return Saying("work", brief(label), f"start {', '.join(o.id for o in message.start[:8])}")
         if message.stop:
-            return Saying("work", "stop", f"orders: stop {len(message.stop)}")
+            return Saying("work", "stop", f"stop {plural(len(message.stop), 'task')}")
         if message.acknowledge:
             return Saying("work", "", "acknowledges reports", 0, True, weight=6)
-        return Saying("heartbeat", "", "answers a heartbeat", 0, True)
+        return Saying("heartbeat", "", "reply to a heartbeat", 0, True)
     if isinstance(message, talk.Pulse):
         return Saying("heartbeat", "", "heartbeat of a worker")
     if isinstance(message, commands.Report):
@@ -249,11 +254,11 @@ def _work(message: Any) -> Saying | None:
             "work", "done" if count == 1 else f"{count} done", f"reports {count} finished", weight=4
         )
     if isinstance(message, talk.Enrol):
-        return Saying("work", "enrol", "asks to be registered", weight=6)
+        return Saying("work", "register", "requests registration", weight=6)
     if isinstance(message, talk.Greet):
-        return Saying("work", "", f"leads term {message.term}", message.term, weight=6)
+        return Saying("work", "", f"leader of term {message.term}", message.term, weight=6)
     if isinstance(message, talk.Stranger):
-        return Saying("work", "unknown", "you are not registered", message.term, True, weight=4)
+        return Saying("work", "unknown", "the worker is not registered", message.term, True, weight=4)
     return None
 
 

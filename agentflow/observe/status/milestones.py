@@ -60,11 +60,11 @@ def milestones(records: Iterable[Record], now: float, closed: bool = False) -> l
     Parameters
     ----------
     records : iterable of Record
-        In the order of the trace.
+        The trace, oldest first.
     now : float
-        When it was last looked at.
+        The current time.
     closed : bool
-        Whether the cluster was closed: after that nobody misses a leader.
+        Whether the cluster was closed. The time after closing does not count as leaderless.
 
     Examples
     --------
@@ -76,7 +76,7 @@ def milestones(records: Iterable[Record], now: float, closed: bool = False) -> l
     reigns = reigns_of(kept)
     found = [Milestone(r.time, r.kind, went(r), r.node) for r in kept if r.kind in WORDS]
     found += [
-        Milestone(reign.started, "elected", f"leads term {reign.term}", reign.leader, reign.term)
+        Milestone(reign.started, "elected", f"won term {reign.term}", reign.leader, reign.term)
         for reign in reigns
     ]
     found += [

@@ -53,15 +53,15 @@ def cuts_told(story: SpaceTime) -> list[tuple[float, str]]:
     Examples
     --------
     >>> from agentflow.observe.status.spacetime import Cut
-    >>> cuts_told(SpaceTime("", 0.0, 9.0, cuts=(Cut(1.0, 2.0, ("a",), "cut: a | b, c"),)))
-    [(1.0, 'a is cut off'), (2.0, 'the network is whole again')]
+    >>> cuts_told(SpaceTime("", 0.0, 9.0, cuts=(Cut(1.0, 2.0, ("a",), "partition: a | b, c"),)))
+    [(1.0, 'a is cut off'), (2.0, 'the network is healed')]
     """
     told = []
     for cut in story.cuts:
         are = "is" if len(cut.apart) == 1 else "are"
         told.append((cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart else cut.said))
         if cut.end is not None and all(other.start != cut.end for other in story.cuts):
-            told.append((cut.end, "the network is whole again"))
+            told.append((cut.end, "the network is healed"))
     return told
 
 
@@ -74,7 +74,7 @@ def _election(story: SpaceTime, term: int) -> list[tuple[float, str]]:
     stood = [each for each in mine if each.role == "candidate" and each.end > story.start]
     led = next((each for each in mine if each.role == "leader"), None)
     if led is not None and led.start <= story.start:
-        return [(story.start, f"{led.node} leads term {term}")]
+        return [(story.start, f"{led.node} is the leader in term {term}")]
     names = list(dict.fromkeys(each.node for each in stood))
     if led is not None:
         over = [name for name in names if name != led.node]
@@ -86,8 +86,8 @@ def _election(story: SpaceTime, term: int) -> list[tuple[float, str]]:
 
 def _open(stood: Sequence[Stretch], names: Sequence[NodeId], term: int, end: float) -> str:
     if any(each.end >= end for each in stood):
-        return f"{listed(names)} {'stands' if len(names) == 1 else 'stand'} for term {term}"
-    return f"nobody wins term {term}, for which {listed(names)} stood"
+        return f"{listed(names)} {'campaigns' if len(names) == 1 else 'campaign'} for term {term}"
+    return f"term {term} has no winner; {listed(names)} campaigned"
 
 
 # --- the script of a film -----------------------------------------------------------------------------------
@@ -170,7 +170,7 @@ def _held(records: Iterable[Record], end: float) -> list[Held]:
     found: list[Held] = []
     now: dict[NodeId, dict[Index, tuple[float, Term, bool]]] = {}
     known: dict[NodeId, tuple[Index, Index]] = {}
-    """Up to where each log went, and was committed, when it was last looked at."""
+    """The last index and the commit index of each log when it was last read."""
     for record in records:
         view.begin(record)
         fact = view.update(record)
@@ -221,9 +221,7 @@ def _spoken(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
         elif record.time < start:
             continue
         elif record.kind == "send" and (words := saying(record)).family == "client" and words.label:
-            said = (
-                f"{record.source} {'answers' if words.answer else 'asks'} {record.destination}: {words.label}"
-            )
+            said = f"{record.source} {'replies to' if words.answer else 'asks'} {record.destination}: {words.label}"
             if said in asked:
                 continue
             asked.add(said)
@@ -234,12 +232,12 @@ def _spoken(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
 
 def _role(node: NodeId, fact: RoleChanged, before: Role | None, votes: str) -> str:
     if fact.role is Role.PRE_CANDIDATE:
-        why = "hears no leader" if fact.cause == "timeout" else "wants to lead"
-        return f"{node} {why} and asks for pre-votes"
+        why = "times out" if fact.cause == "timeout" else "starts an election"
+        return f"{node} {why} and requests pre-votes"
     if fact.role is Role.CANDIDATE:
-        return f"{node} stands for term {fact.term}"
+        return f"{node} campaigns for term {fact.term}"
     if fact.role is Role.LEADER:
-        return f"{node} leads term {fact.term}" + (f", with {votes}" if votes else "")
+        return f"{node} is the leader in term {fact.term}" + (f", with {votes}" if votes else "")
     if before is Role.LEADER:
-        return f"{node} no longer leads"
-    return f"{node} gives up" if before is Role.CANDIDATE else ""
+        return f"{node} steps down"
+    return f"{node} loses the election" if before is Role.CANDIDATE else ""

@@ -27,30 +27,30 @@ _KINDS: Final[dict[str, str]] = {
     "stop": "stops",
     "remove": "leaves",
     "pause": "is paused",
-    "resume": "goes on",
-    "timer": "looks at its clock",
+    "resume": "resumes",
+    "timer": "handles a timer",
     "persist": "writes to its disk",
-    "persisted": "has it on disk",
-    "ask": "is asked by its user",
-    "answer": "answers its user",
+    "persisted": "finishes a disk write",
+    "ask": "receives a user request",
+    "answer": "replies to its user",
     "invoke": "begins a call",
-    "return": "has its result",
+    "return": "finishes a call",
     "commit": "commits",
-    "apply": "applies what is committed",
+    "apply": "applies committed entries",
     "serve": "serves clients",
     "execute": "runs tasks",
     "finish": "has finished tasks",
-    "assign": "gives out tasks",
-    "election": "wants to be leader",
-    "vote-requested": "asks for a vote",
+    "assign": "assigns tasks",
+    "election": "starts an election",
+    "vote-requested": "requests a vote",
     "count": "counts a vote",
     "vote": "votes",
-    "config": "knows who votes",
-    "higher-term": "hears of a higher term",
-    "conflict": "finds an entry that differs",
+    "config": "applies a configuration",
+    "higher-term": "sees a higher term",
+    "conflict": "finds a conflicting entry",
     "replace": "replaces the end of its log",
-    "reject": "refuses entries",
-    "rejected": "hears that entries were refused",
+    "reject": "rejects entries",
+    "rejected": "learns that its entries were rejected",
     "quorum-lost": "has lost its majority",
     "error": "raises an error",
 }
@@ -84,21 +84,21 @@ def in_few_words(record: Record) -> str:
     'a crashes'
     """
     name = name_of(record) if record.kind in ("send", "deliver") else message_name(record.type)
-    article = "" if name not in NAMES.values() or name == "orders" else "an " if name[0] in "aeiou" else "a "
+    article = "" if name not in NAMES.values() else "an " if name[0] in "aeiou" else "a "
     if record.kind == "send":
         return f"{record.source} sends {record.destination} {article}{name}"
     if record.kind == "deliver":
-        return f"{record.destination} gets {article}{name} from {record.source}"
+        return f"{record.destination} receives {article}{name} from {record.source}"
     if record.kind == "drop":
         return f"{article}{name} from {record.source} to {record.destination} is lost: {record.payload}"
     if record.kind == "role":
         return f"{record.node} is {record.payload.role} in term {record.payload.term}"
     if record.kind == "timer" and record.type:
-        return f"timer {record.type} of {record.node} rings"
+        return f"timer {record.type} of {record.node} fires"
     if record.kind == "fault" and record.type == "network":
-        return "the network is changed by hand"
+        return "the network is changed manually"
     if record.kind == "fault":
-        return f"{record.node or 'the network'}: {record.type or 'fault'}, by hand"
+        return f"{record.node or 'the network'}: {record.type or 'fault'}, injected manually"
     return f"{record.node} {_KINDS.get(record.kind, record.kind.replace('-', ' '))}".strip()
 
 

@@ -57,7 +57,7 @@ def published_run(run: Run, patience: float = PATIENCE_SECS) -> RunStatus:
     status = within(patience, lambda: run_status(run))
     if status is not None:
         return status
-    own = {**_own_parts(run), "note": "the cluster does not answer"}
+    own = {**_own_parts(run), "note": "the cluster is not responding"}
     return RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=0.0, **own)
 
 
@@ -102,7 +102,7 @@ def _own_parts(run: Run) -> dict[str, Any]:
             tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.tasks
         ),
         "done": run.done,
-        "note": "the masters no longer keep its tables" if run.done else "",
+        "note": "the masters have released this run" if run.done else "",
     }
 
 

@@ -303,8 +303,8 @@ def _limits(start: float | None, end: float | None, now: float) -> tuple[float, 
     begin, finish = start or 0.0, now if end is None else min(end, now)
     if begin >= finish and (start is not None or end is not None):
         raise InvalidConfig(
-            f"between start={begin:g} s and end={finish:g} s there is nothing (it is {now:g} s); "
-            "give a start before the end",
+            f"the interval from start={begin:g} s to end={finish:g} s is empty (the time is {now:g} s); "
+            "choose a start before the end",
             field="start",
         )
     return begin, finish
@@ -315,7 +315,7 @@ def _known(nodes: Iterable[NodeId], order: Sequence[NodeId]) -> list[NodeId]:
     for name in names:
         if name not in order:
             raise NoSuchNode(
-                f"the trace knows no {name!r}; it knows {', '.join(order) or 'nobody'}", node=name
+                f"the trace has no node {name!r}; its nodes are: {', '.join(order) or 'none'}", node=name
             )
     return list(dict.fromkeys(names))
 
@@ -331,7 +331,7 @@ def _wanted(kinds: str | Iterable[str] | None, types: Iterable[str]) -> frozense
     odd = given - {*FAMILIES, *(name.lower() for name in seen)}
     if odd:
         raise InvalidConfig(
-            f"no message is of kind {', '.join(sorted(odd))}; there are families ({', '.join(FAMILIES)}, all) "
+            f"no message is of kind {', '.join(sorted(odd))}; choose from the families ({', '.join(FAMILIES)}, all) "
             f"and types ({', '.join(seen) or 'none yet'})",
             field="kinds",
         )
@@ -462,7 +462,9 @@ class NodeLines:
             self._become(node, record.time, _ENDS[kind])
             said = went(record)
             if self.marks and (self.marks[-1].kind, self.marks[-1].node) == ("error", node):
-                said = f"raised {self.marks.pop().said}"  # one mark for the error and the crash that it caused
+                said = (
+                    f"raised {self.marks.pop().said}"  # one mark for the error and the crash that it caused
+                )
             self._mark(record, said)
         elif kind in ("restart", "resume"):
             # A restarted master is a follower; a resumed one keeps the role that it had.
@@ -540,10 +542,10 @@ def _cut_words(cut: dict[str, Any]) -> str:
     if groups := cut.get("partition"):
         parts.append(" | ".join(", ".join(group) for group in groups))
     if alone := cut.get("isolated"):
-        parts.append(f"{', '.join(alone)} alone")
+        parts.append(f"{', '.join(alone)} isolated")
     if ways := cut.get("cut"):
         parts.append(", ".join(f"{a} ⇸ {b}" for a, b in ways))
-    return "cut: " + "; ".join(parts)
+    return "partition: " + "; ".join(parts)
 
 
 def _fault_words(record: Record) -> str:
@@ -588,9 +590,9 @@ class OwnMarks:
             return f"timer {record.type}"
         if kind == "ask" and not _is_ours(fact):
             self._asked.add((record.node, record.type))
-            return f"told {short(fact)}"
+            return f"request {short(fact)}"
         if kind == "answer" and (record.node, record.type) in self._asked:
-            return f"answers {short(fact)}"
+            return f"reply {short(fact)}"
         return ""
 
 

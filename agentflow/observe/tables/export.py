@@ -123,7 +123,7 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
     Raises
     ------
     InvalidConfig
-        If the directory has no tables in that format, or a cell was changed to something that its column cannot hold.
+        If the directory has no tables in that format, or a cell cannot be converted to its column's type.
     """
     import pandas as pd
 
@@ -183,7 +183,7 @@ def summary(frames: Any) -> pd.DataFrame:
     return pd.DataFrame(rows, columns=["table", "rows", "columns", "bytes", "meaning"]).set_index("table")
 
 
-# --- what a file can hold ------------------------------------------------------------------------------------
+# --- converting values ------------------------------------------------------------------------------------
 
 
 def flat(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
@@ -206,8 +206,8 @@ def _warn_of_shortened(written: pd.DataFrame, results: pd.DataFrame) -> None:
     if short:
         others = f" and {len(short) - 1} more" if len(short) > 1 else ""
         warnings.warn(
-            f"the file of results has only the beginning and the end of arrays and tables: {short[0]!r}{others}; write them "
-            f"yourself, as by run.result({short[0]!r}) and its own methods",
+            f"arrays and tables in the exported results are truncated: {short[0]!r}{others}; to keep all the data, "
+            f"save run.result({short[0]!r}) with its own methods",
             ShortenedResults,
             stacklevel=level_of_caller(),
         )
@@ -456,7 +456,7 @@ def _series(series: pd.Series[Any], column: Column, schema: Schema) -> pd.Series
     if column.kind == INSTANT:
         instants = pd.to_datetime(series, utc=True, format="ISO8601", errors="coerce")
         for at in series.index[instants.isna() & series.notna()]:
-            raise refusal(at, "an instant such as 2024-05-17T09:30:00Z")
+            raise refusal(at, "a timestamp such as 2024-05-17T09:30:00Z")
         return instants.astype("datetime64[us, UTC]")
     if column.kind in (TEXT, ANY):
         return series.astype("string")

@@ -215,7 +215,7 @@ class ClusterFrames(Frames, Advising):
         Parameters
         ----------
         conversation : str, optional
-            Only one conversation: its `correlation_id`, or the id of any message in it.
+            Select one conversation by its `correlation_id`, or the id of any message in it.
         """
         return self._frame(schemas.MAIL, lambda: mail_rows(self._source.records(), conversation))
 
@@ -275,7 +275,7 @@ class RunFrames(Frames):
     run : str
         The run's id.
     values : callable
-        Returns the values of the tasks that have completed, by task id.
+        Returns the results of the completed tasks, by task id.
     """
 
     def __init__(

@@ -401,7 +401,7 @@ class Consequences:
     records : iterable of Record
         The trace.
     nodes : collection of str
-        The nodes whose users count.
+        The nodes whose requests are followed.
 
     Examples
     --------
@@ -511,7 +511,7 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
     records : iterable of Record
         The trace, oldest first.
     conversation : str, optional
-        Only those of this conversation; any of its messages stands for it too.
+        Select one conversation by its `correlation_id`, or by the id of any message in it.
     """
     letters: list[_Letter] = []
     latest: dict[tuple[str, str], _Letter] = {}

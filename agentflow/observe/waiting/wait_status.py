@@ -116,9 +116,9 @@ class TimeLeft:
     Parameters
     ----------
     now : float
-        Seconds on any clock.
+        The start time, in seconds on any clock.
     ended : int
-        How many tasks had ended before.
+        The number of tasks that had already finished.
 
     Examples
     --------
@@ -126,7 +126,7 @@ class TimeLeft:
     >>> left.note(10.0, ended=20)
     >>> left.guess(10.0, left=40)
     20.0
-    >>> left.guess(31.0, left=40)  # nothing has ended since: the guess was wrong
+    >>> left.guess(31.0, left=40)  # no task has finished since, and the estimate has passed
     """
 
     __slots__ = ("_ended", "_times")

@@ -70,7 +70,7 @@ class Watcher:
         self._timer: asyncio.TimerHandle | None = None
         self._why, self._asked = "", 0.0
 
-    # --- three ways to wait -----------------------------------------------------------------------------------
+    # --- waiting -----------------------------------------------------------------------------------
 
     def wait(self, signal: Waitable, done: Callable[[], bool], timeout: float | None) -> bool:
         """Block until `done()` or the timeout, polling the run meanwhile. Return whether it is done."""
@@ -111,7 +111,7 @@ class Watcher:
         if self._line is not None:
             self._look(over=True)
 
-    # --- one look ---------------------------------------------------------------------------------------------
+    # --- polling ---------------------------------------------------------------------------------------------
 
     def _look(self, *, over: bool = False) -> None:
         """Update the line.

@@ -1,9 +1,9 @@
-// The connection to the server, over which all views of the page talk, and the model that each view has of it.
+// The WebSocket that all views of the page share, and the model that each view uses.
 
 const FIRST_RETRY_MS = 500;
 const LAST_RETRY_MS = 5000;
 
-/** What a view gets in the place of a widget's model: the same calls, for one address of the server. */
+/** A replacement for a widget's model, with the same methods, bound to one view address. */
 class Model {
   constructor(connection, address, page) {
     Object.assign(this, { connection, address, page, comm_live: true, values: {}, heard: {} });
@@ -34,7 +34,7 @@ class Model {
     this.tell(`change:${name}`);
   }
 
-  /** The view says that what it shows is the last that it knows. */
+  /** Mark the model as disconnected, so that its view shows that it is stale. */
   lose() {
     this.comm_live = false;
     this.tell("comm:close");
@@ -42,7 +42,7 @@ class Model {
 }
 
 export class Connection {
-  /** `met(facts)` is called whenever there is a connection, `lost(why)` when there is none. */
+  /** `met(facts)` is called on each connection, and `lost(why)` on each disconnection. */
   constructor({ met, lost }) {
     Object.assign(this, { met, lost, models: new Map(), pause: FIRST_RETRY_MS, why: "" });
     this.connect();
@@ -63,7 +63,7 @@ export class Connection {
     this.models.clear();
     setTimeout(() => this.connect(), this.pause);
     this.pause = Math.min(LAST_RETRY_MS, this.pause * 2);
-    // A socket does not say why it was refused; the server says it to whoever asks for the page.
+    // A WebSocket does not expose why it was rejected, so fetch the page to get the server's reason.
     const answer = await fetch("./", { cache: "no-store" }).catch(() => null);
     this.lost(answer && !answer.ok ? await answer.text() : this.why);
   }
@@ -92,7 +92,7 @@ export class Connection {
     if (this.socket.readyState === WebSocket.OPEN) this.socket.send(JSON.stringify(what));
   }
 
-  /** Open a view; the promise gives its model and the module that draws it, or fails with the server's reason. */
+  /** Open a view; the promise resolves to its model and drawing module, or rejects with the server's reason. */
   open(address, page) {
     const model = new Model(this, address, page);
     this.models.set(address, model);

@@ -1,4 +1,4 @@
-// The page around the views: what is chosen in its address, and whether there is a connection.
+// The page around the views: navigation by URL fragment, and the connection status.
 
 import { h, patch } from "./views/dom.js";
 import { Connection } from "./connection.js";
@@ -10,7 +10,7 @@ const shown = new Map();
 let facts = null;
 let trouble = "";
 
-/** What the address asks for: `#/run/run-1/load` is the task `load` of a run. */
+/** Parse the URL fragment: `#/run/run-1/load` is the task `load` of a run. */
 function chosen() {
   const [kind, id, task] = window.location.hash.replace(/^#\/?/, "").split("/").map((part) => {
     try {
@@ -36,7 +36,7 @@ function paint() {
     h("a", { key: "title", class: "title", href: linkTo("cluster") }, title),
     h("nav", { key: "nav", "aria-label": "views" }, PLACES.map((each) =>
       h("a", { key: each, href: linkTo(each), "aria-current": each === place ? "page" : null }, each))),
-    facts ? h("span", { key: "may", class: "may", title: facts.control ? "buttons change the cluster" : "this page changes nothing" }, facts.control ? "with control" : "read only") : null,
+    facts ? h("span", { key: "may", class: "may", title: facts.control ? "buttons change the cluster" : "this page cannot change the cluster" }, facts.control ? "with control" : "read only") : null,
   ]);
   patch(told, trouble ? [h("p", { "data-testid": "trouble" }, trouble)] : []);
 }
@@ -49,7 +49,7 @@ async function show(address, id, task) {
   const page = {
     readonly: !facts.control,
     gone: "The connection is lost.",
-    silent: "The server does not answer.",
+    silent: "The server is not responding.",
     link: linkTo,
     task,
     picked: (name) => {
@@ -57,7 +57,7 @@ async function show(address, id, task) {
       window.history.replaceState(null, "", name === null ? linkTo("run", id) : linkTo("run", id, name));
     },
   };
-  // What was there stays until there is something to put in its place.
+  // Keep the old view until its replacement is ready.
   if (old) old.place.before(place);
   else main.append(place);
   try {
@@ -88,7 +88,7 @@ function go() {
   for (const address of views) {
     const old = shown.get(address);
     if (old && old.task === task) continue;
-    // The address asks for another task of a run that is shown.
+    // The URL selects another task of the run that is already shown.
     if (old) connection.close(address);
     show(address, id, task);
   }
@@ -102,7 +102,7 @@ const connection = new Connection({
     go();
   },
   lost(why) {
-    trouble = why || "There is no connection to the server. It is tried again every few seconds.";
+    trouble = why || "There is no connection to the server. Retrying every few seconds.";
     paint();
   },
 });

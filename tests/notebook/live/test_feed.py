@@ -141,7 +141,7 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     until(lambda: gc.collect() is not None and gone() is None)
     view._heard(view, {"what": "ask", "do": "explain", "task": 0}, [])
     until(lambda: len(said) == 2)
-    assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable holds it"
+    assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable refers to it"
 
 
 @pytest.mark.parametrize("content", [None, 7, [], "do", {}, {"what": None}])

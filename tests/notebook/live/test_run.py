@@ -181,7 +181,7 @@ def test_a_run_that_the_masters_forgot_is_shown_all_the_same(sim):
     sim.run_for(60)
     _, data = look(RunScene(run), sim)
     assert not data["known"]
-    assert not data["timed"], "how long it took is no longer known"
+    assert not data["timed"], "how long it took is no longer available"
     assert data["marks"] == []
     assert data["counts"][3] == 1
     _, data = look(before, sim)

@@ -14,7 +14,7 @@ def test_logs_show_terms_and_what_is_committed_also_of_a_master_that_is_down(rea
     sim.kill(first)
     sim.run_until(lambda s: s.leader)
     drawn = sim.plot.logs().svg()
-    assert f"{first} is down; this is on its disk" in drawn
+    assert f"{first} is down; this log was read from its disk" in drawn
     assert "entry 2, term 1, committed: set x = 1" in drawn
     assert "entry 3, term 2, not known to be committed: a term begins" in drawn
     assert [word for word, *_ in read(drawn).texts if word.startswith("master-")] == list(sim.masters)
@@ -31,7 +31,7 @@ def test_logs_of_every_length_stay_inside(entries, width, read, hostile):
 
 def test_the_heading_of_short_logs_is_whole(read):
     seen = read(logs_svg([Log("master-1", (Cell(1, 1, True),))], 960))
-    assert "solid: committed · dashed: not yet" in [word for word, *_ in seen.texts]
+    assert "solid: committed · dashed: uncommitted" in [word for word, *_ in seen.texts]
 
 
 def test_no_masters_have_no_logs(read):

@@ -177,7 +177,7 @@ def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
         shown = published(cluster, patience=0.05)
         assert shown.stale
         assert shown.masters == known.masters
-        assert published_run(run, patience=0.05).note == "the cluster does not answer"
+        assert published_run(run, patience=0.05).note == "the cluster is not responding"
     finally:
         go_on.set()
         blocker.join()

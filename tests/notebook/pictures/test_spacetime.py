@@ -186,7 +186,7 @@ def test_half_a_minute_can_be_read(half_a_minute, read, overlapping):
             crash_and_restart,
             "master-1 wins term 1 · master-1 was killed · master-3 wins term 2 · master-1 restarted",
         ),
-        (partition, "master-5 wins term 1 · master-1 and master-2 are cut off · the network is whole again"),
+        (partition, "master-5 wins term 1 · master-1 and master-2 are cut off · the network is healed"),
     ],
 )
 def test_what_happened_is_told_first(scene, said, read):
@@ -201,7 +201,7 @@ def test_the_overlap_of_words_is_noticed(read, overlapping):
 def test_where_time_is_shortened_its_length_is_written(half_a_minute, read):
     drawn = half_a_minute.diagram().svg()
     assert "drawn shorter" in drawn
-    assert "quiet time, shortened" in read(drawn).words
+    assert "idle time, compressed" in read(drawn).words
 
 
 def test_a_long_title_leaves_room_for_what_is_not_shown(read):

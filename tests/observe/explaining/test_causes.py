@@ -80,7 +80,7 @@ def test_a_task_that_waits_for_others_says_for_which_and_what_these_do(sim):
     assert said.waits_for == ("a", "b")
     deep = run.explain("d")
     assert deep == (
-        "'d' waits for 'c', which has not ended; tasks further back hold it up: 'a' is running, 'b' is running. "
+        "'d' waits for 'c', which has not ended; it is blocked further upstream: 'a' is running, 'b' is running. "
         "run.explain('a') says more."
     )
     assert (deep.waits_for, deep.comes_down_to) == (("c",), ("a", "b"))
@@ -115,7 +115,7 @@ def test_a_task_that_returned_a_workflow_says_what_of_it_is_left(sim):
     sim.run_for(0.5)
     said = run.explain("grow")
     assert said.startswith(
-        "'grow' returned a workflow and waits for its 'grow/inner': 'grow/inner' is running."
+        "'grow' returned a workflow and is waiting for its 'grow/inner': 'grow/inner' is running."
     )
     assert said.waits_for == ("grow/inner",)
     return said
@@ -185,7 +185,7 @@ def test_a_group_without_workers_is_named_with_those_there_are(sim):
         ),
         (
             {"resources": {"gpu": 1, "disk": 1}},
-            "no single worker has all of it. worker-3 comes closest but lacks disk=1.",
+            "no single worker has all of them. worker-3 comes closest but lacks disk=1.",
             {},
             "cluster.add_worker(gpu_count=1, resources={'disk': 1.0})",
         ),
@@ -215,7 +215,7 @@ def test_workers_that_drain_take_nothing_and_are_named(sim):
     run = sim.submit(int)
     sim.run_for(1)
     said = run.explain("int")
-    assert "every worker that could take it is draining ('worker-1', 'worker-2')" in said
+    assert "every worker that could run the task is draining ('worker-1', 'worker-2')" in said
     assert said.workers == ("worker-1", "worker-2")
     return said
 
@@ -227,7 +227,7 @@ def test_a_task_behind_others_says_how_many_and_its_place(narrow):
     narrow.submit(int, priority="urgent")
     narrow.run_for(0.5)
     said = run.explain("t3")
-    assert "the only slot that could take it is busy; 3 tasks are served before it (place 4 of 4" in said
+    assert "the only slot that could run it is busy; 3 tasks are served before it (place 4 of 4" in said
     assert "cluster.add_worker() adds slots" in said
     assert (said.place, said.queue, said.slots, said.workers) == (4, 4, 1, ("worker-1",))
     assert "1 task is served before it" in run.explain("t1")
@@ -290,13 +290,13 @@ def test_a_task_that_is_too_early_says_what_it_waits_for_and_when_it_is_called_a
     sim.run_for(2)
     said = run.explain("arrived")
     assert re.fullmatch(
-        r"'arrived' says that it is too early: sales.csv is not there. It is called again in 5\d\.\d s, at t=\S+ s; "
-        r"so far it was called 1 time\.",
+        r"'arrived' is postponed: sales.csv is not there. It will be called again in 5\d\.\d s, at t=\S+ s; "
+        r"so far it has been called 1 time\.",
         said,
     )
     assert (said.task, said.calls) == ("arrived", 1)
     waits = run.explain("report")
-    assert "which has not ended: 'arrived' waits until it is called again." in waits
+    assert "which has not ended: 'arrived' is waiting to be called again." in waits
     return [said, waits]
 
 
@@ -341,7 +341,7 @@ def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
         second = cluster.submit(int, id="second", locks=["etl"])
         assert eventually(lambda: second.explain("second").cause == "lock")
         said = second.explain("second")
-        assert "for the lock 'etl', which 'first' of run-1 holds on worker-1. Its lease ends at " in said
+        assert "for the lock 'etl', which 'first' of run-1 holds on worker-1. Its lease expires at " in said
         assert (said.holder, said.worker, said.owner, said.token, said.locks) == (
             *("first", "worker-1", "worker-1", 1),
             ("etl",),
@@ -361,7 +361,7 @@ def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
             assert eventually(asked)
             assert told[-1].owner == "notebook"
             asking = [each for each in told if each.cause == "lock_asked"]
-            assert all("its worker is asking for it" in each for each in asking)
+            assert all("its worker is acquiring it" in each for each in asking)
         assert third.wait(SOON).ok
         # The worker asks for a quarter of a second before it gives the task back.
         with cluster.lock("etl"):
@@ -422,7 +422,7 @@ def test_a_worker_that_fell_silent_is_told_of_before_it_is_declared_dead(sim, ho
         sim.partition({worker}, set(sim.masters))
     sim.run_for(2)
     said = run.explain("int")
-    assert f"{worker} is {how} and was last heard " in said
+    assert f"{worker} is {how} and sent its last heartbeat " in said
     assert "After 5 s without a heartbeat it is declared dead, and 'int' can start on another worker" in said
     found = find(said, "silent_worker")
     assert (found.facts["worker"], found.facts["state"], found.facts["offline_after_s"]) == (worker, how, 5)
@@ -492,7 +492,7 @@ def test_a_thread_that_outlives_its_time_out_is_told_of(eventually):
         told = cluster.diagnose()
         assert (
             told
-            == "Given up, but still running in threads that cannot be stopped: 'hold' of run-1 (try 1 on worker-1)."
+            == "Abandoned, but still running in threads that cannot be stopped: 'hold' of run-1 (try 1 on worker-1)."
         )
         assert told.leaked == (1,)
         gate.set()
@@ -553,7 +553,7 @@ def test_a_task_that_has_ended_says_how(sim):
     )
     assert (later.root, later.error) == ("bad", "ValueError")
     assert rule == (
-        "'only-then' was skipped: the tasks before it did not meet its trigger rule 'one_failed' ('fine' completed)."
+        "'only-then' was skipped: its dependencies did not meet its trigger rule 'one_failed' ('fine' completed)."
     )
     assert rule.rule == "one_failed"
     return [good, bad, later, rule]
@@ -579,7 +579,7 @@ def test_a_failed_task_tells_the_error_of_every_try(sim):
 
     said = sim.submit(bake, retries=3).wait().explain("bake")
     assert said.startswith(
-        "'bake' failed after 4 tries: OSError: no time. Before that: OSError: no oven; OSError: no dough. run.rerun("
+        "'bake' failed after 4 tries: OSError: no time. Earlier errors: OSError: no oven; OSError: no dough. run.rerun("
     )
     assert said.errors == ("OSError: no oven", "OSError: no dough", "OSError: no dough", "OSError: no time")
     return said
@@ -593,7 +593,7 @@ def test_what_was_cancelled_and_what_waited_for_it_say_so(sim):
     sim.run_for(1)
     run.cancel()
     first = run.explain("first")
-    assert first == "'first' was cancelled. run.retry(tasks=['first']) runs it after all."
+    assert first == "'first' was cancelled. run.retry(tasks=['first']) runs it again."
     assert first.task == "first"
     flow = af.Workflow("rule")
     bad = flow.add(int, id="bad", duration=50)
@@ -606,7 +606,7 @@ def test_what_was_cancelled_and_what_waited_for_it_say_so(sim):
     state.root[1] = 0
     state.state[1] = 7
     second = other.explain("after")
-    assert second == "'after' never ran, because 'bad' was cancelled. run.retry() runs both after all."
+    assert second == "'after' never ran, because 'bad' was cancelled. run.retry() runs both."
     assert second.root == "bad"
     return [first, second]
 
@@ -623,7 +623,7 @@ def test_a_task_that_workers_die_of_says_of_how_many(sim):
     said = run.wait().explain("poison")
     assert said.startswith("'poison' failed: 3 workers died while they ran 'poison', the last one worker-")
     assert (
-        "Does it use up memory, kill its process, or keep it from answering? run.retry(tasks=['poison']) tries again."
+        "Does it run out of memory, crash its process, or block it? run.retry(tasks=['poison']) tries again."
         in said
     )
     assert (said.deaths, said.tries) == (3, 3)
@@ -670,19 +670,19 @@ def test_a_suspect_waits_for_a_worker_of_its_own_and_others_say_for_whom_it_is_k
     narrow.run_for(1)
     alone, kept = suspect.explain("suspect"), other.explain("other")
     assert alone == (
-        "2 workers died while they ran 'suspect'. It will be tried alone next, so that another death would prove it the cause: "
+        "2 workers died while they ran 'suspect'. It will be retried alone on a worker, to find out whether it is the cause: "
         f"{second.id} is reserved for it and has 1 task to finish first."
     )
     assert (alone.deaths, alone.worker, alone.ahead) == (2, second.id, 1)
     assert (
-        f"{second.id} is reserved for 'suspect', which is tried alone because workers died while they ran it"
+        f"{second.id} is reserved for 'suspect', which is being retried alone because workers died while running it"
         in kept
     )
     assert kept.kept_for == "suspect"
     narrow.kill(second)
     assert narrow.run_until(lambda s: not s.plane().live, limit=60)
     nobody = suspect.explain("suspect")
-    assert nobody.endswith("prove it the cause: no worker can take it now.")
+    assert nobody.endswith("prove it the cause: no worker can run it now.")
     narrow.restart(first)
     assert suspect.wait().ok
     assert long.wait().ok
@@ -698,7 +698,7 @@ def test_a_value_that_was_taken_over_is_no_run_of_the_task(live):
     second = live.submit(flow, reuse=first)
     second.wait(SOON)
     said = second.explain("same")
-    assert said == f"'same' did not run: its value was reused from attempt {said.made_by} of an earlier run."
+    assert said == f"'same' did not run: its result was reused from attempt {said.made_by} of an earlier run."
     assert said.made_by == first.values_made()["same"]
     return said
 
@@ -718,8 +718,8 @@ def test_a_run_that_takes_from_a_failure_is_told_which_to_mend_first(sim):
     run = sim.submit(flow).wait()
     said = run.explain("run-1/once")
     assert said == (
-        "'run-1/once' needs a value of another run, which has none: UpstreamFailed: 'once' of run-1 has no result (it ended "
-        "failed): ValueError: not yet. cluster.attach('run-1').retry() computes it again; then run.retry() takes it."
+        "'run-1/once' needs a result that another run does not have: UpstreamFailed: 'once' of run-1 has no result (it ended "
+        "failed): ValueError: not yet. cluster.attach('run-1').retry() computes it again; then run.retry() uses it."
     )
     assert (said.source_run, said.source_task) == ("run-1", "once")
     mine = run.explain("mine")
@@ -753,7 +753,7 @@ def test_without_a_leader_the_reason_is_said(sim):
         sim.kill(name)
     sim.run_for(5)
     lost = run.explain("int")
-    assert f"As far as {knows} knows: 'int' runs on worker-" in lost
+    assert f"According to {knows}: 'int' runs on worker-" in lost
     assert lost.startswith("There is no leader: 1 of 3 masters is up, and a majority needs 2. master-")
     assert lost.causes == ("lost_quorum", "running")
     assert (lost.down, lost.need, lost.masters) == (others, 2, 3)
@@ -788,7 +788,8 @@ def test_a_master_that_has_won_but_does_not_serve_yet_is_named():
     assert sim.leader is None, "its first entry is on no majority"
     won = sim.diagnose()
     assert (
-        won == "master-2 has won term 1, and serves as soon as a majority of the masters has its first entry."
+        won
+        == "master-2 has won term 1, and starts serving as soon as a majority of the masters has its first entry."
     )
     sim.run_until(lambda s: s.leader)
     assert sim.leader == "master-2"
@@ -799,13 +800,13 @@ def test_a_master_that_has_won_but_does_not_serve_yet_is_named():
 def test_an_election_is_said_to_be_under_way_only_while_somebody_stands():
     sim = af.Simulation(masters=3, seed=7)
     early = sim.diagnose()
-    due = re.fullmatch(r"There is no leader yet: the masters hold an election in ([\d.]+) s\.", early)
+    due = re.fullmatch(r"There is no leader yet: the next election starts in ([\d.]+) s\.", early)
     assert due
     sim.run_for(float(due[1]) - 0.1)
     assert {master.status().role for master in sim.masters.values()} == {"follower"}
     sim.run_until(lambda s: any("candidate" in str(each.status().role) for each in s.masters.values()))
     assert sim.diagnose() == (
-        "There is no leader yet: an election for term 1 is under way. A round takes up to 5 s."
+        "There is no leader yet: an election for term 1 is in progress. A round takes up to 5 s."
     )
     sim.run_until(lambda s: s.leader)
     sim.kill(killed := sim.leader)
@@ -848,7 +849,7 @@ def test_wires_that_lose_or_delay_are_named(sim):
     sim.network.loss = 0.3
     sim.slow("master-2", ms=200)
     said = sim.diagnose()
-    assert "The network loses 30% of all messages; cluster.network.loss = 0 ends that." in said
+    assert "The network loses 30% of all messages; cluster.network.loss = 0 stops this." in said
     assert (
         "Every message from or to master-2 takes 200 ms longer; cluster.slow('master-2', 0) ends that."
         in said
@@ -862,7 +863,7 @@ def test_messages_that_are_held_by_hand_are_named_where_nobody_is_elected():
     sim = af.Simulation(masters=3, seed=1)
     sim.hold(type="MsgPreVote")
     said = sim.run_for(60).diagnose()
-    assert "; sim.release() lets them go." in said
+    assert "; sim.release() releases them." in said
     assert said.senders == ("master-1", "master-2", "master-3")
     sim.release()
     assert sim.run_for(20).diagnose().cause == "well"
@@ -898,7 +899,7 @@ def test_a_master_that_is_missed_is_named_while_others_lead():
     assert (down.master, down.there, down.spare) == (first, 4, 1)
     sim.pause(second)
     paused = sim.diagnose()
-    assert "3 of 5 masters are connected, just a majority, so no more may fail." in paused
+    assert "3 of 5 masters are connected, a bare majority, so no more may fail." in paused
     assert f"cluster.resume('{second}')" in paused
     sim.resume(second)
     sim.partition({third}, {master for master in sim.masters if master != third})
@@ -937,11 +938,11 @@ def test_a_master_whose_disk_failed_is_named_until_it_is_restarted():
     sim.run_for(2)
     silent = sim.diagnose()
     assert silent.startswith(
-        f"{lost} is silent because its disk failed (StorageFailed: {lost}: no space left on device"
+        f"{lost} is not responding because its disk failed (StorageFailed: {lost}: no space left on device"
     )
     assert silent.endswith(
-        "2 of 3 masters are connected, just a majority, so no more may fail. "
-        f"cluster.restart('{lost}') (once its disk has room) brings it back."
+        "2 of 3 masters are connected, a bare majority, so no more may fail. "
+        f"cluster.restart('{lost}') (once its disk has free space) brings it back."
     )
     assert (silent.master, silent.there) == (lost, 2)
     assert repr(sim.masters[lost]).endswith("its disk failed>")
@@ -949,7 +950,7 @@ def test_a_master_whose_disk_failed_is_named_until_it_is_restarted():
     sim.run_for(2)
     quorum = sim.diagnose()
     assert "1 of 3 masters is up, and a majority needs 2. " in quorum
-    assert f"{lost} is silent with a failed disk." in quorum
+    assert f"{lost} is unresponsive with a failed disk." in quorum
     assert lost in quorum.down
     sim.make_room(lost)
     for master in quorum.down:
@@ -989,7 +990,7 @@ def test_masters_on_their_way_in_and_out_are_named_and_do_not_count(sim):
         sim.add_master(timeout=0.1)
     cut = sim.diagnose()
     assert f"The leader {sim.leader} is cut off from " in cut
-    assert "master-4 is joining and does not vote yet: the masters have not agreed on it yet." in cut
+    assert "master-4 is joining and does not vote yet: the membership change is not committed yet." in cut
     assert f"{gone} is leaving: the others have not agreed on it yet." in cut
     assert list(sim.masters) == ["master-1", "master-2", "master-3"]
     assert "master-4" not in set(sim.frames.nodes().id)
@@ -1081,7 +1082,7 @@ def test_a_worker_that_has_not_registered_says_what_it_waits_for():
         == f"worker-1 has not registered: it is cut off from the leader {sim.leader}. cluster.heal() reconnects it."
     )
     sim.heal()
-    assert "its registration is under way" in sim.diagnose()
+    assert "its registration is in progress" in sim.diagnose()
     sim.run_for(5)
     assert sim.diagnose().cause == "well"
     return [early, cut]
@@ -1140,13 +1141,13 @@ def test_a_message_that_arrived_or_is_under_way_says_so(agents):
     assert "two" in failed.reason
     name = a.send_to_agent(note("b")).result(5)
     way = sim.diagnose(name)
-    assert "is on its way, and arrives at t=" in way or way.cause == "handled"
+    assert "is on its way; it will arrive at t=" in way or way.cause == "handled"
     assert way.arrives > sim.now
     sim.hold(source="a")
     name = sent(sim, a, note("b"))
     held = sim.diagnose(name)
     assert a.explain(name) == b.explain(name) == held
-    assert "is held back by sim.hold(). sim.release() or sim.deliver() lets it arrive." in held
+    assert "is held by sim.hold(). sim.release() or sim.deliver() delivers it." in held
     sim.release(source="a")
     sim.run_for(1)
     assert sim.diagnose(name).cause == "handled"
@@ -1211,7 +1212,7 @@ def waiting_in_a_mailbox():
             if said.cause == "waits_in_mailbox":
                 break
         gate.set()
-    assert "and waits in the mailbox of 'b': its handler is busy, or it has none." in said
+    assert "and is waiting in the mailbox of 'b': its handler is busy, or it has none." in said
     return said
 
 
@@ -1223,13 +1224,16 @@ def test_a_message_that_the_wires_or_a_crash_took_says_which(agents):
     name = sent(sim, a, note("b"))
     cut = sim.diagnose(name)
     assert "was lost at t=" in cut
-    assert "the network was cut between the two. heal() reconnects them; then send it again." in cut
+    assert (
+        "a network partition separated sender and receiver. heal() reconnects them; then send it again."
+        in cut
+    )
     assert (cut.reason, cut.to) == ("partition", "b")
     sim.heal()
     sim.network.loss = 1.0
     name = sent(sim, a, note("b"))
     chance = sim.diagnose(name)
-    assert "the network lost it, as network.loss allows." in chance
+    assert "the network dropped the message at random, as network.loss allows." in chance
     assert chance.reason == "loss"
     sim.network.loss = 0.0
     sim.kill("b")
@@ -1261,7 +1265,7 @@ def test_a_message_to_nobody_says_so(agents):
     sim.run_for(1)
     gone = sim.diagnose(name)
     assert "there is no such agent. agent.peers lists the names." in gone
-    with pytest.raises(af.InvalidConfig, match="give the id that send_to_agent returned"):
+    with pytest.raises(af.InvalidConfig, match="pass the id that send_to_agent returned"):
         sim.diagnose(note("b"))
     return [never, gone]
 
@@ -1290,19 +1294,19 @@ def test_a_message_that_its_receiver_let_go_says_why(eventually):
         ]
         assert eventually(lambda: any(cluster.diagnose(each).cause == "mailbox_full" for each in requests))
         full = next(said for said in map(cluster.diagnose, requests) if said.cause == "mailbox_full")
-        assert "its receiver's mailbox was full. Give it a larger capacity=, or send more slowly." in full
+        assert "the receiver's mailbox was full. Give it a larger capacity=, or send more slowly." in full
         assert (full.source, full.to) == ("a", "b")
         late = cluster.now + 0.01
         assert eventually(lambda: cluster.now > late)
         gate.set()
         expired = until(brief, "expired")
-        assert "its time to live was over before a handler started on it." in expired
+        assert "it expired before a handler started on it." in expired
         assert expired.reason == "expired"
         unknown = a.send_to_agent(af.AgentMessage("heartbeat", to="b")).result(SOON)
         undelivered = until(unknown, "undelivered")
         assert "its receiver has no handler for it. agent.on(...) registers one." in undelivered
         lately = cluster.diagnose()
-        assert "of agent 'b' were not delivered lately (" in lately
+        assert "of agent 'b' were not delivered recently (" in lately
         assert "cluster.agent('b').dead_letters lists them" in lately
         assert lately.agent == "b"
         assert {"expired", "unhandled"} <= set(lately.reasons)
@@ -1374,7 +1378,7 @@ def test_trouble_of_a_process_or_its_machine_is_named_and_is_not_called_well(sim
             {"unwritable": {"/h": OSError(errno.EROFS, "Read-only")}},
         ),
         ("out_of_files", f"Too many open files in {node}", {"out_of_files": [node]}),
-        ("node_failed", f"{node} ended with an error: OSError: no.", {"last_errors": {node: "OSError: no"}}),
+        ("node_failed", f"{node} exited with an error: OSError: no.", {"last_errors": {node: "OSError: no"}}),
     ]
     told = [with_machines(sim, **facts) for _, _, facts in troubles]
     for said, (cause, beginning, _) in zip(told, troubles, strict=True):

@@ -59,7 +59,7 @@ def test_a_process_that_does_not_answer_is_called_neither_well_nor_down(cluster,
         said = cluster.diagnose()
     finally:
         process.resume()
-    assert f"{node} does not answer, but is not known to have ended" in said
+    assert f"{node} is not responding, but is not known to have exited" in said
     assert set(said.causes) == {"no_answer"}
 
 
@@ -122,7 +122,7 @@ def test_a_master_that_cannot_write_is_named_with_its_file_and_needs_no_restart(
         said = diagnosis(cluster, lambda said: "master-1.db" in said)
     finally:
         process.rlimit(psutil.RLIMIT_FSIZE, usual)
-    assert "making room on the disk of master-1" in said
+    assert "freeing space on the disk of master-1" in said
     assert "restart" not in said
     well(cluster)
     assert cluster.submit(abs, -2).result(timeout=SOON) == 2

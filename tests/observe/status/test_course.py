@@ -57,7 +57,7 @@ def test_what_happened_is_told_in_order(sim):
     expected = [
         "master-1 leads term 1, with 2 of 3 votes",
         "master-1 is cut off",
-        "the network is whole again",
+        "the network is healed",
         "master-1 was killed",
         "master-1 restarted",
     ]

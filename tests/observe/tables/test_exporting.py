@@ -316,7 +316,7 @@ def test_the_summary_counts_what_the_tables_hold(sim):
     summary = sim.frames.summary()
     assert summary.loc["tasks", "rows"] == 5
     assert summary.loc["tasks", "columns"] == len(schemas.TASKS.columns)
-    assert summary.loc["nodes", "meaning"] == "one row for each master and each node of your own"
+    assert summary.loc["nodes", "meaning"] == "one row for each master and each custom node"
     assert list(sim.frames_run.frames.summary().index) == ["attempts", "errors", "results", "tasks"]
 
 

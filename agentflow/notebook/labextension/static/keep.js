@@ -1,29 +1,29 @@
-// An extension of JupyterLab and Notebook 7: a live view while its kernel has it, else its last picture.
+// An extension for JupyterLab and Notebook 7 that shows a live view while the kernel has it, and otherwise its last picture.
 //
-// A saved notebook holds no widget of ours, but the picture as HTML and the widget's id. Reopened, it shows the picture
-// at once, and the live view in its place if the kernel still has it. No other front end needs to know of this.
+// A saved notebook contains only the picture as HTML and the widget's id. When reopened, it shows the picture at once,
+// and replaces it with the live view if the kernel still has it. Other front ends simply display the HTML.
 
 (() => {
   const KEPT = "application/vnd.agentflow.view+json";
   const WIDGET = "application/vnd.jupyter.widget-view+json";
   const HTML = "text/html";
-  /** How long a view may take to appear before its picture is shown meanwhile. */
+  /** How long to wait for a live view before showing its picture as a placeholder. */
   const PATIENCE_MS = 600;
   let shared = null;
 
-  /** A module that JupyterLab shares with its extensions; it has loaded it long before it starts them. */
+  /** Return a module that JupyterLab shares with extensions. It is loaded before they are activated. */
   async function module(name) {
     const versions = Object.values(shared[name]);
     const found = versions.find((each) => each.loaded) || versions[0];
     return (await found.get())();
   }
 
-  /** The last pictures of some views, as the kernel sent them. */
+  /** Concatenate the latest pictures of the given views. */
   function pictures(roots) {
     return Array.from(roots, (each) => each.picture || "").join("");
   }
 
-  /** Let a notebook keep our views; give what ends that. */
+  /** Install the renderer and the save hook in a notebook, and return a disposable that removes the hook. */
   function keeper(Panel, panel, context) {
     const shown = new WeakMap();
 
@@ -63,15 +63,15 @@
         this.giveUp();
       }
 
-      /** The view has had its time: until it comes, the picture stands in its place. */
+      /** Stop waiting: show the picture until the live view appears. */
       giveUp() {
         this.waits = false;
         this.choose();
       }
 
-      /** Whether the kernel has this view: a new output says so, for one of a saved notebook the kernel is asked. */
+      /** Whether the kernel has this view. A fresh output implies it; for a saved one, query the kernel. */
       async lives(model) {
-        // Before the kernel is known, JupyterLab has no widgets to look among.
+        // JupyterLab cannot look up widgets until the kernel session is ready.
         await context.sessionContext.ready;
         await new Promise((done) => setTimeout(done));
         if (model.data[WIDGET]) return true;
@@ -90,14 +90,14 @@
         this.still.setHidden(found.length > 0 || this.waits);
       }
 
-      /** The picture to save: the views' last one, unless the output is pinned to its cell and nobody has used its controls. */
+      /** Return the picture to save: the latest, unless the output is pinned and its controls have not been used. */
       picture() {
         const stays = this.model.data[KEPT].pinned && !this.roots.some((each) => each.used);
         return (!stays && pictures(this.roots)) || this.model.data[HTML];
       }
     }
 
-    /** What an output is saved as: a widget of ours, alone or in somebody's layout, becomes its picture. */
+    /** Return the data to save for an output. An agentflow widget, alone or in a layout, becomes its picture. */
     function saved(output, node) {
       const { [WIDGET]: widget, ...data } = output.data;
       const view = shown.get(output);
@@ -106,7 +106,7 @@
       return html ? { ...data, [KEPT]: { model_id: widget.model_id }, [HTML]: html } : output.data;
     }
 
-    /** Put the last pictures into the notebook, and take the widgets out, which no other kernel has. */
+    /** Replace the widgets in the notebook model, which no other kernel has, with their latest pictures. */
     function keep() {
       panel.content.widgets.forEach(({ model, outputArea }) => {
         for (let i = 0; outputArea && i < model.outputs.length; i += 1) {
@@ -118,7 +118,7 @@
       });
     }
 
-    // By this class a view knows that its picture is wanted.
+    // Views look for this class to request pictures from the kernel.
     panel.addClass("af-kept");
     panel.content.rendermime.addFactory({ safe: false, mimeTypes: [KEPT], createRenderer: () => new KeptView() }, -20);
     const saving = (_, state) => { if (state === "started") keep(); };
