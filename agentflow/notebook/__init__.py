@@ -10,16 +10,16 @@ pictures in notebooks. `html` builds HTML, `terminal` formats for rich, and `sty
 How an event reaches the screen, for example when a master wins an election:
 
 1. The host records the change of role with `Trace.append`.
-2. Up to ten times a second, `Feed._look` reads the cluster once for all its views: `Tail.look` reads the
+2. Up to ten times a second, `Feed._update` reads the cluster once for all its views: `Tail.look` reads the
    new records,
-   and `Reading.facts` the state of the masters, workers and runs.
+   and `ClusterReading.facts` the state of the masters, workers and runs.
 3. `ClusterScene.snapshot` converts both to plain data. `Feed._send` writes it to the `snapshot` trait of the
    `LiveView`, and anywidget sends it to the browser.
 4. The function `view` in `static/kernel.js` observes the change and calls `draw` in `static/cluster.js`.
    There `ring`
    describes the masters, and `patch` updates only the elements that changed.
 
-How a click reaches the cluster: `view` sends the action's name, `Feed.hear` queues it on the `ActionThread`, and
+How a click reaches the cluster: `view` sends the action's name, `Feed.on_message` queues it on the `ActionThread`, and
 `ClusterScene.action` returns the function to call and the equivalent line of Python, which the panel displays.
 
 A "still" is the static picture that remains in a saved notebook. `cluster_html` draws it with

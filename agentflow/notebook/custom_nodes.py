@@ -9,7 +9,7 @@ from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
 from agentflow.observe.status import PATIENCE_SECS, within
-from agentflow.observe.status.spacetime import HOPS_IN_ORDER
+from agentflow.observe.status.spacetime import MAX_ORDERED_HOPS
 from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
 from agentflow.simulation.simulation import Simulation
 
@@ -18,7 +18,7 @@ NODES = 24
 Row = tuple[str, str, str, str]
 
 
-def are_alone(cluster: Facade) -> bool:
+def has_only_custom_nodes(cluster: Facade) -> bool:
     """Whether a cluster has custom nodes and no masters."""
     return bool(cluster._deployment.own.makers) and not cluster._deployment.master_ids
 
@@ -64,18 +64,18 @@ def rows(cluster: Facade) -> list[Row]:
     )
 
 
-def own_text(cluster: Facade) -> str:
+def custom_nodes_text(cluster: Facade) -> str:
     """Return a summary line, followed by a line for each node."""
     verdict = violation_of(cluster)
     lines = [repr(cluster), *([] if verdict is None else [f"  {_headline(verdict)}"])]
     for name, state, held, decided in rows(cluster):
-        said = [state, held, f"decided {decided}" if decided else ""]
-        lines.append(f"  {name}: {'; '.join(filter(None, said))}")
+        text = [state, held, f"decided {decided}" if decided else ""]
+        lines.append(f"  {name}: {'; '.join(filter(None, text))}")
     more = len(cluster._deployment.own.makers) - NODES
     return "\n".join(clean(line)[:300] for line in [*lines, *([f"  and {more} more"] if more > 0 else [])])
 
 
-def own_html(cluster: Facade) -> str:
+def custom_nodes_html(cluster: Facade) -> str:
     """Return the space-time diagram and a table of the nodes' state. A violation, if any, comes first."""
     verdict = violation_of(cluster)
     if verdict is not None:
@@ -87,7 +87,7 @@ def violation_html(sim: Facade, verdict: Verdict | None) -> str:
     """Return a diagram that marks the violating event, and a table of the nodes' final state."""
     if verdict is None:
         picture = diagram(sim, state=True)
-    elif sum(record.kind == "send" for record in sim.records()) <= HOPS_IN_ORDER:
+    elif sum(record.kind == "send" for record in sim.records()) <= MAX_ORDERED_HOPS:
         picture = verdict.diagram(start=None)
     else:
         picture = verdict.diagram()  # only the messages just before the violation
@@ -105,14 +105,14 @@ def violation_of(cluster: Facade) -> Verdict | None:
     return verdict if verdict.is_violated else None
 
 
-def in_a_line(verdict: Verdict) -> str:
+def verdict_summary(verdict: Verdict) -> str:
     """Return the first line of a verdict's explanation or, if it has none, the meaning of its property."""
     return verdict.explanation.partition("\n")[0] or MEANINGS.get(verdict.promise, "")
 
 
 def _headline(verdict: Verdict) -> str:
     worst = verdict.worst
-    return f"✗ violated: {worst.promise}: {in_a_line(worst)}"
+    return f"✗ violated: {worst.promise}: {verdict_summary(worst)}"
 
 
 def _table(cluster: Facade) -> str:

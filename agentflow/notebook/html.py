@@ -17,13 +17,13 @@ PHONE: Final = 360
 """The width in pixels at which pictures are drawn for phones."""
 
 PHONE_MEDIA: Final = "(max-width:600px)"
-SECOND_AT_MOST: Final = 60_000
+MAX_PHONE_VARIANT_CHARS: Final = 60_000
 """The maximum size, in characters, of a picture's phone variant.
 
 A larger one is left out, and the picture scrolls.
 """
 
-LEAST: Final = 0.65
+MIN_SCALE: Final = 0.65
 """The smallest scale at which a picture's text is legible. In a narrower space the picture scrolls instead."""
 
 DARK_PAGES: Final = (
@@ -132,9 +132,9 @@ def image(svg: str, description: str, narrow: str = "") -> str:
         A variant of the picture for phones.
     """
     wide = _WIDTH.match(svg)
-    least = f" style='--af-least:{LEAST * float(wide[1]):.0f}px'" if wide else ""
+    least = f" style='--af-least:{MIN_SCALE * float(wide[1]):.0f}px'" if wide else ""
     usual = f"<img alt='{escape(description)}'{least} src='{data_uri(svg)}'>"
-    if not narrow or narrow == svg or len(narrow) > SECOND_AT_MOST:
+    if not narrow or narrow == svg or len(narrow) > MAX_PHONE_VARIANT_CHARS:
         return usual
     return f"<picture>{source(PHONE_MEDIA, narrow)}{usual}</picture>"
 

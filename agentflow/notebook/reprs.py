@@ -27,10 +27,10 @@ from agentflow.labs.algorithms.algorithm import Algorithm, Experiment, Lesson
 from agentflow.locks.lock import DistributedLock
 from agentflow.model_checker.exploration import Exploration
 from agentflow.notebook.custom_nodes import (
-    are_alone,
-    in_a_line,
-    own_html,
-    own_text,
+    custom_nodes_html,
+    custom_nodes_text,
+    has_only_custom_nodes,
+    verdict_summary,
     violation_html,
     violation_of,
 )
@@ -40,7 +40,7 @@ from agentflow.notebook.live import session
 from agentflow.notebook.pictures import details, panel, report
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import run as runs
-from agentflow.notebook.pictures.masters import said_of
+from agentflow.notebook.pictures.masters import role_label
 from agentflow.notebook.pictures.plots import (
     ClusterPlots,
     RunPlots,
@@ -78,8 +78,8 @@ def _some(lines: Iterable[str], limit: int) -> list[str]:
 @view("text", Facade)
 def cluster_text(cluster: Facade) -> str:
     """Return a summary line, followed by a line for each node."""
-    if are_alone(cluster):
-        return own_text(cluster)
+    if has_only_custom_nodes(cluster):
+        return custom_nodes_text(cluster)
     status = published(cluster)
     lines = [panel.describe(status)]
     lines += _some((_master_line(row) for row in master_rows(status)), LINES // 2)
@@ -121,10 +121,10 @@ def worker_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
 
 def run_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
     """Return (id, workflow, number of tasks, counts by state) for each run."""
-    return [(r.id, r.name, sum(r.counts), states_said(r.counts)) for r in status.runs]
+    return [(r.id, r.name, sum(r.counts), format_counts(r.counts)) for r in status.runs]
 
 
-def states_said(counts: Sequence[int]) -> str:
+def format_counts(counts: Sequence[int]) -> str:
     """Format task counts by state."""
     return (
         ", ".join(f"{count:,} {WORDS[name]}" for name, count in zip(STATES, counts, strict=True) if count)
@@ -135,8 +135,8 @@ def states_said(counts: Sequence[int]) -> str:
 @view("html", Facade)
 def cluster_html(cluster: Facade) -> str:
     """Return the panel and equivalent tables. A cluster of only custom nodes shows their messages instead."""
-    if are_alone(cluster):
-        return own_html(cluster)
+    if has_only_custom_nodes(cluster):
+        return custom_nodes_html(cluster)
     status = published(cluster)
     tables = [
         table(
@@ -156,7 +156,7 @@ def cluster_html(cluster: Facade) -> str:
 @view("html", Simulation)
 def simulation_html(sim: Simulation) -> str:
     """Return the same as for a cluster. A simulation of only agents shows their messages instead."""
-    return cluster_html(sim) if sim.masters or are_alone(sim) else diagram(sim).html()
+    return cluster_html(sim) if sim.masters or has_only_custom_nodes(sim) else diagram(sim).html()
 
 
 @view("html", Difference)
@@ -239,9 +239,9 @@ def workflow_html(flow: Workflow) -> str:
         for at, (task, before) in enumerate(zip(ids, needs, strict=True))
         for node in [special.get(at, usual)]
     )
-    said = f"workflow {flow.name}, {len(flow):,} tasks"
+    text = f"workflow {flow.name}, {len(flow):,} tasks"
     tasks = table("tasks", ("task", "priority", "after", "group", "retries"), rows, 10)
-    return block(fitting(partial(flows.workflow_svg, flow), said), folded("as a table", tasks))
+    return block(fitting(partial(flows.workflow_svg, flow), text), folded("as a table", tasks))
 
 
 @view("html", MasterHandle)
@@ -267,7 +267,7 @@ def queue_html(queue: TaskQueue) -> str:
     stats = queue.stats()
     names = ("enqueued", "dequeued", "retried", "dead_letters", "wait_mean_s", "wait_p99_s", "oldest_s")
     numbers = table("statistics", ("name", "value"), [(name, getattr(stats, name)) for name in names])
-    picture = image(details.waiting_svg(status), details.waiting_said(status))
+    picture = image(details.waiting_svg(status), details.describe_queue(status))
     return block(picture, folded("as a table", numbers))
 
 
@@ -287,8 +287,8 @@ def agent_html(agent: AgentCommunication) -> str:
     """Return the agent's mailbox and recent messages."""
     box = status_of(agent)
     rows = table("last messages", ("", "type", "agent", "content"), box.last, TABLE_ROWS)
-    said = f"agent {box.id}, {box.state}, {box.waiting} messages waiting"
-    return block(image(details.agent_svg(box), said), folded("as a table", rows))
+    text = f"agent {box.id}, {box.state}, {box.waiting} messages waiting"
+    return block(image(details.agent_svg(box), text), folded("as a table", rows))
 
 
 @view("html", RaftNode)
@@ -298,7 +298,7 @@ def member_html(node: RaftNode) -> str:
     rows = master_rows(ClusterStatus(node.id, 0.0, masters=(master,)))
     facts = table("node", ("id", "role", "term", "commit", "applied", "last"), rows)
     return block(
-        image(panel.master_svg(master), f"{node.id}: {said_of(master)}"), folded("as a table", facts)
+        image(panel.master_svg(master), f"{node.id}: {role_label(master)}"), folded("as a table", facts)
     )
 
 
@@ -314,17 +314,17 @@ def lock_html(lock: DistributedLock) -> str:
 
 # --- verdicts -----------------------------------------------------------------------------------------------
 
-SAID: Final = {Outcome.VIOLATED: "violated", Outcome.UNKNOWN: "unknown", Outcome.OK: "satisfied"}
+OUTCOME_LABELS: Final = {Outcome.VIOLATED: "violated", Outcome.UNKNOWN: "unknown", Outcome.OK: "satisfied"}
 """The label of each outcome, the worst first."""
 
 
 @view("text", Verdict)
 def verdict_text(verdict: Verdict) -> str:
     """Return a summary line, followed by the explanation if that is longer."""
-    said = repr(verdict)
+    text = repr(verdict)
     return (
-        said
-        if verdict.explanation in said
+        text
+        if verdict.explanation in text
         else f"<Verdict {verdict.outcome}: {verdict.promise}>\n{verdict.explanation}"
     )
 
@@ -334,24 +334,24 @@ def verdict_html(verdict: Verdict) -> str:
     """Return the text, a table of the properties, and a diagram if one was violated."""
     words = f"<pre>{escape(verdict_text(verdict))}</pre>"
     if verdict.parts:
-        words += _promises(verdict)
+        words += _properties_table(verdict)
     known = verdict.reproduction
     if not verdict.is_violated or known is None or known.draw is None:
         return words
     return words + str(verdict.diagram().html())
 
 
-def _promises(verdict: Verdict) -> str:
+def _properties_table(verdict: Verdict) -> str:
     """Return a collapsed table of all checked properties."""
-    order = list(SAID)
+    order = list(OUTCOME_LABELS)
     single = sorted(verdict.promises(), key=lambda each: order.index(each.outcome))
     counts = Counter(each.outcome for each in single)
     summary = ", ".join(
-        f"{plural(counts[each], 'property', 'properties')} {said}"
-        for each, said in SAID.items()
+        f"{plural(counts[each], 'property', 'properties')} {text}"
+        for each, text in OUTCOME_LABELS.items()
         if counts[each]
     )
-    rows = [(each.promise, SAID[each.outcome], in_a_line(each)) for each in single]
+    rows = [(each.promise, OUTCOME_LABELS[each.outcome], verdict_summary(each)) for each in single]
     promises = table("properties", ("property", "outcome", ""), rows, len(rows))
     return block(folded(summary, promises))
 
@@ -362,7 +362,7 @@ def _promises(verdict: Verdict) -> str:
 @view("exploring", Exploration)
 def exploring_line(found: Exploration) -> Callable[[str], None] | None:
     """Return a function that updates the progress line below the cell, or None if the session is not interactive."""
-    if not session.attended():
+    if not session.is_interactive():
         return None
     display, lines = session.Display(found), count()
     return lambda line: display.publish({"text/plain": line}, update=next(lines) > 0)
@@ -453,7 +453,9 @@ def _live(kind: str, subject: Any) -> Any:
 
 
 def _displayed(kind: str, subject: Any) -> bool:
-    if not HAS_THREADS or (kind == "cluster" and are_alone(subject)):  # the live panel needs masters
+    if not HAS_THREADS or (
+        kind == "cluster" and has_only_custom_nodes(subject)
+    ):  # the live panel needs masters
         return False
     from agentflow.notebook.live import kinds
 

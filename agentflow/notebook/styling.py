@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     import pandas as pd
     from pandas.io.formats.style import Styler
 
-ROWS_AT_MOST: Final = 1000
+MAX_ROWS: Final = 1000
 """Each styled cell adds a CSS rule, so longer tables are truncated."""
 
-CHARS_AT_MOST: Final = 200
+MAX_CHARS: Final = 200
 INK: Final = "#1b2430"
 STATES: Final = {
     "READY": "#edf3fb",
@@ -66,16 +66,16 @@ def of_term(value: Any) -> str:
     return f"background-color: {fill}; color: {ink}"
 
 
-def said(value: Any) -> str:
+def escaped_repr(value: Any) -> str:
     """Return the escaped and truncated repr of a value.
 
     Examples
     --------
-    >>> said(["<b>"])
+    >>> escaped_repr(["<b>"])
     '[&#x27;&lt;b&gt;&#x27;]'
     """
     text = "–" if value is None else repr(value)
-    return escape(shorten(text, CHARS_AT_MOST))
+    return escape(shorten(text, MAX_CHARS))
 
 
 CELLS: Final[dict[str, Callable[[Any], str]]] = {
@@ -100,11 +100,11 @@ def styled(frames: Any, table: str) -> Styler:
     if table not in names:
         raise InvalidConfig(f"there is no table {table!r}; frames.summary() lists them", field="table")
     frame: pd.DataFrame = getattr(frames, table)()
-    shown = frame.head(ROWS_AT_MOST)
+    shown = frame.head(MAX_ROWS)
     style = shown.style.format(precision=3, na_rep="–", escape="html").hide(axis="index")
     anything: list[Any] = [name for name in shown.columns if shown[name].dtype == "object"]
     # The Styler escapes only strings.
-    style = style.format(said, subset=anything) if anything else style
+    style = style.format(escaped_repr, subset=anything) if anything else style
     for column, look in CELLS.items():
         if column in shown.columns:
             style = style.map(look, subset=[column])

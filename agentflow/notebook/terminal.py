@@ -14,11 +14,11 @@ from agentflow.cluster.run import Run
 from agentflow.notebook.html import clean
 from agentflow.notebook.pictures import panel
 from agentflow.notebook.pictures import run as runs
-from agentflow.notebook.pictures.masters import said_of
+from agentflow.notebook.pictures.masters import role_label
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunStatus, published, published_run
 
-ROWS_AT_MOST: Final = 16
+MAX_ROWS: Final = 16
 BAR: Final = 60
 COLOURS: Final = ("blue", "yellow", "magenta", "cyan", "green")
 """The colours of terms, in the same order as in pictures."""
@@ -65,7 +65,7 @@ def _masters(status: ClusterStatus) -> Table:
 
 def role_of(master: MasterStatus, status: ClusterStatus) -> str:
     """Return a master's role. A partitioned leader keeps its role until it notices, and is labelled as outdated."""
-    word = said_of(master)
+    word = role_label(master)
     return "outdated leader" if word == "leader" and status.leader not in (None, master.id) else word
 
 
@@ -99,7 +99,7 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[Any]], count: int) ->
     for column in columns:
         table.add_column(column)
     for number, row in enumerate(rows):
-        if number == ROWS_AT_MOST:
+        if number == MAX_ROWS:
             table.add_row(Text(f"and {count - number:,} more", style="bright_black"))
             break
         table.add_row(*(each if isinstance(each, Text) else Text(clean(each)) for each in row))

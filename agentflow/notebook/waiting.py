@@ -12,10 +12,10 @@ from typing import Any
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
-from agentflow.notebook.live.feed import is_in_sight
+from agentflow.notebook.live.feed import is_visible
 from agentflow.notebook.pictures.progress import bar_html
 from agentflow.notebook.pictures.theme import BAR_ORDER, themed
-from agentflow.observe.waiting import WaitStatus, said
+from agentflow.observe.waiting import WaitStatus, progress_text
 
 STYLE = (
     "<style>"
@@ -38,23 +38,25 @@ class NotebookLine:
 
     def show(self, status: WaitStatus) -> None:
         """Create or update the output."""
-        bundle = {"text/plain": f"{status.title}: {said(status)}", "text/html": line_html(status)}
+        bundle = {"text/plain": f"{status.title}: {progress_text(status)}", "text/html": line_html(status)}
         self._display.publish(bundle, update=self._is_shown)
         self._is_shown = True
 
 
 def waiting_line(run: Any) -> NotebookLine | None:
     """Return a progress line, or None if the session is not interactive or the run's live view is visible."""
-    return NotebookLine(run) if session.attended() and not is_in_sight(run) else None
+    return NotebookLine(run) if session.is_interactive() and not is_visible(run) else None
 
 
 def line_html(status: WaitStatus) -> str:
     """Return the name, bar and progress as HTML. A finished wait has no bar."""
     if status.over:
-        return f"{STYLE}<div class='agentflow-wait'>{escape(f'{status.title}: {said(status)}')}</div>"
+        return (
+            f"{STYLE}<div class='agentflow-wait'>{escape(f'{status.title}: {progress_text(status)}')}</div>"
+        )
     parts = bar_html(status.counts, [state for state in BAR_ORDER if state not in ("PENDING", "READY")])
     rest = status.counts[StateCode.PENDING] + status.counts[StateCode.READY]
     return (
         f"{STYLE}<div class='agentflow-wait'><b>{escape(status.title)}</b>"
-        f"<span class='bar'>{parts}<span style='flex:{rest}'></span></span><span>{escape(said(status))}</span></div>"
+        f"<span class='bar'>{parts}<span style='flex:{rest}'></span></span><span>{escape(progress_text(status))}</span></div>"
     )

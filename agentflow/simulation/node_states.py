@@ -15,7 +15,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import Context
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
-from agentflow.observe.status.field_selector import MISSING, ChosenFact
+from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.spacetime import Change
 from agentflow.runtime.trace import Trace
@@ -76,9 +76,9 @@ def changes(
     ...     def on_local(self, msg, ctx): self.on = msg
     >>> sim = Simulation(nodes={"a": Light}, seed=1)
     >>> _ = sim.tell("a", "green")
-    >>> [(change.node, change.said) for change in changes(sim, "on")]
+    >>> [(change.node, change.text) for change in changes(sim, "on")]
     [('a', 'red'), ('a', 'green')]
-    >>> [change.said for change in changes(sim, True)]
+    >>> [change.text for change in changes(sim, True)]
     ['on=red', 'on=green']
     """
     if state is False or (state is True and len(sim.trace) > RECORDS):
@@ -98,8 +98,8 @@ def changes(
     last: dict[NodeId, str] = {}
     kept = []
     for change in sorted(found, key=lambda each: each.seq):
-        if last.get(change.node, "") != change.said:
-            last[change.node] = change.said
+        if last.get(change.node, "") != change.text:
+            last[change.node] = change.text
             kept.append(change)
     return kept
 
@@ -107,7 +107,7 @@ def changes(
 def _chosen(sim: Past, state: str | Callable[[Any], Any]) -> tuple[list[Change], Trace]:
     """Repeat the run and read one value of a node after each of its events."""
     what = "name an attribute of a node, be a function of a node, or be True"
-    fact = ChosenFact(state, "state", what, _of_node, "could be read of no node")
+    fact = FieldSelector(state, "state", what, _of_node, "could be read of no node")
     found: list[Change] = []
 
     def look(machine: CallbackMachine, seq: int) -> None:

@@ -20,12 +20,12 @@ from urllib.parse import urlsplit
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["Access", "names_here"]
+__all__ = ["Access", "local_names"]
 
-SHORTEST: Final = 16
+MIN_TOKEN_CHARS: Final = 16
 """The minimum length of a user-supplied token, which is the only credential."""
 
-USUAL_PORTS: Final = {"http": 80, "https": 443}
+DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 class Access:
@@ -45,7 +45,7 @@ class Access:
     >>> access = Access("correct horse battery", public_host="af.lab")
     >>> access.is_token("correct horse battery"), access.is_token("guess")
     (True, False)
-    >>> access.is_ours("localhost:6768"), access.is_ours("af.lab"), access.is_ours("elsewhere.example")
+    >>> access.is_known_host("localhost:6768"), access.is_known_host("af.lab"), access.is_known_host("elsewhere.example")
     (True, True, False)
     """
 
@@ -53,10 +53,10 @@ class Access:
         self, token: str | None = None, names: Iterable[str] = (), public_host: str | None = None
     ) -> None:
         if token is not None and (
-            not isinstance(token, str) or len(token) < SHORTEST or not token.isprintable()
+            not isinstance(token, str) or len(token) < MIN_TOKEN_CHARS or not token.isprintable()
         ):
             raise InvalidConfig(
-                f"a token must be a string of at least {SHORTEST} printable characters; leave it out to get a random one",
+                f"a token must be a string of at least {MIN_TOKEN_CHARS} printable characters; leave it out to get a random one",
                 field="token",
             )
         self.is_random = token is None
@@ -76,7 +76,7 @@ class Access:
         """Whether the session cookie is valid."""
         return given is not None and hmac.compare_digest(given.encode(), self.cookie.encode())
 
-    def is_ours(self, host: str) -> bool:
+    def is_known_host(self, host: str) -> bool:
         """Whether the `Host` of a request is a name of this server."""
         name = _name_of(host)
         return (
@@ -86,20 +86,20 @@ class Access:
             or _is_numeric(name)
         )
 
-    def is_own_page(self, origin: str, host: str) -> bool:
+    def is_same_origin(self, origin: str, host: str) -> bool:
         """Whether the `Origin` of a request is a page of this server.
 
         Examples
         --------
         >>> access = Access(public_host="af.lab")
-        >>> access.is_own_page("http://127.0.0.1:6768", "127.0.0.1:6768")
+        >>> access.is_same_origin("http://127.0.0.1:6768", "127.0.0.1:6768")
         True
-        >>> access.is_own_page("http://127.0.0.1:8888", "127.0.0.1:6768"), access.is_own_page("null", "af.lab")
+        >>> access.is_same_origin("http://127.0.0.1:8888", "127.0.0.1:6768"), access.is_same_origin("null", "af.lab")
         (False, False)
         """
         try:
             page = urlsplit(origin)
-            port = page.port or USUAL_PORTS.get(page.scheme)
+            port = page.port or DEFAULT_PORTS.get(page.scheme)
         except ValueError:
             return False
         # A proxy may rewrite the Host header to its own name for this server.
@@ -107,7 +107,7 @@ class Access:
         return bool(page.netloc) and (page.netloc.lower() == host.lower() or is_public)
 
 
-def names_here(listen_host: str) -> set[str]:
+def local_names(listen_host: str) -> set[str]:
     """Return the host names by which a server that listens on `listen_host` can be reached."""
     return {listen_host} if _is_loopback(listen_host) else {listen_host, socket.gethostname()}
 

@@ -21,19 +21,19 @@ from tornado.websocket import WebSocketClosedError, WebSocketHandler
 
 from agentflow.errors import AgentflowError
 from agentflow.web.access import Access
-from agentflow.web.files import Guarded
+from agentflow.web.files import GuardedHandler
 from agentflow.web.shared_view import SharedView, ViewRegistry
 
 __all__ = ["Connection", "frame"]
 
-MOST_VIEWS: Final = 16
+MAX_VIEWS: Final = 16
 """How many views a browser may have open at once."""
 
 TOO_SLOW: Final = 1013
 """The WebSocket close code for "try again later"."""
 
 
-class Told(msgspec.Struct):
+class BrowserMessage(msgspec.Struct):
     """A message from the browser."""
 
     open: str = ""
@@ -53,7 +53,7 @@ def frame(head: dict[str, Any], payload: bytes = b"") -> bytes:
     return msgspec.json.encode(head) + b"\n" + payload
 
 
-class Connection(WebSocketHandler, Guarded):
+class Connection(WebSocketHandler, GuardedHandler):
     """Handles the WebSocket of one browser."""
 
     def initialize(self, access: Access, views: ViewRegistry, connections: set[Connection]) -> None:  # type: ignore[override]
@@ -63,13 +63,13 @@ class Connection(WebSocketHandler, Guarded):
         self._connections = connections
         self._views: dict[str, SharedView] = {}
         self._outbox = Outbox()
-        self._news = asyncio.Event()
+        self._has_frames = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._is_ending = False
 
     def check_origin(self, origin: str) -> bool:
         """Whether the request comes from this server's own page. `prepare` has already checked this."""
-        return self._access.is_own_page(origin, self.request.headers.get("Host", ""))
+        return self._access.is_same_origin(origin, self.request.headers.get("Host", ""))
 
     # --- sending ------------------------------------------------------------------------------------
 
@@ -77,22 +77,22 @@ class Connection(WebSocketHandler, Guarded):
         """Start the sender task and send the greeting."""
         self._sending = asyncio.ensure_future(self._send_all())
         self._connections.add(self)
-        self._put(frame({"hello": self._registry.facts()}))
+        self._put(frame({"hello": self._registry.greeting()}))
 
     def show(self, address: str, name: str, value: bytes) -> None:
         """Send the newest value of an attribute of a view, from any thread."""
         self._put(frame({"view": address, "set": name}, value), (address, name))
 
-    def say(self, address: str, content: Any, payload: bytes = b"") -> None:
+    def send_message(self, address: str, content: Any, payload: bytes = b"") -> None:
         """Send a message to a view, from any thread."""
         self._put(frame({"view": address, "content": content}, payload))
 
     def _put(self, sent: bytes, value: Any = None) -> None:
-        is_well = self._outbox.put(sent, value)
+        has_room = self._outbox.put(sent, value)
         with contextlib.suppress(RuntimeError):  # the server's loop has just closed
-            self._loop.call_soon_threadsafe(self._news.set if is_well else self._give_up)
+            self._loop.call_soon_threadsafe(self._has_frames.set if has_room else self._close_as_too_slow)
 
-    def _give_up(self) -> None:
+    def _close_as_too_slow(self) -> None:
         self.close(TOO_SLOW, "too slow")
 
     async def _send_all(self) -> None:
@@ -102,14 +102,14 @@ class Connection(WebSocketHandler, Guarded):
                     await self.write_message(sent, binary=True)
                 if self._is_ending:
                     return
-                await self._news.wait()
-                self._news.clear()
+                await self._has_frames.wait()
+                self._has_frames.clear()
 
     async def end(self, why: str) -> None:
         """Flush the outbox and send the reason for closing."""
         self._put(frame({"ended": why}))
         self._is_ending = True
-        self._news.set()
+        self._has_frames.set()
         await self._sending
 
     # --- receiving ---------------------------------------------------------------------------------------
@@ -117,19 +117,21 @@ class Connection(WebSocketHandler, Guarded):
     async def on_message(self, message: str | bytes) -> None:
         """Open a view, close a view, or forward a view's message to the feed."""
         try:
-            told = msgspec.json.decode(message, type=Told)
+            request = msgspec.json.decode(message, type=BrowserMessage)
         except msgspec.DecodeError:
             return  # our own page never sends malformed JSON
-        if told.open and told.open not in self._views and len(self._views) < MOST_VIEWS:
-            await self._enter(told.open)
-        elif told.close:
-            self._leave(told.close)
-        elif (view := self._views.get(told.to)) is not None:
+        if request.open and request.open not in self._views and len(self._views) < MAX_VIEWS:
+            await self._open_view(request.open)
+        elif request.close:
+            self._close_view(request.close)
+        elif (view := self._views.get(request.to)) is not None:
             if view.scene.ended:
-                await asyncio.to_thread(self._registry.look_again, view)
-            self._registry.feed.hear(view, told.content, Asking(self, told.to, self._registry.control))
+                await asyncio.to_thread(self._registry.refresh_run, view)
+            self._registry.feed.on_message(
+                view, request.content, ReplyChannel(self, request.to, self._registry.control)
+            )
 
-    async def _enter(self, address: str) -> None:
+    async def _open_view(self, address: str) -> None:
         try:
             # Attaching to a run may query the masters, which can block.
             view = await asyncio.to_thread(self._registry.view, address)
@@ -140,22 +142,22 @@ class Connection(WebSocketHandler, Guarded):
             return
         self._views[address] = view
         self._put(frame({"view": address, "module": view.scene.module}))
-        self._registry.enter(view, self)
+        self._registry.subscribe(view, self)
 
-    def _leave(self, address: str) -> None:
+    def _close_view(self, address: str) -> None:
         if (view := self._views.pop(address, None)) is not None:
-            self._registry.leave(view, self)
+            self._registry.unsubscribe(view, self)
 
     def on_close(self) -> None:
         """Unsubscribe from all views."""
         self._connections.discard(self)
-        self._news.set()
+        self._has_frames.set()
         self._sending.cancel()
         for address in tuple(self._views):
-            self._leave(address)
+            self._close_view(address)
 
 
-class Asking:
+class ReplyChannel:
     """Routes the feed's replies to one view in one browser."""
 
     def __init__(self, connection: Connection, address: str, may_change: bool) -> None:
@@ -165,12 +167,12 @@ class Asking:
 
     def send(self, content: Any, buffers: Any = None) -> None:
         """Send a reply to the view."""
-        self._connection.say(self._address, content, buffers[0] if buffers else b"")
+        self._connection.send_message(self._address, content, buffers[0] if buffers else b"")
 
 
 # --- the send queue -----------------------------------------------------------------------------------------
 
-MOST_BYTES: Final = 64 << 20
+MAX_QUEUED_BYTES: Final = 64 << 20
 
 
 class Outbox:
@@ -200,7 +202,7 @@ class Outbox:
             key = ("message", self._count) if value is None else ("value", value)
             self._bytes += len(frame) - len(self._frames.pop(key, b""))
             self._frames[key] = frame
-            return self._bytes <= MOST_BYTES
+            return self._bytes <= MAX_QUEUED_BYTES
 
     def take(self) -> bytes | None:
         """Remove the oldest frame and return it; None if there is none."""

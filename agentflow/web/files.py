@@ -15,7 +15,7 @@ from agentflow.notebook.live.frontend import style, text_of
 from agentflow.notebook.pictures.theme import themed
 from agentflow.web.access import Access
 
-__all__ = ["Files", "Guarded", "Start"]
+__all__ = ["GuardedHandler", "PageHandler", "StaticHandler"]
 
 HEADERS: Final = {
     # Views use style attributes for bar widths and colours; these cannot execute code.
@@ -35,7 +35,7 @@ TYPES: Final = {
 }
 
 
-class Guarded(RequestHandler):
+class GuardedHandler(RequestHandler):
     """The base handler that rejects unauthorized requests with a plain-text reason."""
 
     def initialize(self, access: Access) -> None:
@@ -50,20 +50,20 @@ class Guarded(RequestHandler):
     def prepare(self) -> None:
         """Reject the request unless its host, origin and credentials are valid."""
         host, origin = self.request.headers.get("Host", ""), self.request.headers.get("Origin")
-        if not self._access.is_ours(host):
+        if not self._access.is_known_host(host):
             self._refuse(
                 f"Unknown host name {host!r}. If it is the name of this server or of its proxy, allow it with "
                 "--public-host or public_host=."
             )
-        elif origin is not None and not self._access.is_own_page(origin, host):
+        elif origin is not None and not self._access.is_same_origin(origin, host):
             self._refuse(f"Requests from the origin {origin!r} are not allowed.")
-        elif not self._may_enter():
+        elif not self._is_authorized():
             self._refuse(
                 "This page requires a token on the first visit. Open the URL that was printed when the server "
                 "started: it ends in ?token=..."
             )
 
-    def _may_enter(self) -> bool:
+    def _is_authorized(self) -> bool:
         return self._access.is_cookie(self.get_cookie(self._access.cookie_name))
 
     def _refuse(self, why: str, status: int = 403) -> None:
@@ -73,11 +73,11 @@ class Guarded(RequestHandler):
         self.finish(f"{why}\n")
 
 
-class Start(Guarded):
+class PageHandler(GuardedHandler):
     """Serves the page. A token in the URL is exchanged for a cookie, to keep it out of the browser's history."""
 
-    def _may_enter(self) -> bool:
-        return self._access.is_token(self.get_query_argument("token", "")) or super()._may_enter()
+    def _is_authorized(self) -> bool:
+        return self._access.is_token(self.get_query_argument("token", "")) or super()._is_authorized()
 
     def get(self) -> None:
         """Send the page, or set the cookie and redirect to it."""
@@ -98,7 +98,7 @@ class Start(Guarded):
         self.redirect("./")
 
 
-class Files(Guarded):
+class StaticHandler(GuardedHandler):
     """Serves scripts and style sheets."""
 
     def get(self, name: str) -> None:

@@ -22,9 +22,9 @@ from agentflow.cluster.cluster import Cluster
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape
 from agentflow.transport.http import WebServer, read_listen
-from agentflow.web.access import Access, names_here
+from agentflow.web.access import Access, local_names
 from agentflow.web.connection import Connection
-from agentflow.web.files import Files, Start
+from agentflow.web.files import PageHandler, StaticHandler
 from agentflow.web.shared_view import ViewRegistry
 
 __all__ = ["Page", "serve"]
@@ -32,7 +32,7 @@ __all__ = ["Page", "serve"]
 PORT: Final = 6768
 """The default port. If it is in use, a free port is chosen."""
 
-GOODBYE_SECS: Final = 1.0
+FLUSH_SECS: Final = 1.0
 """How long `close` waits for browsers to receive the final state."""
 
 PING_SECS: Final = 20
@@ -66,18 +66,18 @@ class Page:
         self._cluster = cluster
         self._is_closed = False
         host = read_listen(PORT if listen is None else listen)[0]
-        self._access = access = Access(token, names_here(host), public_host or hub_origin())
+        self._access = access = Access(token, local_names(host), public_host or hub_origin())
         application = Application(
             [
-                ("/", Start, {"access": access}),
+                ("/", PageHandler, {"access": access}),
                 (
                     "/live",
                     Connection,
                     {"access": access, "views": self.views, "connections": self.connections},
                 ),
-                (r"/((?:views/)?[\w-]+\.(?:js|css))", Files, {"access": access}),
+                (r"/((?:views/)?[\w-]+\.(?:js|css))", StaticHandler, {"access": access}),
             ],
-            log_function=_nothing,
+            log_function=_skip_log,
             websocket_ping_interval=PING_SECS,
             websocket_max_message_size=1 << 16,
         )
@@ -105,12 +105,12 @@ class Page:
             return
         self._is_closed = True
         why = "The cluster was closed." if self._cluster.closed else "The page was closed."
-        ending = asyncio.run_coroutine_threadsafe(self._say_goodbye(why), self._server.loop)
+        ending = asyncio.run_coroutine_threadsafe(self._end_connections(why), self._server.loop)
         with contextlib.suppress(NotInTime):
-            ending.result(GOODBYE_SECS)
+            ending.result(FLUSH_SECS)
         self._server.close()
 
-    async def _say_goodbye(self, why: str) -> None:
+    async def _end_connections(self, why: str) -> None:
         await asyncio.gather(*(each.end(why) for each in tuple(self.connections)), return_exceptions=True)
 
     def __repr__(self) -> str:
@@ -121,13 +121,13 @@ class Page:
     def _repr_html_(self) -> str:
         if self._is_closed:
             return f"<p>{escape(repr(self))}</p>"
-        may = "with control" if self.control else "read only"
-        said = f"Open the page of {escape(self._cluster.called)}"
+        mode = "with control" if self.control else "read only"
+        text = f"Open the page of {escape(self._cluster.called)}"
         if self._access.is_random:
-            said = f"<a href='{escape(self.shown_url)}' target='_blank' rel='noopener'>{said}</a>"
+            text = f"<a href='{escape(self.shown_url)}' target='_blank' rel='noopener'>{text}</a>"
         else:
-            said = f"{said} at {escape(self.shown_url)}"
-        return f"<p>{said}, {may}</p>"
+            text = f"{text} at {escape(self.shown_url)}"
+        return f"<p>{text}, {mode}</p>"
 
 
 def _server(application: Application, listen: str | int | None) -> WebServer:
@@ -139,7 +139,7 @@ def _server(application: Application, listen: str | int | None) -> WebServer:
         return WebServer(application)
 
 
-def _nothing(_: Any) -> None:
+def _skip_log(_: Any) -> None:
     """Disable the access log, which would appear in the notebook. Rejected clients get the reason in the response."""
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol, overload
 
 from agentflow.cluster.cluster import Cluster
 from agentflow.errors import AgentflowError, InvalidConfig
-from agentflow.notebook.custom_nodes import are_alone
+from agentflow.notebook.custom_nodes import has_only_custom_nodes
 from agentflow.notebook.live.feed import feed_of
 from agentflow.notebook.live.kinds import KINDS
 from agentflow.notebook.live.run import RunScene
@@ -32,17 +32,17 @@ class Browser(Protocol):
         ...
 
 
-class Sent:
+class SyncedAttribute:
     """A descriptor for an attribute whose changes are sent to all subscribed browsers."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
     @overload
-    def __get__(self, view: None, owner: type) -> Sent: ...
+    def __get__(self, view: None, owner: type) -> SyncedAttribute: ...
     @overload
     def __get__(self, view: SharedView, owner: type) -> bytes: ...
-    def __get__(self, view: SharedView | None, owner: type) -> bytes | Sent:
+    def __get__(self, view: SharedView | None, owner: type) -> bytes | SyncedAttribute:
         return self if view is None else view.values.get(self._name, b"")
 
     def __set__(self, view: SharedView, value: bytes | str) -> None:
@@ -65,9 +65,9 @@ class SharedView:
     has_still: Final = False
     may_change: Final = False
 
-    fixed = Sent()
-    snapshot = Sent()
-    failed = Sent()
+    fixed = SyncedAttribute()
+    snapshot = SyncedAttribute()
+    failed = SyncedAttribute()
     picture = ""
 
     def __init__(self, address: str, scene: Scene, keep: Any = None) -> None:
@@ -87,14 +87,14 @@ class SharedView:
             for browser in self._browsers:
                 browser.show(self.address, name, value)
 
-    def enter(self, browser: Browser) -> None:
+    def subscribe(self, browser: Browser) -> None:
         """Subscribe a browser and send it the current values."""
         with self._lock:
             self._browsers.add(browser)
             for name, value in self.values.items():
                 browser.show(self.address, name, value)
 
-    def leave(self, browser: Browser, then: Callable[[], None]) -> None:
+    def unsubscribe(self, browser: Browser, then: Callable[[], None]) -> None:
         """Unsubscribe a browser, and call `then` if it was the last."""
         with self._lock:
             self._browsers.discard(browser)
@@ -123,10 +123,10 @@ class ViewRegistry:
         self._views: dict[str, SharedView] = {}
         self._lock = threading.Lock()
 
-    def facts(self) -> dict[str, Any]:
+    def greeting(self) -> dict[str, Any]:
         """Return the greeting for a new connection."""
         # The panel shows masters, so a cluster of only custom nodes starts with its messages instead.
-        first = ["messages"] if are_alone(self._cluster) else ["cluster", "runs"]
+        first = ["messages"] if has_only_custom_nodes(self._cluster) else ["cluster", "runs"]
         return {"title": short(self._cluster.name or "cluster"), "control": self.control, "first": first}
 
     def view(self, address: str) -> SharedView:
@@ -154,20 +154,20 @@ class ViewRegistry:
         with self._lock:
             return self._views.setdefault(address, made)
 
-    def look_again(self, view: SharedView) -> None:
+    def refresh_run(self, view: SharedView) -> None:
         """Refresh a finished run, which another process may have retried."""
         if view.keep is not None:
             with contextlib.suppress(AgentflowError):
                 self._cluster.attach(view.keep.id)
 
-    def enter(self, view: SharedView, browser: Browser) -> None:
+    def subscribe(self, view: SharedView, browser: Browser) -> None:
         """Subscribe a browser to a view and start updating it."""
         with self._lock:
             self._views[view.address] = view
-        view.enter(browser)
+        view.subscribe(browser)
         self.feed.add(view)
 
-    def leave(self, view: SharedView, browser: Browser) -> None:
+    def unsubscribe(self, view: SharedView, browser: Browser) -> None:
         """Unsubscribe a browser, and discard the view if it was the last."""
 
         def forget() -> None:
@@ -175,4 +175,4 @@ class ViewRegistry:
             with self._lock:
                 self._views.pop(view.address, None)
 
-        view.leave(browser, forget)
+        view.unsubscribe(browser, forget)

@@ -10,7 +10,7 @@ import pytest
 import agentflow as af
 from agentflow.labs import exercises
 from agentflow.notebook.live.kinds import scene_of
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
 
@@ -52,7 +52,7 @@ def texts_in(page):
 
 def played(sim):
     """The player's diagram and snapshot."""
-    scene, reading = scene_of("player", sim)(sim), Reading(sim, Tail())
+    scene, reading = scene_of("player", sim)(sim), ClusterReading(sim, Tail())
     return scene.fixed(reading)["svg"], scene.snapshot(reading)
 
 

@@ -67,13 +67,13 @@ def test_a_proxy_is_known_by_its_name(cluster, play):
 @pytest.mark.parametrize("given", ["af.lab:8443", "AF.lab:8443", "https://af.lab:8443/etl/"])
 def test_a_proxy_with_a_port_is_known_and_pages_of_its_other_ports_are_not(given):
     access = Access(public_host=given)
-    assert access.is_ours("af.lab:8443")
-    assert access.is_ours("af.lab"), "nginx's $host has no port"
-    assert not access.is_ours("other.lab:8443")
-    assert access.is_own_page("https://af.lab:8443", "127.0.0.1:6768")
+    assert access.is_known_host("af.lab:8443")
+    assert access.is_known_host("af.lab"), "nginx's $host has no port"
+    assert not access.is_known_host("other.lab:8443")
+    assert access.is_same_origin("https://af.lab:8443", "127.0.0.1:6768")
     for origin in ("https://af.lab", "https://af.lab:9000", "https://af.lab:x", "null"):
-        assert not access.is_own_page(origin, "127.0.0.1:6768")
-    assert Access(public_host="af.lab:443").is_own_page("https://af.lab", "127.0.0.1:6768")
+        assert not access.is_same_origin(origin, "127.0.0.1:6768")
+    assert Access(public_host="af.lab:443").is_same_origin("https://af.lab", "127.0.0.1:6768")
 
 
 @pytest.mark.parametrize("given", ["af.lab:port", "af lab", "*.lab", "a.lab,b.lab", ":8443", "[::1", 8443])
@@ -107,7 +107,7 @@ def test_whoever_may_only_look_can_ask_and_changes_nothing(cluster, page, play):
             assert "read only" in answer["error"]
         await one.open("run/run-1")
         assert "read only" in (await one.ask("run/run-1", "do", "cancel"))["error"]
-        assert "abs" in (await one.ask("run/run-1", "ask", "explain", task=0))["said"]
+        assert "abs" in (await one.ask("run/run-1", "ask", "explain", task=0))["text"]
 
     play(visit)
     assert all(master is not None for master in cluster.masters_up().values())

@@ -16,9 +16,9 @@ from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
 from agentflow.core.control.runs import SETTLED
 from agentflow.errors import InvalidConfig
-from agentflow.notebook.live.scene import Action, Reading, Scene, number, short, word, words
+from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
-from agentflow.observe.status import MasterStatus, RunBrief, WorkerStatus, cut_off
+from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off
 
 REIGNS: Final = 8
 POINTS: Final = 150
@@ -45,7 +45,7 @@ class ClusterScene(Scene):
         """The cluster's name, or its type if it has none."""
         return short(getattr(self.home, "name", None) or type(self.home).__name__)
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current state of the cluster."""
         cluster, facts, tail = reading.home, reading.facts, reading.tail
         now = facts["now"]
@@ -63,14 +63,14 @@ class ClusterScene(Scene):
             "masters": [master_row(each) for each in masters],
             "workers": [worker_row(each) for each in workers[:WORKERS]],
             "more_workers": max(0, len(workers) - WORKERS),
-            "cuts": self._cuts(facts["cuts"], tail.rewired_at, now),
+            "cuts": self.cut_rows(facts["cuts"], tail.rewired_at, now),
             "cut_off": cut_off(masters, facts["cuts"], facts["leader"]),
             "reigns": [
                 [each.term, each.leader, round(each.started, 3), _round(each.ended)]
                 for each in tail.reigns[-REIGNS:]
             ],
             "won": len(tail.reigns),
-            "lost": sum(1 for stand in tail.stands if stand.outcome == "lost"),
+            "lost": sum(1 for stand in tail.candidacies if stand.outcome == "lost"),
             "queue": [
                 [round(point.time, 2), point.low, point.medium, point.high, point.urgent]
                 for point in thinned(recent(tail.queue, now), now, POINTS)
@@ -82,17 +82,20 @@ class ClusterScene(Scene):
             "more_runs": max(0, len(facts["runs"]) - RUNS),
             "loss": network.loss,
             "latency": list(network.latency_ms),
-            "alerts": [alert.replace("cluster.", f"{self.known_as}.")[:300] for alert in facts["alerts"][:5]],
+            "alerts": [
+                alert.replace("cluster.", f"{self.variable_name}.")[:300] for alert in facts["alerts"][:5]
+            ],
             "flights": flights_of(reading),
         }
 
-    def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
+    def cut_rows(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
+        """Encode the partitioned pairs of nodes, each with the seconds since they were separated."""
         # Traces from node processes arrive late, but a partition cannot predate the last snapshot without it.
         began, self._seen_at = max(rewired_at, min(self._seen_at, now)), now
         self._cut_since = {pair: self._cut_since.get(pair, began) for pair in cuts}
         return [[*pair, round(now - since, 1)] for pair, since in list(self._cut_since.items())[:CUTS]]
 
-    def _rate(self, runs: Sequence[RunBrief], now: float) -> float:
+    def _rate(self, runs: Sequence[RunSummary], now: float) -> float:
         """Return the recent throughput in tasks per second."""
         total = sum(run.counts[state] for run in runs for state in SETTLED)
         if self._done and (total < self._done[-1][1] or now < self._done[-1][0]):
@@ -108,12 +111,12 @@ class ClusterScene(Scene):
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Return the action behind a button."""
         if name == "check":
-            return Action(f"{self.known_as}.check()", self._checked, changes=False)
+            return Action(f"{self.variable_name}.check()", self._checked, changes=False)
         make = _ACTIONS.get(name)
         if make is None:
             raise InvalidConfig(f"the panel of a cluster has no action {name!r}", field="do")
         line, call = make(self.home, given)
-        return Action(f"{self.known_as}.{line}", call)
+        return Action(f"{self.variable_name}.{line}", call)
 
     def _checked(self) -> dict[str, Any]:
         """Check the trace so far and return the verdicts."""
@@ -196,7 +199,7 @@ def master_row(master: MasterStatus) -> dict[str, Any]:
         "last": master.last,
         "tail": [list(entry) for entry in master.tail],
         "votes": list(master.votes),
-        "fuse": round(master.fuse, 2),
+        "timeout_share": round(master.timeout_share, 2),
     }
 
 
@@ -212,7 +215,7 @@ def worker_row(worker: WorkerStatus) -> list[Any]:
     ]
 
 
-def run_row(run: RunBrief) -> dict[str, Any]:
+def run_row(run: RunSummary) -> dict[str, Any]:
     """Encode a run's summary for the browser."""
     return {
         "id": run.id,
@@ -223,7 +226,7 @@ def run_row(run: RunBrief) -> dict[str, Any]:
     }
 
 
-def flights_of(reading: Reading) -> list[list[Any]]:
+def flights_of(reading: ClusterReading) -> list[list[Any]]:
     """Encode the messages that are in flight or held, and those that arrived since the last snapshot."""
     arrives = {sent.message: at for at, sent in reading.home._deployment.host.driver.pending()[:400]}
     rows = []

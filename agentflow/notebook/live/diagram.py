@@ -23,7 +23,7 @@ from agentflow.core.record import Record
 from agentflow.notebook.live.play_head import flying
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import BURST_PX, GAP_PX, Band, Piece, busy_times, strip
-from agentflow.observe.status.message_labels import saying
+from agentflow.observe.status.message_labels import message_label
 from agentflow.observe.status.spacetime import NodeLines, SpaceTime, spacetime
 
 COMMON: Final = frozenset(
@@ -31,7 +31,7 @@ COMMON: Final = frozenset(
 )
 """Frequent record kinds, which the diagram needs only for its visible range."""
 
-TELLING: Final = frozenset(
+NOTABLE: Final = frozenset(
     {"crash", "stop", "remove", "pause", "resume", "restart", "error", "fault", "role"}
 )
 ROWS: Final = 12
@@ -46,7 +46,7 @@ QUIET_REDRAW_SECS: Final = 1.0
 """The redraw interval during playback when there are no new events."""
 
 
-class Happenings:
+class EventIndex:
     """An index of a simulation's visible events and the nodes involved. Heartbeats count only if shown."""
 
     def __init__(self) -> None:
@@ -60,8 +60,8 @@ class Happenings:
         self.rare: list[Record] = []
         self.faults = NodeLines(math.inf, None)
         """Crashes, pauses, restarts and cuts of the network."""
-        self._telling: set[int] = set()
-        self._asking: dict[str, None] = {}
+        self._visible_messages: set[int] = set()
+        self._clients: dict[str, None] = {}
         self._others: dict[str, None] = {}
 
     def look(self, trace: Any) -> None:
@@ -72,31 +72,31 @@ class Happenings:
         for record in trace.since(self._upto):
             if record.kind not in COMMON:
                 self.rare.append(record)
-            if record.kind in TELLING:
+            if record.kind in NOTABLE:
                 self.faults.take(record)
-            if self._tells(record):
+            if self._is_visible(record):
                 self.instants.append(record.time)
         self._upto = trace.next
 
-    def _tells(self, record: Record) -> bool:
+    def _is_visible(self, record: Record) -> bool:
         if record.kind == "send":
-            said = saying(record)
-            if said.family == "heartbeat" and not self.beats:
+            text = message_label(record)
+            if text.family == "heartbeat" and not self.beats:
                 return False
-            self._telling.add(record.message)
-            (self._asking if said.family == "client" and not said.answer else self._others)[record.source] = (
-                None
-            )
+            self._visible_messages.add(record.message)
+            (self._clients if text.family == "client" and not text.answer else self._others)[
+                record.source
+            ] = None
             self._others[record.destination] = None
             return True
         if record.kind in ("deliver", "drop"):
-            return record.message in self._telling
+            return record.message in self._visible_messages
         started = isinstance(record.payload, RoleChanged) and record.payload.cause == "start"
-        return record.kind in TELLING and not started and record.time > 0
+        return record.kind in NOTABLE and not started and record.time > 0
 
     def rows(self, masters: Sequence[str]) -> list[str]:
         """Return the nodes involved: clients first, then masters, then the rest."""
-        named = [*self._asking, *masters, *self._others]
+        named = [*self._clients, *masters, *self._others]
         return list(dict.fromkeys(node for node in named if node))
 
     def share_at(self, at: float, end: float) -> float:
@@ -124,7 +124,7 @@ class Diagram:
 
     def __init__(self) -> None:
         self.window = TimeWindow()
-        self.happenings = Happenings()
+        self.event_index = EventIndex()
         self.width = 900.0
         self._drawn: tuple[Any, ...] = ()
         self._drawn_at = 0.0
@@ -149,13 +149,13 @@ class Diagram:
         grows : bool
             Whether the simulation is playing at its end.
         """
-        happened = self.happenings
+        happened = self.event_index
         happened.look(sim.trace)
         arrivals = dict(flying(sim, beats=happened.beats))
         horizon = max([sim.now, *arrivals.values()])
         instants = sorted([*happened.instants, *arrivals.values()])
         band = self.window.band(
-            instants, usual_secs(sim), at, horizon, self.width - SIDE - MARGIN, grows=grows
+            instants, typical_latency(sim), at, horizon, self.width - SIDE - MARGIN, grows=grows
         )
         key = (
             len(happened.instants),
@@ -173,44 +173,44 @@ class Diagram:
         if grows and self._drawn and clock < self._drawn_at + pause:
             return None
         self._drawn, self._drawn_at = key, clock
-        story = self._story(sim, arrivals, broken, band.start, band.end)
+        chart = self._chart(sim, arrivals, broken, band.start, band.end)
         return {
-            "svg": strip_svg(story, band, self.width) if instants else "",
+            "svg": strip_svg(chart, band, self.width) if instants else "",
             "side": SIDE,
             "pieces": [[each.start, each.end, round(each.x, 2), round(each.wide, 2)] for each in band.pieces],
             "hidden": ", ".join(
                 plural(count, family if family == "heartbeat" else f"{family} message")
-                for family, count in story.hidden
+                for family, count in chart.hidden
             ),
         }
 
-    def _story(
+    def _chart(
         self, sim: Any, arrivals: dict[int, float], broken: Sequence[Verdict], start: float, end: float
     ) -> SpaceTime:
         """Build the diagram of the visible range. Messages in flight end at their scheduled arrival."""
         records = sim.trace.since(0)
         first = bisect.bisect_left(records, start, key=lambda record: record.time)
         seq = records[first].seq if first < len(records) else sim.trace.next
-        rows = self.happenings.rows([*sim.masters, *sim._world.nodes])
-        there = {record.node for record in self.happenings.rare if record.time <= end}
-        kept = [*(record for record in self.happenings.rare if record.seq < seq), *records[first:]]
-        story = spacetime(
+        rows = self.event_index.rows([*sim.masters, *sim._world.nodes])
+        there = {record.node for record in self.event_index.rare if record.time <= end}
+        kept = [*(record for record in self.event_index.rare if record.seq < seq), *records[first:]]
+        chart = spacetime(
             with_violations(kept, broken),
             max(sim.now, end),
             start=start,
             end=end,
             nodes=[node for node in rows if node in there],
-            kinds="all" if self.happenings.beats else None,
+            kinds="all" if self.event_index.beats else None,
         )
         hops = tuple(
             hop if hop.ended is not None else msgspec.structs.replace(hop, ended=arrivals.get(hop.number))
-            for hop in story.hops
+            for hop in chart.hops
         )
         # Nodes that start later already have a line, so that lines do not shift.
-        return msgspec.structs.replace(story, hops=hops, nodes=tuple(rows_of(story, rows)))
+        return msgspec.structs.replace(chart, hops=hops, nodes=tuple(rows_of(chart, rows)))
 
 
-def rows_of(story: SpaceTime, names: Sequence[str]) -> list[str]:
+def rows_of(chart: SpaceTime, names: Sequence[str]) -> list[str]:
     """Return the nodes that get a line: all of them, or the busiest if there are too many.
 
     Examples
@@ -220,13 +220,13 @@ def rows_of(story: SpaceTime, names: Sequence[str]) -> list[str]:
     """
     if len(names) <= ROWS:
         return list(names)
-    busy = Counter(name for hop in story.hops for name in (hop.source, hop.destination))
-    busy.update(mark.node for mark in story.marks)
+    busy = Counter(name for hop in chart.hops for name in (hop.source, hop.destination))
+    busy.update(mark.node for mark in chart.marks)
     most = frozenset(sorted(names, key=lambda name: -busy[name])[:ROWS])
     return [name for name in names if name in most]
 
 
-def usual_secs(sim: Any) -> float:
+def typical_latency(sim: Any) -> float:
     """Return the mean latency of a simulation's network."""
     low, high = sim.network.latency_ms
     return float(max(1e-4, (low + high) / 2000))

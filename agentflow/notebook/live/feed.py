@@ -29,11 +29,11 @@ from agentflow.cluster.facade import Facade
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import session
-from agentflow.notebook.live.scene import Reading, Scene, short
+from agentflow.notebook.live.scene import ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
 
 
-class Asker(Protocol):
+class Requester(Protocol):
     """The sender of a message to a view, which receives the reply."""
 
     @property
@@ -46,7 +46,7 @@ class Asker(Protocol):
         ...
 
 
-class View(Asker, Protocol):
+class View(Requester, Protocol):
     """A widget or a view of the web page. Setting an attribute sends it to the browser."""
 
     scene: Scene
@@ -64,7 +64,7 @@ class View(Asker, Protocol):
 # --- the feed -----------------------------------------------------------------------------------------------
 
 TICK_SECS: Final = 0.1
-BYTES_A_SECOND: Final = 60_000
+BYTES_PER_SECOND: Final = 60_000
 UNSEEN_SECS: Final = 20.0
 """A visible view sends a heartbeat every few seconds. After this long without one, it counts as hidden."""
 
@@ -112,12 +112,12 @@ class Feed:
         self._wake = threading.Event()
         self._thread: threading.Thread | None = None
         self._actions: ActionThread | None = None
-        self._turn = threading.Lock()
+        self._update_lock = threading.Lock()
         self.tail = Tail()
         self._logged: set[tuple[type, str, int | None]] = set()
         self.ticks = 0
         """How many times it has read the cluster."""
-        views.at_end(home, self._home_ended)
+        views.at_end(home, self._on_cluster_closed)
 
     # --- views --------------------------------------------------------------------------------------------
 
@@ -132,7 +132,7 @@ class Feed:
         with self._lock:
             self._views.pop(id(view), None)
 
-    def _home_ended(self) -> None:
+    def _on_cluster_closed(self) -> None:
         """Capture the final state of the cluster before its `close` returns."""
         for shown in list(self._views.values()):
             self._finish(shown)
@@ -143,24 +143,26 @@ class Feed:
 
     # --- messages from the browser ------------------------------------------------------------------------------
 
-    def hear(self, view: View, content: Any, asker: Asker | None = None) -> None:
+    def on_message(self, view: View, content: Any, requester: Requester | None = None) -> None:
         """Handle a message from the browser. It may be called on any thread, so it only queues the work.
 
-        If several browsers share the view, `asker` is the one that receives the reply.
+        If several browsers share the view, `requester` is the one that receives the reply.
         """
         if not isinstance(content, Mapping):
             return
-        asker = view if asker is None else asker
+        requester = view if requester is None else requester
         shown = self._views.get(id(view))
         what = content.get("what")
         if what == "ask":
             # A query changes nothing, so it needs no new snapshot, and it also works for a finished run.
-            self._give(lambda: asker.send({"what": "answer", **self._answer(view.scene, content, asker)}))
+            self._submit(
+                lambda: requester.send({"what": "answer", **self._answer(view.scene, content, requester)})
+            )
             return
         if what == "do":
-            self._give(lambda: self._do(view, content, asker))
-        if what == "resync" and (shown is None or asker is not view):
-            self._give(lambda: self._repeat(view, asker))
+            self._submit(lambda: self._do(view, content, requester))
+        if what == "resync" and (shown is None or requester is not view):
+            self._submit(lambda: self._send_history(view, requester))
         if shown is None:
             if what == "seen" and view.scene.version != view.scene.last_version:
                 self.add(view)
@@ -168,30 +170,30 @@ class Feed:
         shown.seen_at = -float("inf") if what == "hidden" else time.monotonic()
         shown.kept = shown.kept or content.get("kept") is True
         if what == "resync":
-            shown.behind = asker is view
+            shown.behind = requester is view
         elif what == "seen":
             # The reply lets the browser distinguish a dead kernel from a blocked cluster loop.
-            self._give(lambda: asker.send({"what": "here"}))
+            self._submit(lambda: requester.send({"what": "here"}))
             shown.called += 1
         shown.due = 0.0 if what in ("seen", "resync") else shown.due
         if what != "hidden":
             self.wake()
 
-    def _give(self, job: Callable[[], None]) -> None:
+    def _submit(self, job: Callable[[], None]) -> None:
         with self._lock:
-            if self._actions is None or not self._actions.give(job):
+            if self._actions is None or not self._actions.submit(job):
                 self._actions = ActionThread()
-                self._actions.give(job)
+                self._actions.submit(job)
                 self._actions.start()
 
-    def _do(self, view: View, content: Mapping[str, Any], asker: Asker) -> None:
+    def _do(self, view: View, content: Mapping[str, Any], requester: Requester) -> None:
         """Run an action, send its outcome, and refresh the view unless it has ended."""
-        asker.send({"what": "done", **self._answer(view.scene, content, asker)})
+        requester.send({"what": "done", **self._answer(view.scene, content, requester)})
         if (shown := self._views.get(id(view))) is not None:
             shown.due = 0.0
             self.wake()
 
-    def _answer(self, scene: Scene, content: Mapping[str, Any], asker: Asker) -> dict[str, Any]:
+    def _answer(self, scene: Scene, content: Mapping[str, Any], requester: Requester) -> dict[str, Any]:
         """Run an action and return its line of Python with its result or error."""
         answer: dict[str, Any] = {"line": "", "error": ""}
         try:
@@ -201,7 +203,7 @@ class Feed:
             if scene.subject is None:
                 raise Closed(f"the {scene.label} that this view shows is gone: no variable refers to it")
             action = scene.action(name, content)
-            if action.changes and not asker.may_change:
+            if action.changes and not requester.may_change:
                 raise Refused(f"{action.line} was not run: this page is read only")
             answer["line"] = action.line
             result = action.call()
@@ -238,7 +240,7 @@ class Feed:
             self._tick([each for each in seen if each.due <= began and each not in over])
             for each in over:
                 self._finish(each)
-            self._settle()
+            self._retire_finished()
             self._draw(seen)
             self._wake.wait(TICK_SECS)
             left = TICK_SECS - (time.monotonic() - began)
@@ -259,7 +261,7 @@ class Feed:
             shown.still = shown.view.scene.still()
             shown.view.picture = shown.still["text/html"]
 
-    def _settle(self) -> None:
+    def _retire_finished(self) -> None:
         """Stop updating finished views.
 
         Replace each with its still, unless the front end saves the picture itself.
@@ -286,33 +288,35 @@ class Feed:
         with contextlib.suppress(AgentflowError):
             shown.view.picture = shown.view.scene.still().get("text/html", "")
         cost = (time.thread_time() - began) / PICTURE_SHARE
-        shown.picture_due = now + max(PICTURE_SECS, cost, len(shown.view.picture) / BYTES_A_SECOND)
+        shown.picture_due = now + max(PICTURE_SECS, cost, len(shown.view.picture) / BYTES_PER_SECOND)
 
     def _tick(self, due: list[ViewState], *, final: bool = False) -> None:
         home = self._home()
         if home is None or not due:
             return
-        with self._turn:
-            self._look(home, due, final=final)
+        with self._update_lock:
+            self._update(home, due, final=final)
 
-    def _look(self, home: Facade, due: list[ViewState], *, final: bool) -> None:
+    def _update(self, home: Facade, due: list[ViewState], *, final: bool) -> None:
         # Measure CPU time: by the wall clock, views would slow down whenever tasks keep the cores busy.
         began = time.thread_time()
         self.ticks += 1
-        reading = Reading(home, self.tail)
+        reading = ClusterReading(home, self.tail)
         unread: Exception | None = None
         try:
             self.tail.look(home._deployment.trace)
         except Exception as error:
             unread = error
-        failed = [each for each in due if not self._sent(each, reading, unread, final=final)]
+        failed = [each for each in due if not self._try_send(each, reading, unread, final=final)]
         cost = time.thread_time() - began
         now = time.monotonic()
         for each in due:
-            pause = max(TICK_SECS, cost / each.view.scene.share, each.bytes / BYTES_A_SECOND)
+            pause = max(TICK_SECS, cost / each.view.scene.share, each.bytes / BYTES_PER_SECOND)
             each.due = now + max(pause, RETRY_SECS * (each in failed)) - TICK_SECS / 2
 
-    def _sent(self, shown: ViewState, reading: Reading, unread: Exception | None, *, final: bool) -> bool:
+    def _try_send(
+        self, shown: ViewState, reading: ClusterReading, unread: Exception | None, *, final: bool
+    ) -> bool:
         """Send a view its snapshot, or the error that prevented it. Return whether it succeeded."""
         try:
             if unread is not None:
@@ -337,17 +341,17 @@ class Feed:
         with contextlib.suppress(Exception):
             view.failed = short(f"{type(error).__name__}: {error}")
 
-    def _repeat(self, view: View, asker: Asker) -> None:
+    def _send_history(self, view: View, requester: Requester) -> None:
         """Send the earlier rows that snapshots no longer include."""
         for piece in view.scene.history():
-            asker.send({"what": "history"}, buffers=[msgspec.json.encode(piece)])
+            requester.send({"what": "history"}, buffers=[msgspec.json.encode(piece)])
 
-    def _send(self, shown: ViewState, reading: Reading, *, final: bool) -> None:
+    def _send(self, shown: ViewState, reading: ClusterReading, *, final: bool) -> None:
         view, scene = shown.view, shown.view.scene
         if shown.behind:
             shown.behind = False
             scene.resend_fixed()
-            self._repeat(view, view)
+            self._send_history(view, view)
         while (fixed := scene.fixed(reading)) is not None:
             view.fixed = msgspec.json.encode(fixed)
             if not final:
@@ -376,7 +380,7 @@ def feed_of(home: Facade) -> Feed:
         return feed
 
 
-def is_in_sight(subject: Any) -> bool:
+def is_visible(subject: Any) -> bool:
     """Whether a live view of the object is visible in a browser."""
     feed = _feeds.get(getattr(subject, "_home", subject))
     now = time.monotonic()
@@ -395,7 +399,7 @@ class ActionThread(threading.Thread):
         self._change = threading.Condition()
         self.gone = False
 
-    def give(self, job: Callable[[], None]) -> bool:
+    def submit(self, job: Callable[[], None]) -> bool:
         """Queue a job. Return False if the thread has already exited."""
         with self._change:
             if self.gone:

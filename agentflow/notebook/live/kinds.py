@@ -46,6 +46,6 @@ def displayed(kind: str, subject: Any) -> bool:
     """
     if session.shell() is None:
         return False
-    view = live(kind, subject) if session.attended() else None
+    view = live(kind, subject) if session.is_interactive() else None
     scene = scene_of(kind, subject)(subject) if view is None else view.scene
     return session.show(subject, view, scene.still, pin=scene.subject is scene.home)

@@ -15,10 +15,10 @@ from agentflow.core.control.runs import SETTLED
 from agentflow.notebook.html import escape
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.frontend import text_of
-from agentflow.notebook.live.scene import Action, Reading, short
+from agentflow.notebook.live.scene import Action, ClusterReading, short
 from agentflow.notebook.pictures.progress import bar_html
 from agentflow.notebook.pictures.theme import term_class, themed
-from agentflow.observe.status import ClusterStatus, RunBrief, published
+from agentflow.observe.status import ClusterStatus, RunSummary, published
 
 
 class LineScene(ClusterScene):
@@ -28,10 +28,10 @@ class LineScene(ClusterScene):
         super().__init__(subject)
         self._is_unfolded = False
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the line. It contains no timestamp, so an unchanged line is not sent again."""
-        said = cluster_line(ClusterStatus(self.title, closed=reading.home.closed, **reading.facts))
-        data = {"title": self.title, "line": msgspec.to_builtins(said)}
+        summary = cluster_line(ClusterStatus(self.title, closed=reading.home.closed, **reading.facts))
+        data = {"title": self.title, "line": msgspec.to_builtins(summary)}
         return {**super().snapshot(reading), **data} if self._is_unfolded else data
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
@@ -45,8 +45,8 @@ class LineScene(ClusterScene):
         """Return the line as a static MIME bundle."""
         if (cluster := self.home) is None:
             return {"text/plain": "gone"}
-        said = cluster_line(published(cluster))
-        return {"text/plain": line_text(said), "text/html": line_html(said)}
+        summary = cluster_line(published(cluster))
+        return {"text/plain": line_text(summary), "text/html": line_html(summary)}
 
 
 # --- the content of the line --------------------------------------------------------------------------------
@@ -59,7 +59,7 @@ class RunPart(msgspec.Struct, frozen=True):
 
     name: str
     counts: tuple[int, ...]
-    said: str
+    summary: str
 
 
 class ClusterLine(msgspec.Struct, frozen=True):
@@ -108,31 +108,35 @@ def cluster_line(status: ClusterStatus) -> ClusterLine:
     )
 
 
-def _run(run: RunBrief) -> RunPart:
+def _run(run: RunSummary) -> RunPart:
     ended = sum(run.counts[state] for state in SETTLED)
     return RunPart(run.name, run.counts, f"{ended:,} of {sum(run.counts):,}")
 
 
-def line_html(said: ClusterLine) -> str:
+def line_html(summary: ClusterLine) -> str:
     """Format the line as HTML for both themes."""
-    dot = f"<i class='af-dot' style='background:var(--af-t{term_class(said.term)})'></i>" if said.term else ""
+    dot = (
+        f"<i class='af-dot' style='background:var(--af-t{term_class(summary.term)})'></i>"
+        if summary.term
+        else ""
+    )
     parts = [
-        f"<b>{escape(said.title)}</b>",
-        f"<span class='{'' if said.term else 'af-lack'}'>{dot}{escape(said.leader)}</span>",
-        *(f"<span>{escape(fact)}</span>" for fact in said.facts),
+        f"<b>{escape(summary.title)}</b>",
+        f"<span class='{'' if summary.term else 'af-lack'}'>{dot}{escape(summary.leader)}</span>",
+        *(f"<span>{escape(fact)}</span>" for fact in summary.facts),
         *(
-            f"<span>{escape(run.name)} <span class='af-thin'>{bar_html(run.counts)}</span> {escape(run.said)}</span>"
-            for run in said.runs
+            f"<span>{escape(run.name)} <span class='af-thin'>{bar_html(run.counts)}</span> {escape(run.summary)}</span>"
+            for run in summary.runs
         ),
     ]
-    if said.alert:
-        parts.append(f"<span class='af-lack af-wide'>! {escape(said.alert)}</span>")
+    if summary.alert:
+        parts.append(f"<span class='af-lack af-wide'>! {escape(summary.alert)}</span>")
     style = f"<style>{themed('.af-strip')}\n{text_of('line.css')}</style>"
     return f"{style}<div class='af-strip'><div class='af-line'>{''.join(parts)}</div></div>"
 
 
-def line_text(said: ClusterLine) -> str:
+def line_text(summary: ClusterLine) -> str:
     """Format the line as plain text."""
-    runs = (f"{run.name} {run.said}" for run in said.runs)
-    first = f"{said.title}: {', '.join([said.leader, *said.facts, *runs])}"
-    return f"{first}\n! {said.alert}" if said.alert else first
+    runs = (f"{run.name} {run.summary}" for run in summary.runs)
+    first = f"{summary.title}: {', '.join([summary.leader, *summary.facts, *runs])}"
+    return f"{first}\n! {summary.alert}" if summary.alert else first

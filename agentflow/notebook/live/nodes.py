@@ -21,7 +21,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.topology import neighbours, places
 from agentflow.notebook.live.diagram import MARGIN, rows_of
 from agentflow.notebook.live.player import (
-    OWN_NODES,
+    MAX_CUSTOM_NODES,
     PlayerScene,
     act,
     event_before,
@@ -30,9 +30,9 @@ from agentflow.notebook.live.player import (
     slider_marks,
     state_of,
 )
-from agentflow.notebook.live.scene import Action, Reading, number, short, word
+from agentflow.notebook.live.scene import Action, ClusterReading, number, short, word
 from agentflow.notebook.live.tail import Tail
-from agentflow.notebook.pictures.plots import story_of
+from agentflow.notebook.pictures.plots import chart_of
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
 from agentflow.observe.status.spacetime import SpaceTime
@@ -66,47 +66,47 @@ class NodesScene(PlayerScene):
 
     # --- events -------------------------------------------------------------------------------------------
 
-    def told(self, sim: Any) -> SpaceTime:
+    def full_chart(self, sim: Any) -> SpaceTime:
         """Return the diagram of all events so far, laid out by event order."""
-        broken = self._promises.broken
-        key = (sim.trace, sim.trace.next, len(broken), self.diagram.happenings.beats)
+        broken = self.verdicts.broken
+        key = (sim.trace, sim.trace.next, len(broken), self.diagram.event_index.beats)
         if self._read is None or self._read[0] != key:
             kinds = "all" if key[-1] else None
-            self._read = (key, story_of(sim, broken=broken, by="events", kinds=kinds, most=sys.maxsize))
+            self._read = (key, chart_of(sim, broken=broken, by="events", kinds=kinds, most=sys.maxsize))
         return self._read[1]
 
     def number(self, sim: Any) -> int:
         """Return the number of events before the cursor."""
-        count = len(self.told(sim).clock)
+        count = len(self.full_chart(sim).clock)
         return count if self.cursor is None else min(self.cursor, count)
 
     def go(self, number: int) -> None:
         """Move the cursor to just after an event."""
-        count = len(self.told(self.subject).clock)
+        count = len(self.full_chart(self.subject).clock)
         self.cursor = None if number >= count else max(0, number)
 
     def is_ordered(self, sim: Any) -> bool:
         """Whether the diagram is laid out by events."""
         if self.ordered is not None:
             return self.ordered
-        story = self.told(sim)
-        return not any(hop.ended and story.when(hop.ended) > story.when(hop.sent) for hop in story.hops)
+        chart = self.full_chart(sim)
+        return not any(hop.ended and chart.when(hop.ended) > chart.when(hop.sent) for hop in chart.hops)
 
     def point(self) -> tuple[str, Any] | None:
         """Return the cursor's position as Python source and as a value, or None at the end."""
         sim, number = self.subject, self.cursor
-        story = self.told(sim)
-        if number is None or number >= len(story.clock):
+        chart = self.full_chart(sim)
+        if number is None or number >= len(chart.clock):
             return None
-        coming = sim.trace.at(story.events[number])
+        coming = sim.trace.at(chart.events[number])
         if number:
-            at = story.clock[number - 1]
+            at = chart.clock[number - 1]
             later = short_instant(sim, at)
             if at < later < coming.time:
                 return repr(later), later
-        return f"{self.known_as}.trace.at({coming.seq})", coming
+        return f"{self.variable_name}.trace.at({coming.seq})", coming
 
-    def come_back(self) -> None:
+    def seek_to_end(self) -> None:
         """Move the cursor to the end."""
         self.cursor = None
 
@@ -115,12 +115,12 @@ class NodesScene(PlayerScene):
         number = self.number(sim)
         if self.cursor is None:
             return float(sim.now)
-        return self.told(sim).clock[number - 1] if number else 0.0
+        return self.full_chart(sim).clock[number - 1] if number else 0.0
 
-    def play_on(self, sim: Any) -> None:
+    def advance(self, sim: Any) -> None:
         """Advance playback. In the past, step one event at a time and pause at the end."""
         if self.cursor is None or not self.head.playing:
-            super().play_on(sim)
+            super().advance(sim)
             return
         now = time.monotonic()
         if now - self._moved_at >= EVENT_SECS:
@@ -138,12 +138,12 @@ class NodesScene(PlayerScene):
 
     def draw(self, sim: Any) -> dict[str, Any] | None:
         """Return the diagram around the cursor, if it has changed."""
-        self._promises.look(sim)
+        self.verdicts.look(sim)
         if not self.is_ordered(sim):
             self._strip = ()
             return super().draw(sim)
-        story, width = self.told(sim), self.diagram.width
-        count, number = len(story.clock), self.number(sim)
+        chart, width = self.full_chart(sim), self.diagram.width
+        count, number = len(chart.clock), self.number(sim)
         room = width - SIDE - MARGIN
         shown = max(4, min(max(count, 8), int(room / (EVENT_PX * self.diagram.window.zoom))))
         if not self._first <= max(1, number) < self._first + shown:
@@ -155,7 +155,7 @@ class NodesScene(PlayerScene):
         self._strip = key
         self.diagram.resend()
         band = Band((Piece(first - 0.5, last + 0.5, 0.0, room * (last - first + 1) / shown),))
-        part = around(story, band, [*sim._world.nodes])
+        part = around(chart, band, [*sim._world.nodes])
         return {
             "svg": strip_svg(part, band, width) if count else "",
             "side": SIDE,
@@ -168,15 +168,16 @@ class NodesScene(PlayerScene):
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
         """Return the simulation and its trace summary as of the cursor."""
         point = self.point()
-        return (sim, tail) if point is None else self._past(sim, point[1])
+        return (sim, tail) if point is None else self.past(sim, point[1])
 
-    def _look(self, sim: Any, reading: Reading, steps: Any) -> dict[str, Any]:
-        data = super()._look(sim, reading, steps)
-        story, number = self.told(sim), self.number(sim)
+    def snapshot_at_cursor(self, sim: Any, reading: ClusterReading, steps: Any) -> dict[str, Any]:
+        """Extend the player's snapshot with event numbers and the nodes' state."""
+        data = super().snapshot_at_cursor(sim, reading, steps)
+        chart, number = self.full_chart(sim), self.number(sim)
         shown, _ = self.shown(sim, reading.tail)
-        count, ordered = len(story.clock), self.is_ordered(sim)
-        names = [*shown._world.nodes][:OWN_NODES]
-        nodes = self._nodes(sim, shown, names, story, number)
+        count, ordered = len(chart.clock), self.is_ordered(sim)
+        names = [*shown._world.nodes][:MAX_CUSTOM_NODES]
+        nodes = self._nodes(sim, shown, names, chart, number)
         decided = {each["id"]: each["decided"] for each in nodes}
         return data | {
             "share": round(number / count, 4) if count else 1.0,
@@ -186,10 +187,10 @@ class NodesScene(PlayerScene):
             "ordered": ordered,
             "place": number + 0.5 if ordered else data["now"],
             "verdicts": [
-                [promise, outcome, why, self._event_of(story, promise)]
+                [promise, outcome, why, self._event_of(chart, promise)]
                 for promise, outcome, why, _ in data["verdicts"]
             ],
-            "event": event_before(sim.trace.since(0)[: story.events[number - 1] + 1], math.inf)
+            "event": event_before(sim.trace.since(0)[: chart.events[number - 1] + 1], math.inf)
             if number
             else None,
             "pending": pending_rows(shown, in_words=True),
@@ -200,28 +201,28 @@ class NodesScene(PlayerScene):
 
     def marks(self, sim: Any) -> list[list[Any]]:
         """Return the slider's marks, positioned by event number."""
-        story = self.told(sim)
+        chart = self.full_chart(sim)
         return [
-            [round(min(1.0, at / max(1, len(story.clock))), 4), tone, f"{said} at event {at:.0f}", at]
-            for at, tone, said in slider_marks(story.marks, story.cuts)
+            [round(min(1.0, at / max(1, len(chart.clock))), 4), tone, f"{text} at event {at:.0f}", at]
+            for at, tone, text in slider_marks(chart.marks, chart.cuts)
         ]
 
-    def _event_of(self, story: SpaceTime, promise: str) -> int | None:
+    def _event_of(self, chart: SpaceTime, promise: str) -> int | None:
         """Return the number of the event that violated a property, or None."""
-        seq = next((each.first_bad.seq for each in self._promises.broken if each.promise == promise), None)
-        return None if seq is None else bisect.bisect_right(story.events, seq)
+        seq = next((each.first_bad.seq for each in self.verdicts.broken if each.promise == promise), None)
+        return None if seq is None else bisect.bisect_right(chart.events, seq)
 
     def _nodes(
-        self, sim: Any, shown: Any, names: list[str], story: SpaceTime, number: int
+        self, sim: Any, shown: Any, names: list[str], chart: SpaceTime, number: int
     ) -> list[dict[str, Any]]:
         """Return each node's attributes, marking those that the last event changed."""
         held = held_by(shown, names)
-        before, self._seen = self._before(sim, names, story, number), held
+        before, self._seen = self._before(sim, names, chart, number), held
         host = shown._deployment.host
         decided: dict[str, list[str]] = {}
-        for mark in story.marks:
+        for mark in chart.marks:
             if mark.kind == "decide" and mark.time <= number:
-                decided.setdefault(mark.node, []).append(mark.said.removeprefix("decides "))
+                decided.setdefault(mark.node, []).append(mark.text.removeprefix("decides "))
         rows = []
         for name in names:
             machine, old = host.machine(name), before.get(name, {})
@@ -240,11 +241,11 @@ class NodesScene(PlayerScene):
             )
         return rows
 
-    def _before(self, sim: Any, names: list[str], story: SpaceTime, number: int) -> Held:
+    def _before(self, sim: Any, names: list[str], chart: SpaceTime, number: int) -> Held:
         """Return the nodes' attributes before the last event or, during playback, those shown last."""
         if self.head.playing and self.cursor is None:
             return self._seen
-        seq = story.events[number - 1] if number else -1
+        seq = chart.events[number - 1] if number else -1
         key = (sim.trace, seq)
         if self._held[0] != key:
             self._held = (key, held_by(sim.as_of(sim.trace.at(seq)), names) if number else {})
@@ -259,7 +260,7 @@ class NodesScene(PlayerScene):
 # --- encoding ----------------------------------------------------------------------------------------
 
 
-def around(story: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
+def around(chart: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
     """Return the part of a diagram within a band, with the nodes that get a line.
 
     Examples
@@ -270,11 +271,11 @@ def around(story: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
     start, end = band.start, band.end
     hops = tuple(
         hop
-        for hop in story.hops
+        for hop in chart.hops
         if hop.sent <= end and (hop.sent if hop.ended is None else hop.ended) >= start
     )
-    marks = tuple(mark for mark in story.marks if start <= mark.time <= end)
-    part = msgspec.structs.replace(story, hops=hops, marks=marks)
+    marks = tuple(mark for mark in chart.marks if start <= mark.time <= end)
+    part = msgspec.structs.replace(chart, hops=hops, marks=marks)
     return msgspec.structs.replace(part, nodes=tuple(rows_of(part, names)))
 
 
@@ -301,19 +302,19 @@ def _go(scene: NodesScene, to: int) -> Action:
     scene.go(to)
     point = scene.point()
     there, scene.cursor = scene.cursor, before
-    line = "" if point is None else f"{scene.known_as}.state_at({point[0]})"
+    line = "" if point is None else f"{scene.variable_name}.state_at({point[0]})"
     return Action(line, lambda: setattr(scene, "cursor", there))
 
 
 def _seek(scene: NodesScene, given: Mapping[str, Any]) -> Action:
-    to, story = number(given, "value", 0, 1e9), scene.told(scene.subject)
+    to, chart = number(given, "value", 0, 1e9), scene.full_chart(scene.subject)
     if scene.is_ordered(scene.subject):
         return _go(scene, math.floor(to))
-    return _go(scene, bisect.bisect_right(story.clock, to + 1e-9))
+    return _go(scene, bisect.bisect_right(chart.clock, to + 1e-9))
 
 
 def _scrub(scene: NodesScene, given: Mapping[str, Any]) -> Action:
-    return _go(scene, round(number(given, "value", 0, 1) * len(scene.told(scene.subject).clock)))
+    return _go(scene, round(number(given, "value", 0, 1) * len(scene.full_chart(scene.subject).clock)))
 
 
 def _event(scene: NodesScene, given: Mapping[str, Any]) -> Action:
@@ -342,11 +343,11 @@ def _by(scene: NodesScene, given: Mapping[str, Any]) -> Action:
 
 def _tell(scene: NodesScene, given: Mapping[str, Any]) -> Action:
     """Send a user request to a node. Input that is not a Python literal is sent as a string."""
-    node, said = word(given, "node"), word(given, "value")
+    node, text = word(given, "node"), word(given, "value")
     try:
-        message = ast.literal_eval(said)
+        message = ast.literal_eval(text)
     except (ValueError, SyntaxError):
-        message = said
+        message = text
     return act(scene, f"tell({node!r}, {message!r})", lambda: scene.subject.tell(node, message))
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures.time_axis import QUIET_FACTOR
-from agentflow.observe.status.message_labels import saying
+from agentflow.observe.status.message_labels import message_label
 
 MESSAGE_SECS: Final = 1.2
 """Real seconds for which a typical message is shown in flight."""
@@ -25,9 +25,9 @@ QUIET_PACE: Final = 10.0
 """Virtual seconds per real second in an idle interval of unknown length."""
 
 PATIENCE_SECS: Final = 15.0
-"""After this much continuous slow motion, the speed doubles every `HASTE_SECS`."""
+"""After this much continuous slow motion, the speed doubles every `DOUBLING_SECS`."""
 
-HASTE_SECS: Final = 4.0
+DOUBLING_SECS: Final = 4.0
 
 
 class PlayHead:
@@ -63,7 +63,7 @@ class PlayHead:
         """Return the time that is shown."""
         return float(sim.now) if self.cursor is None else self.cursor
 
-    def go_on(
+    def advance(
         self, sim: Any, instants: Sequence[float], usual: float, stops: Sequence[float], *, beats: bool
     ) -> None:
         """Advance by the real time since the last call.
@@ -86,32 +86,32 @@ class PlayHead:
         if not self.playing:
             return
         if self.cursor is not None:
-            self._go_on_in_the_past(sim, spent, instants, usual, stops)
+            self._advance_in_past(sim, spent, instants, usual, stops)
             return
         try:
-            self._go_on_at_the_end(sim, spent, usual, beats=beats)
+            self._advance_at_end(sim, spent, usual, beats=beats)
         except Exception as error:
             # A violation, or an error in a custom node: pause and show it, keeping the trace that led to it.
             self.playing = False
-            said = str(error).partition("\n")[0]
-            self.halted = short(f"playback stopped: {type(error).__name__}: {said}")
+            text = str(error).partition("\n")[0]
+            self.halted = short(f"playback stopped: {type(error).__name__}: {text}")
 
-    def _slowly(self, spent: float, usual: float) -> float:
+    def _slow_motion_step(self, spent: float, usual: float) -> float:
         """Return the virtual time to advance in slow motion. A long burst plays faster and faster."""
         self._watched += spent
-        haste = min(16.0, max(0.0, self._watched - PATIENCE_SECS) / HASTE_SECS)
-        return float(spent * usual / MESSAGE_SECS * 2.0**haste)
+        doublings = min(16.0, max(0.0, self._watched - PATIENCE_SECS) / DOUBLING_SECS)
+        return float(spent * usual / MESSAGE_SECS * 2.0**doublings)
 
-    def _go_on_at_the_end(self, sim: Any, spent: float, usual: float, *, beats: bool) -> None:
+    def _advance_at_end(self, sim: Any, spent: float, usual: float, *, beats: bool) -> None:
         if self.pace is not None:
             sim.run_for(spent * self.pace)
-        elif is_flying(sim, beats=beats):
-            sim.run_for(self._slowly(spent, usual))
+        elif is_in_flight(sim, beats=beats):
+            sim.run_for(self._slow_motion_step(spent, usual))
         else:
             self._watched = 0.0
-            sim.run_until(lambda s: is_flying(s, beats=beats), spent * QUIET_PACE)
+            sim.run_until(lambda s: is_in_flight(s, beats=beats), spent * QUIET_PACE)
 
-    def _go_on_in_the_past(
+    def _advance_in_past(
         self, sim: Any, spent: float, instants: Sequence[float], usual: float, stops: Sequence[float]
     ) -> None:
         assert self.cursor is not None
@@ -123,7 +123,7 @@ class PlayHead:
             last = instants[place - 1] if place else 0.0
             coming = instants[place] if place < len(instants) else sim.now
             if coming - last <= QUIET_FACTOR * usual:
-                after = before + self._slowly(spent, usual)
+                after = before + self._slow_motion_step(spent, usual)
             else:
                 self._watched = 0.0
                 after = min(coming, before + spent * (coming - last) / QUIET_SECS)
@@ -134,7 +134,7 @@ class PlayHead:
             self.cursor = after if after < sim.now else None
 
 
-def is_flying(sim: Any, *, beats: bool) -> bool:
+def is_in_flight(sim: Any, *, beats: bool) -> bool:
     """Whether a visible message is in flight."""
     return any(True for _ in flying(sim, beats=beats))
 
@@ -142,5 +142,5 @@ def is_flying(sim: Any, *, beats: bool) -> bool:
 def flying(sim: Any, *, beats: bool) -> Iterator[tuple[int, float]]:
     """Yield the number and arrival time of each visible message in flight, except held ones."""
     for arrives, sent in sim._deployment.host.driver.pending():
-        if arrives < math.inf and (beats or saying(sent).family != "heartbeat"):
+        if arrives < math.inf and (beats or message_label(sent).family != "heartbeat"):
             yield sent.message, arrives

@@ -19,22 +19,22 @@ from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row, verdict_rows
-from agentflow.notebook.live.diagram import WIDTHS, Diagram, usual_secs
+from agentflow.notebook.live.diagram import WIDTHS, Diagram, typical_latency
 from agentflow.notebook.live.play_head import PlayHead
-from agentflow.notebook.live.scene import Action, Reading, number, short
-from agentflow.notebook.live.tail import BROAD, Tail
+from agentflow.notebook.live.scene import Action, ClusterReading, number, short
+from agentflow.notebook.live.tail import CATEGORIES, Tail
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.observe.status import MasterStatus
-from agentflow.observe.status.message_labels import name_of, saying
+from agentflow.observe.status.message_labels import message_label, name_of
 from agentflow.observe.status.milestones import WORDS, sentence
-from agentflow.observe.status.narration import cuts_told
-from agentflow.observe.status.record_labels import fields_of, in_few_words
+from agentflow.observe.status.narration import partition_events
+from agentflow.observe.status.record_labels import describe_record, fields_of
 from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.simulation.story import Step, still_true
 from agentflow.transport.network import NO_NEIGHBOUR
 
 PENDING: Final = 60
-OWN_NODES: Final = 24
+MAX_CUSTOM_NODES: Final = 24
 CLIENTS: Final = 4
 
 PATIENCE_SECS: Final = 0.05
@@ -53,13 +53,13 @@ class PlayerScene(ClusterScene):
         super().__init__(subject)
         self.head = PlayHead()
         self.diagram = Diagram()
-        self._promises = Promises()
+        self.verdicts = VerdictCache()
         self._then: tuple[tuple[Any, int], Any, Tail] | None = None
         self._last: dict[str, Any] = {}
         if subject.story:
             self.head.cursor = subject.story[0].time
 
-    def fixed(self, reading: Reading) -> dict[str, Any] | None:
+    def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the diagram, if it has changed."""
         sim = self.subject
         if not sim.turn.acquire(timeout=PATIENCE_SECS):
@@ -71,30 +71,30 @@ class PlayerScene(ClusterScene):
 
     def draw(self, sim: Any) -> dict[str, Any] | None:
         """Return the diagram around the cursor, if it has changed."""
-        self._promises.look(sim)
+        self.verdicts.look(sim)
         grows = self.head.playing and self.point() is None
-        return self.diagram.draw(sim, self.instant(sim), self._promises.broken, grows=grows)
+        return self.diagram.draw(sim, self.instant(sim), self.verdicts.broken, grows=grows)
 
     def resend_fixed(self) -> None:
         """Make the next call of `fixed` return the diagram."""
         self.diagram.resend()
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the state at the cursor, or the last known state while a cell is running the simulation."""
         sim = self.subject
         if not sim.turn.acquire(timeout=PATIENCE_SECS):
             return {**self._last, "busy": True}
         try:
-            self.play_on(sim)
-            self._last = self._look(sim, reading, self.steps(sim))
+            self.advance(sim)
+            self._last = self.snapshot_at_cursor(sim, reading, self.steps(sim))
         finally:
             sim.turn.release()
         return self._last
 
-    def play_on(self, sim: Any) -> None:
+    def advance(self, sim: Any) -> None:
         """Advance playback, if it is running."""
-        happened, stops = self.diagram.happenings, [step.time for step in self.steps(sim)]
-        self.head.go_on(sim, happened.instants, usual_secs(sim), stops, beats=happened.beats)
+        happened, stops = self.diagram.event_index, [step.time for step in self.steps(sim)]
+        self.head.advance(sim, happened.instants, typical_latency(sim), stops, beats=happened.beats)
 
     # --- the cursor --------------------------------------------------------------------------------
 
@@ -103,7 +103,7 @@ class PlayerScene(ClusterScene):
         cursor = self.head.cursor
         return None if cursor is None else (repr(cursor), cursor)
 
-    def come_back(self) -> None:
+    def seek_to_end(self) -> None:
         """Move the cursor to the end."""
         self.head.cursor = None
 
@@ -114,37 +114,37 @@ class PlayerScene(ClusterScene):
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
         """Return the simulation and its trace summary as of the cursor."""
         at = self.head.at(sim)
-        return self._past(sim, at) if at < sim.now else (sim, tail)
+        return self.past(sim, at) if at < sim.now else (sim, tail)
 
     def steps(self, sim: Any) -> list[Step]:
         """Return the steps of the scenario's narration that still match the trace."""
         return still_true(sim.story, sim.trace.since(0)) if sim.story else []
 
-    def _look(self, sim: Any, reading: Reading, steps: Sequence[Step]) -> dict[str, Any]:
+    def snapshot_at_cursor(self, sim: Any, reading: ClusterReading, steps: Sequence[Step]) -> dict[str, Any]:
         """Return the snapshot at the cursor. The caller holds the simulation's lock."""
         reading.tail.look(sim.trace)
-        self._promises.look(sim)
+        self.verdicts.look(sim)
         at = self.instant(sim)
         shown, tail = self.shown(sim, reading.tail)
-        data = super().snapshot(Reading(shown, tail))
+        data = super().snapshot(ClusterReading(shown, tail))
         return data | {
             "title": "simulation",
             "alerts": [self.head.halted] * bool(self.head.halted) + data["alerts"],
             "seed": sim.seed,
             "now": round(at, 6),
             "end": round(sim.now, 6),
-            "share": round(self.diagram.happenings.share_at(at, sim.now), 4),
+            "share": round(self.diagram.event_index.share_at(at, sim.now), 4),
             "marks": self.marks(sim),
             "past": self.head.cursor is not None,
             "playing": self.head.playing,
             "pace": self.head.pace,
             "busy": False,
             "zoom": self.diagram.window.zoom,
-            "beats": self.diagram.happenings.beats,
+            "beats": self.diagram.event_index.beats,
             "pending": pending_rows(shown),
             "under_way": len(shown._deployment.host.driver.pending()),
             "flights": [],
-            "verdicts": self._promises.verdicts,
+            "verdicts": self.verdicts.verdicts,
             "event": event_before(shown.trace.since(0), at),
             "story": step_at(steps, at),
             "peers": peers_of(shown, data["leader"]),
@@ -154,25 +154,25 @@ class PlayerScene(ClusterScene):
 
     def marks(self, sim: Any) -> list[list[Any]]:
         """Return the slider's marks as [position, tone, label, target of a click]."""
-        happened = self.diagram.happenings
+        happened = self.diagram.event_index
         happened.look(sim.trace)
         violations = [
             Incident("", each.first_bad.time, "violation", f"violated: {each.promise}")
-            for each in self._promises.broken
+            for each in self.verdicts.broken
         ]
         return [
-            [round(happened.share_at(at, sim.now), 4), tone, f"{said} at {at:.6g} s", at]
-            for at, tone, said in slider_marks([*happened.faults.marks, *violations], happened.faults.cuts)
+            [round(happened.share_at(at, sim.now), 4), tone, f"{text} at {at:.6g} s", at]
+            for at, tone, text in slider_marks([*happened.faults.marks, *violations], happened.faults.cuts)
         ]
 
-    def _cuts(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
+    def cut_rows(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
         """Return the partitioned pairs with their age, taken from the trace because the cursor can jump."""
         return [[*pair, round(now - rewired_at, 6)] for pair in cuts[:CUTS]]
 
     def _own(self, shown: Any, tail: Tail, at: float) -> dict[str, Any]:
         """Encode custom nodes in the format of masters, with the partitions between them."""
         host = shown._deployment.host
-        nodes, blocked = host.nodes[:OWN_NODES], host.network.blocked
+        nodes, blocked = host.nodes[:MAX_CUSTOM_NODES], host.network.blocked
         whole = ("", NO_NEIGHBOUR)
         cuts = [
             (a, b)
@@ -183,10 +183,10 @@ class PlayerScene(ClusterScene):
         return {
             "own": rows,
             "more_own": len(host.nodes) - len(nodes),
-            "cuts": self._cuts(cuts, tail.rewired_at, at),
+            "cuts": self.cut_rows(cuts, tail.rewired_at, at),
         }
 
-    def _past(self, sim: Any, at: Any) -> tuple[Any, Tail]:
+    def past(self, sim: Any, at: Any) -> tuple[Any, Tail]:
         """Return a cached copy of the simulation as of a time, or just before a record."""
         key = (at, sim.trace.next)
         if self._then is None or self._then[0] != key:
@@ -203,7 +203,7 @@ class PlayerScene(ClusterScene):
             return make(self, given)
         check_of_cluster(name)
         action = super().action(name, given)
-        return act(self, action.line.removeprefix(f"{self.known_as}."), action.call)
+        return act(self, action.line.removeprefix(f"{self.variable_name}."), action.call)
 
 
 def state_of(shown: Any, node: str) -> str:
@@ -221,8 +221,8 @@ def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
             sent.message,
             sent.source,
             sent.destination,
-            short((in_words and saying(sent).label) or name_of(sent)),
-            BROAD.get(sent.type, "work"),
+            short((in_words and message_label(sent).label) or name_of(sent)),
+            CATEGORIES.get(sent.type, "work"),
             int(getattr(sent.payload, "term", 0) or 0),
             round(sent.time, 6),
             None if math.isinf(arrives) else round(arrives, 6),
@@ -241,9 +241,9 @@ def event_before(records: Sequence[Record], at: float) -> dict[str, Any] | None:
     return {
         "seq": record.seq,
         "time": round(record.time, 6),
-        "said": short(in_few_words(record)),
+        "text": short(describe_record(record)),
         "fields": fields_of(record),
-        "cause": short(in_few_words(records[cause])) if cause >= 0 else "",
+        "cause": short(describe_record(records[cause])) if cause >= 0 else "",
     }
 
 
@@ -281,22 +281,22 @@ CHECK_SHARE: Final = 0.1
 """The fraction of a core that checking may use. A long run is therefore checked less often."""
 
 
-class Promises:
+class VerdictCache:
     """The latest verdicts on a simulation, encoded by `verdict_rows`."""
 
     def __init__(self) -> None:
         self.verdicts: list[list[Any]] = []
         self.broken: list[Verdict] = []
         """The violated properties whose first bad event is a trace record."""
-        self._judged = (-1, -1)
+        self._checked = (-1, -1)
         self._due = 0.0
 
     def look(self, sim: Any) -> None:
         """Check the simulation again if its trace has grown and the CPU budget allows it."""
         now, key = time.monotonic(), (id(sim.trace), sim.trace.next)
-        if key[0] != self._judged[0]:
+        if key[0] != self._checked[0]:
             self.broken, self._due = [], 0.0  # after a rewind, the old verdicts are about other records
-        if key == self._judged or now < self._due:
+        if key == self._checked or now < self._due:
             return
         began = time.perf_counter()
         try:
@@ -306,7 +306,7 @@ class Promises:
         except AgentflowError as error:
             self.broken = []
             self.verdicts = [["check", "unknown", str(error)[:300], None]]
-        self._judged = key
+        self._checked = key
         self._due = now + (time.perf_counter() - began) / CHECK_SHARE
 
 
@@ -323,7 +323,7 @@ class SliderMark(NamedTuple):
 
     at: float
     tone: str
-    said: str
+    text: str
 
 
 def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[SliderMark]:
@@ -332,22 +332,22 @@ def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[Sli
     Examples
     --------
     >>> slider_marks([Incident("a", 2.0, "crash", "killed"), Incident("b", 2.0, "pause", "paused")], [])
-    [SliderMark(at=2.0, tone='bad', said='a was killed; b was paused')]
+    [SliderMark(at=2.0, tone='bad', text='a was killed; b was paused')]
     """
     story = SpaceTime("", 0.0, 0.0, cuts=tuple(cuts))
     begins = {cut.start for cut in story.cuts}
-    single = [SliderMark(at, "bad" if at in begins else "good", said) for at, said in cuts_told(story)]
+    single = [SliderMark(at, "bad" if at in begins else "good", text) for at, text in partition_events(story)]
     for each in incidents:
         if each.kind == "violation":
-            single.append(SliderMark(each.time, "violation", each.said))
+            single.append(SliderMark(each.time, "violation", each.text))
         elif each.kind in WORDS:
-            single.append(SliderMark(each.time, TONES[each.kind], sentence(each.node, each.said)))
+            single.append(SliderMark(each.time, TONES[each.kind], sentence(each.node, each.text)))
     joined: dict[float, SliderMark] = {}
     for mark in single:
         other = joined.setdefault(mark.at, mark)
         if other is not mark:
             tone = min(other.tone, mark.tone, key=_WORST_FIRST.index)
-            joined[mark.at] = SliderMark(mark.at, tone, short(f"{other.said}; {mark.said}"))
+            joined[mark.at] = SliderMark(mark.at, tone, short(f"{other.text}; {mark.text}"))
     return sorted(
         sorted(joined.values(), key=lambda mark: (mark.tone == "violation", mark.at))[-MAX_SLIDER_MARKS:]
     )
@@ -372,14 +372,14 @@ Make: TypeAlias = "Callable[[PlayerScene, Mapping[str, Any]], Action]"
 
 def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
     """Return an action that runs at the cursor, first rewinding the simulation if the cursor is in the past."""
-    sim, variable = scene.subject, scene.known_as
+    sim, variable = scene.subject, scene.variable_name
     point = scene.point()
 
     def do() -> Any:
         with sim.turn:
             if point is not None:
                 sim.rewind(to=point[1])
-                scene.come_back()
+                scene.seek_to_end()
             result = call()
         return result if isinstance(result, Mapping) else None
 
@@ -407,7 +407,7 @@ def _pause(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
         scene.head.play(False)
         scene.diagram.window.refit()
 
-    return Action(f"{scene.known_as}.{line}", pause)
+    return Action(f"{scene.variable_name}.{line}", pause)
 
 
 def _pace(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
@@ -423,11 +423,11 @@ def _seek(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
 
 def _scrub(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
     share = number(given, "value", 0, 1)
-    return _go(scene, scene.diagram.happenings.at_share(share, scene.subject.now))
+    return _go(scene, scene.diagram.event_index.at_share(share, scene.subject.now))
 
 
 def _go(scene: PlayerScene, to: float) -> Action:
-    sim, head, variable = scene.subject, scene.head, scene.known_as
+    sim, head, variable = scene.subject, scene.head, scene.variable_name
     if to <= sim.now:
         to = short_instant(sim, to)
         at = None if to == sim.now else to
@@ -531,7 +531,7 @@ def _width(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
 
 def _beats(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
     def change() -> None:
-        scene.diagram.happenings.beats = bool(given.get("value"))
+        scene.diagram.event_index.beats = bool(given.get("value"))
         scene.diagram.window.refit()
 
     return Action("", change)
@@ -542,7 +542,7 @@ def _beats(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
 
 def _script(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
     sim = scene.subject
-    return Action(f"print({scene.known_as}.script())", lambda: {"script": sim.script()})
+    return Action(f"print({scene.variable_name}.script())", lambda: {"script": sim.script()})
 
 
 def _timeout(scene: PlayerScene, given: Mapping[str, Any]) -> Action:

@@ -18,7 +18,7 @@ from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.graph_layout import layout
-from agentflow.notebook.live.scene import Action, Reading, Scene, short
+from agentflow.notebook.live.scene import Action, ClusterReading, Scene, short
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import LABEL_PX, SIZE, TALLEST_PX, TILES, collapse, shapes
 from agentflow.observe.status import longest_chain
@@ -33,14 +33,14 @@ ROWS_AT_END: Final = 20_000
 
 RUNNING: Final = 256
 MARKS: Final = 40
-AGAIN_SECS: Final = 2.0
+RELAYOUT_SECS: Final = 2.0
 """The minimum interval between layouts of a growing graph."""
 
 CHAIN_SHARE: Final = 0.01
 """The fraction of a core that computing the critical path may use."""
 
 
-class Instant(msgspec.Struct):
+class RunReading(msgspec.Struct):
     """The state of a run, read in one iteration of the loop."""
 
     now: float
@@ -63,19 +63,19 @@ class RunScene(Scene):
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
-        self._told = 0
+        self._rows_sent = 0
         self._rows: list[list[Any]] = []
         self._workers: dict[str, int] = {}
         self._took: list[float] = []
         self._needs: list[tuple[int, ...]] = []
-        self._laid: int | None = None
-        self._laid_at = -AGAIN_SECS
+        self._layout_size: int | None = None
+        self._layout_at = -RELAYOUT_SECS
         self._graph: dict[str, Any] | None = None
         self._chain: tuple[int, ...] = ()
         self._chain_due = 0.0
         self._begun = False
         self._resend = False
-        self._seen: Instant | None = None
+        self._seen: RunReading | None = None
 
     @property
     def home(self) -> Any:
@@ -101,17 +101,17 @@ class RunScene(Scene):
         """Send the task names and the graph again."""
         self._resend = True
 
-    def fixed(self, reading: Reading) -> dict[str, Any] | None:
+    def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the task names and the graph. The names go first, because laying out a large graph is slow."""
         run = self.subject
         size = len(run.tasks)
-        grown = self._laid is not None and self._laid != size
+        grown = self._layout_size is not None and self._layout_size != size
         if not self._begun and not run.done:
             self._begun = True
             return self._names(run)
         now = time.monotonic()
-        if (self._laid is None or grown) and (run.done or now - self._laid_at >= AGAIN_SECS):
-            self._laid, self._laid_at = size, now
+        if (self._layout_size is None or grown) and (run.done or now - self._layout_at >= RELAYOUT_SECS):
+            self._layout_size, self._layout_at = size, now
             self._needs = self._read_needs(run)
             self._graph = drawn(run.tasks[: len(self._needs)], self._needs)
             return self._names(run)
@@ -145,11 +145,11 @@ class RunScene(Scene):
 
     # --- snapshots --------------------------------------------------------------------------------------------
 
-    def _look(self, run: Any) -> Instant:
+    def _look(self, run: Any) -> RunReading:
         home = run._home
-        told = self._told
+        seen_so_far = self._rows_sent
 
-        def look() -> Instant | None:
+        def look() -> RunReading | None:
             plane = home.plane()
             tables = plane.runs.get(run.id)
             if tables is None:
@@ -160,10 +160,10 @@ class RunScene(Scene):
                 if live.run is tables
             ]
             finished = tables.finished_at if tables.finished_at >= 0 else None
-            return Instant(
+            return RunReading(
                 home.now,
                 bytes(tables.state),
-                tables.history[told : ROWS_AT_END if tables.done else told + ROWS],
+                tables.history[seen_so_far : ROWS_AT_END if tables.done else seen_so_far + ROWS],
                 running[:RUNNING],
                 tables.submitted_at,
                 finished,
@@ -171,18 +171,20 @@ class RunScene(Scene):
                 len(tables.history),
             )
 
-        found: Instant | None = home.read(look)
+        found: RunReading | None = home.read(look)
         if found is None:
             # The masters have released the run. The times that this view saw earlier remain valid.
             seen = self._seen
             begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
-            return Instant(home.now, bytes(run._state), [], [], begun, end, run.done, told, known=False)
+            return RunReading(
+                home.now, bytes(run._state), [], [], begun, end, run.done, seen_so_far, known=False
+            )
         self._seen = found
         if run.done and not found.done:
             found.states = bytes(run._state)
         return found
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current state of the run."""
         run = self.subject
         seen = self._look(run)
@@ -190,12 +192,12 @@ class RunScene(Scene):
         first = 0 if run.done else len(self._rows)
         for row in seen.rows:
             self._take(row, begun, reading.tail.milestones)
-        self._told += len(seen.rows)
+        self._rows_sent += len(seen.rows)
         running = [
             [task, self._worker(worker), round((assigned - begun) * 1000, 2), number]
             for task, worker, assigned, number in seen.running
         ]
-        self._follow(seen)
+        self._update_critical_path(seen)
         counts = [seen.states.count(state) for state in StateCode]
         failures = [
             [task, failure.report.type[:80], failure.report.message[:300]]
@@ -221,9 +223,9 @@ class RunScene(Scene):
             "leader": reading.home.leader is not None,
         }
 
-    def _take(self, row: Any, begun: float, told: Sequence[Milestone]) -> None:
+    def _take(self, row: Any, begun: float, seen_so_far: Sequence[Milestone]) -> None:
         lost = row.state is AttemptState.LOST
-        end = end_of(told, row.worker, row.started, row.finished) if lost else row.finished
+        end = end_of(seen_so_far, row.worker, row.started, row.finished) if lost else row.finished
         length = max(0.0, end - row.started)
         # Round the end points, not the length, so that consecutive attempts in a slot cannot overlap.
         first, last = (round(max(0.0, at - begun) * 1000, 2) for at in (row.started, end))
@@ -241,7 +243,7 @@ class RunScene(Scene):
             self._took.extend([0.0] * (row.task + 1 - len(self._took)))
         self._took[row.task] = length
 
-    def _marks(self, reading: Reading, begun: float, seen: Instant) -> list[list[Any]]:
+    def _marks(self, reading: ClusterReading, begun: float, seen: RunReading) -> list[list[Any]]:
         """Encode the cluster's milestones during the run as [time, kind, label, worker row, end]."""
         if self._seen is None:
             return []
@@ -250,7 +252,7 @@ class RunScene(Scene):
             [
                 round((each.time - begun) * 1000),
                 each.kind,
-                _said(each, end),
+                _milestone_label(each, end),
                 self._workers.get(short(each.node), -1),
                 None if each.ended is None else round((each.ended - begun) * 1000),
             ]
@@ -260,7 +262,7 @@ class RunScene(Scene):
     def _worker(self, name: str) -> int:
         return self._workers.setdefault(short(name), len(self._workers))
 
-    def _follow(self, seen: Instant) -> None:
+    def _update_critical_path(self, seen: RunReading) -> None:
         """Recompute the critical path if it is due."""
         began = time.perf_counter()
         if not self._needs or (began < self._chain_due and not seen.done):
@@ -283,7 +285,7 @@ class RunScene(Scene):
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Explain a task, or cancel the run."""
         run = self.subject
-        variable = self.known_as
+        variable = self.variable_name
         if name == "cancel":
             return Action(f"{variable}.cancel()", run.cancel)
         if name != "explain":
@@ -308,14 +310,14 @@ class RunScene(Scene):
         needs = self._needs[at] if at < len(self._needs) else ()
         return {
             "task": at,
-            "said": str(run.explain(run.tasks[at])),
+            "text": str(run.explain(run.tasks[at])),
             "traceback": error[-6000:],
             "after": [short(run.tasks[need]) for need in needs[:20]],
             "more_after": max(0, len(needs) - 20),
         }
 
 
-def _said(each: Milestone, end: float) -> str:
+def _milestone_label(each: Milestone, end: float) -> str:
     if each.kind != "leaderless":
         return each.sentence
     return f"no leader for {svg.seconds((end if each.ended is None else each.ended) - each.time)}"

@@ -42,7 +42,7 @@ class Action(msgspec.Struct, frozen=True):
     changes: bool = True
 
 
-class Reading:
+class ClusterReading:
     """One reading of a cluster, shared by all its scenes during an update."""
 
     def __init__(self, home: Facade, tail: Tail) -> None:
@@ -79,7 +79,7 @@ class Scene:
         """The `version` of the final snapshot that was sent."""
 
     @property
-    def known_as(self) -> str:
+    def variable_name(self) -> str:
         """The name of the subject's notebook variable, so that lines of Python can be copied and run."""
         name, found_at = self._name
         now = time.monotonic()
@@ -115,14 +115,14 @@ class Scene:
         """A counter that changes when a finished subject changes again, such as a retried run."""
         return -1
 
-    def fixed(self, reading: Reading) -> dict[str, Any] | None:
+    def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the data that rarely changes, or None if it is unchanged since the last call."""
         return None
 
     def resend_fixed(self) -> None:
         """Make the next call of `fixed` return everything."""
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the data that changes frequently."""
         raise NotImplementedError
 

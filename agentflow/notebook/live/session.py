@@ -32,11 +32,11 @@ with contextlib.suppress(ImportError):
     # registered makes it stop after `_end` has run.
     importlib.import_module("zmq.utils.garbage")
 
-MOST: Final = 400
+MAX_DISPLAYS: Final = 400
 """The maximum number of displays that are refreshed. Older ones keep their last content."""
 
 MODE: Final = "AGENTFLOW_VIEWS"
-"""The environment variable that overrides `attended`: `live` or `still`."""
+"""The environment variable that overrides `is_interactive`: `live` or `still`."""
 
 
 Bundle = dict[str, Any]
@@ -66,7 +66,7 @@ class Display:
         self.view = view
         self.still = still
         self.pinned = pinned
-        self._said = ""
+        self._content = ""
 
     @property
     def subject(self) -> Any:
@@ -83,10 +83,10 @@ class Display:
         """Send a bundle to the front end, unless it is unchanged."""
         from IPython.display import publish_display_data
 
-        said = bundle["text/plain"] + bundle.get("text/html", "")
-        if update and self.view is None and said == self._said:
+        text = bundle["text/plain"] + bundle.get("text/html", "")
+        if update and self.view is None and text == self._content:
             return
-        self._said = said
+        self._content = text
         publish_display_data(bundle, transient={"display_id": self.id}, update=update)  # type: ignore[no-untyped-call]
 
     def freeze(self) -> None:
@@ -108,11 +108,11 @@ def shell() -> Any:
     return found if getattr(found, "kernel", None) is not None else None
 
 
-def attended() -> bool:
+def is_interactive() -> bool:
     """Whether the session is interactive, judging by whether the front end accepts `input()`."""
-    said = os.environ.get(MODE)
-    if said in ("live", "still"):
-        return said == "live"
+    text = os.environ.get(MODE)
+    if text in ("live", "still"):
+        return text == "live"
     if os.environ.get("SERVER_SOFTWARE", "").startswith("voila"):
         return True
     kernel = getattr(shell(), "kernel", None)
@@ -127,12 +127,12 @@ def show(subject: Any, view: Widget | None, still: Callable[[], Bundle], *, pin:
     if subject is None or shell() is None:
         return False
     _hook()
-    display = Display(subject, view if attended() else None, still, still() if pin else None)
+    display = Display(subject, view if is_interactive() else None, still, still() if pin else None)
     bundle = (display.pinned or still()) if display.view is None else display.view.bundle(display.pinned)
     if display.view is not None or not pin:
         with _lock:
             _displays.append(display)
-            del _displays[:-MOST]
+            del _displays[:-MAX_DISPLAYS]
     display.publish(bundle, update=False)
     return True
 

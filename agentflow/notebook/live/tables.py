@@ -10,9 +10,9 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, shown, table
-from agentflow.notebook.live.scene import Reading, Scene, short
+from agentflow.notebook.live.scene import ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
-from agentflow.observe.status import RunBrief
+from agentflow.observe.status import RunSummary
 from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
 
 ROWS: Final = 60
@@ -21,7 +21,7 @@ LINES: Final = 24
 
 MESSAGES: Final = 200
 RUNS: Final = 500
-ASK_SECS: Final = 1.0
+LOCK_QUERY_SECS: Final = 1.0
 """The minimum interval between queries of the lock database."""
 
 
@@ -36,27 +36,27 @@ class TableScene(Scene):
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
-        self._told = False
+        self._header_sent = False
 
-    def fixed(self, reading: Reading) -> dict[str, Any] | None:
+    def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the title and columns, once."""
-        if self._told:
+        if self._header_sent:
             return None
-        self._told = True
+        self._header_sent = True
         return {"title": self.title, "columns": list(self.columns), "names": self.names}
 
     def resend_fixed(self) -> None:
         """Send the title and columns again."""
-        self._told = False
+        self._header_sent = False
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a caption and the rows."""
         raise NotImplementedError
 
-    def snapshot(self, reading: Reading) -> dict[str, Any]:
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current caption and rows."""
-        said, rows = self.rows(reading)
-        return {"now": round(reading.home.now, 2), "said": said, "rows": [list(row) for row in rows]}
+        text, rows = self.rows(reading)
+        return {"now": round(reading.home.now, 2), "text": text, "rows": [list(row) for row in rows]}
 
     def still(self) -> dict[str, Any]:
         """Return the same table as text and as HTML."""
@@ -64,8 +64,8 @@ class TableScene(Scene):
             return super().still()
         tail = Tail()
         tail.look(home._deployment.trace)
-        said, rows = self.rows(Reading(home, tail))
-        title = f"{self.title}: {said}"
+        text, rows = self.rows(ClusterReading(home, tail))
+        title = f"{self.title}: {text}"
         lines = (f"  {line}" for line in text_table(self.columns, rows, LINES))
         return {
             "text/plain": "\n".join([title, *lines]),
@@ -79,7 +79,7 @@ class QueueScene(TableScene):
     title = "queue"
     columns = ("priority", "waiting", "highest score", "oldest, s")
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each priority, the most urgent first."""
         found = waiting_in_cluster(reading.home).tasks
         rows = []
@@ -98,18 +98,18 @@ class RunsScene(TableScene):
     columns = ("run", "name", "state", "tasks", "done", "failed", "took, s")
     names = "run"
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each run."""
-        found: Sequence[RunBrief] = reading.facts["runs"]
+        found: Sequence[RunSummary] = reading.facts["runs"]
         masters = reading.facts["masters"]
         if not found and masters and all(master.state == "down" for master in masters):
             return "unknown while all masters are down", ()
         under_way = sum(run.finished is None for run in found)
-        said = f"{under_way:,} of {len(found):,} running" if found else "none yet"
-        return said, [_run_row(run, reading.facts["now"]) for run in found[-RUNS:][::-1]]
+        text = f"{under_way:,} of {len(found):,} running" if found else "none yet"
+        return text, [_run_row(run, reading.facts["now"]) for run in found[-RUNS:][::-1]]
 
 
-def _run_row(run: RunBrief, now: float) -> tuple[Any, ...]:
+def _run_row(run: RunSummary, now: float) -> tuple[Any, ...]:
     done, failed = run.counts[StateCode.COMPLETED], run.counts[StateCode.FAILED]
     state = "running" if run.finished is None else "failed" if failed else "ended"
     if done == sum(run.counts) and run.finished is not None:
@@ -124,7 +124,7 @@ class WorkersScene(TableScene):
     title = "workers"
     columns = ("worker", "group", "status", "running", "slots", "load", "heartbeat, s ago")
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each worker."""
         found = reading.facts["workers"]
         up = sum(not worker.absent for worker in found)
@@ -145,13 +145,13 @@ class LocksScene(TableScene):
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
-        self._asked_at = -ASK_SECS
+        self._asked_at = -LOCK_QUERY_SECS
         self._known: tuple[str, Sequence[Sequence[Any]]] = ("none held", ())
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each lease."""
         now = time.monotonic()
-        if now - self._asked_at >= ASK_SECS:
+        if now - self._asked_at >= LOCK_QUERY_SECS:
             self._asked_at = now
             self._known = self._ask(reading.home)
         return self._known
@@ -183,7 +183,7 @@ class AgentsScene(TableScene):
         "dead letters",
     )
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each agent."""
         found = mailboxes(reading.home)
         return f"{len(found)} open", [
@@ -201,7 +201,7 @@ class MessagesScene(TableScene):
     title = "messages"
     columns = ("time, s", "event", "from", "to", "type")
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each send, delivery and loss, the newest first."""
         newest = list(reading.tail.messages)[-MESSAGES:][::-1]
         return f"the newest {len(newest)}", [
@@ -222,7 +222,7 @@ class RefusedScene(TableScene):
     title = "refused"
     columns = ("node", "reason", "count", "peers", "address", "last, s ago", "detail")
 
-    def rows(self, reading: Reading) -> tuple[str, Sequence[Sequence[Any]]]:
+    def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each node and reason, the latest first."""
         found = [(each, node) for node, tallies in reading.home.refusals().items() for each in tallies]
         found.sort(key=lambda pair: -pair[0].time)
@@ -269,5 +269,5 @@ def text_table(columns: Sequence[str], rows: Iterable[Sequence[Any]], limit: int
         return []
     lines = [list(columns), *found[:limit]]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    said = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in lines]
-    return said if len(found) <= limit else [*said, f"and {len(found) - limit:,} more"]
+    text = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in lines]
+    return text if len(found) <= limit else [*text, f"and {len(found) - limit:,} more"]

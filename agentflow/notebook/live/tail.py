@@ -27,19 +27,19 @@ SAMPLES: Final = 600
 RECENT: Final = 2000
 """How many message records are retained for the table of messages."""
 
-LOOKED_AT: Final = 400
+MAX_FLIGHTS: Final = 400
 """How many message records per update are considered for animation.
 
 A busy cluster sends tens of thousands a second.
 """
 
-A_LINK: Final = 2
+MAX_PER_LINK: Final = 2
 """How many messages of one kind on one link are animated per update."""
 
 FACTS: Final = (RoleChanged, VoteCounted)
-CARRIED: Final = frozenset({"send", "deliver", "drop"})
+MESSAGE_KINDS: Final = frozenset({"send", "deliver", "drop"})
 
-BROAD: Final = {
+CATEGORIES: Final = {
     "MsgHeartbeat": "beat",
     "MsgHeartbeatResp": "beat",
     "MsgApp": "append",
@@ -73,9 +73,9 @@ class Tail:
 
     def __init__(self) -> None:
         self._trace: Trace | None = None
-        self._begin(None)
+        self._reset(None)
 
-    def _begin(self, trace: Trace | None) -> None:
+    def _reset(self, trace: Trace | None) -> None:
         self._trace = trace
         self._seq = 0
         self._kept: deque[Record] = deque(maxlen=KEPT)
@@ -84,7 +84,7 @@ class Tail:
         self.messages: deque[Record] = deque(maxlen=RECENT)
         self.flights: list[Flight] = []
         self.reigns: Sequence[Reign] = ()
-        self.stands: Sequence[Any] = ()
+        self.candidacies: Sequence[Any] = ()
         self.milestones: Sequence[Milestone] = ()
         self.queue: Sequence[QueuePoint] = ()
         self.rewired_at = 0.0
@@ -93,17 +93,17 @@ class Tail:
     def look(self, trace: Trace) -> None:
         """Read the new records; after a `rewind` of the simulation, read from the beginning."""
         if trace is not self._trace or trace.next < self._seq:
-            self._begin(trace)
-        news = trace.since(self._seq)
+            self._reset(trace)
+        records = trace.since(self._seq)
         self.flights = []
-        if not news:
+        if not records:
             return
-        self._seq = news[-1].seq + 1
+        self._seq = records[-1].seq + 1
         roles = samples = False
         carried = []
-        for record in news:
+        for record in records:
             kind = record.kind
-            if kind in CARRIED:
+            if kind in MESSAGE_KINDS:
                 carried.append(record)
             elif isinstance(record.payload, FACTS) or kind in WORDS:
                 self._kept.append(record)
@@ -114,23 +114,23 @@ class Tail:
                 self._samples.append(record)
                 samples = True
         if roles:
-            self.reigns, self.stands = reigns_of(self._kept), candidacies(self._kept)
+            self.reigns, self.candidacies = reigns_of(self._kept), candidacies(self._kept)
             # With an infinite `now`, an interval that is still open stays open until the next change.
             self.milestones = milestones(self._kept, math.inf)
         if samples:
             self.queue = queue_of(self._samples)
         self.messages.extend(carried[-RECENT:])
-        self._fly(carried[-LOOKED_AT:])
+        self._track_flights(carried[-MAX_FLIGHTS:])
 
-    def _fly(self, carried: Sequence[Record]) -> None:
-        crowd: dict[tuple[str, str, str], int] = {}
+    def _track_flights(self, carried: Sequence[Record]) -> None:
+        per_link: dict[tuple[str, str, str], int] = {}
         for record in carried:
             number = record.message
             if record.kind == "send":
-                kind = BROAD.get(record.type, "work")
+                kind = CATEGORIES.get(record.type, "work")
                 link = (record.source, record.destination, kind)
-                crowd[link] = crowd.get(link, 0) + 1
-                if crowd[link] <= A_LINK:
+                per_link[link] = per_link.get(link, 0) + 1
+                if per_link[link] <= MAX_PER_LINK:
                     term = getattr(record.payload, "term", 0)
                     self._open[number] = Flight(
                         number, record.source, record.destination, kind, int(term or 0), record.time
@@ -139,7 +139,7 @@ class Tail:
                 flight.ended, flight.lost = record.time, record.kind == "drop"
         self.flights = list(self._open.values())
         self._open = {number: each for number, each in self._open.items() if each.ended is None}
-        while len(self._open) > LOOKED_AT:
+        while len(self._open) > MAX_FLIGHTS:
             del self._open[next(iter(self._open))]
 
 

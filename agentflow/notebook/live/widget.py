@@ -23,14 +23,14 @@ from agentflow.notebook.html import escape
 from agentflow.notebook.live.feed import Feed, feed_of
 from agentflow.notebook.live.frontend import module, style
 from agentflow.notebook.live.scene import Scene
-from agentflow.notebook.live.session import Bundle, attended, shell, show
+from agentflow.notebook.live.session import Bundle, is_interactive, shell, show
 
 WIDGET_MIME: Final = "application/vnd.jupyter.widget-view+json"
 KEPT_MIME: Final = "application/vnd.agentflow.view+json"
 """The MIME type that `labextension` renders: the widget while the kernel has it, otherwise its picture."""
 
 
-class OpenedForSomebody(ipywidgets.DOMWidget):  # type: ignore[misc]
+class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
     """A widget that opens its comm only in an interactive session, or when a layout refers to it.
 
     Notebook runners save the state of every open widget, which is 50 to 100 kB per view. Without a kernel
@@ -42,7 +42,7 @@ class OpenedForSomebody(ipywidgets.DOMWidget):  # type: ignore[misc]
 
     def open(self) -> None:
         """Open the comm, unless the notebook is being executed non-interactively."""
-        self._is_asked_for = self._is_asked_for or shell() is None or attended()
+        self._is_asked_for = self._is_asked_for or shell() is None or is_interactive()
         if self._is_asked_for:
             super().open()
 
@@ -60,7 +60,7 @@ class OpenedForSomebody(ipywidgets.DOMWidget):  # type: ignore[misc]
         return super().model_id
 
 
-class LiveView(OpenedForSomebody, anywidget.AnyWidget):
+class LiveView(LazyWidget, anywidget.AnyWidget):
     """A live view, as returned by `watch()`. It can be placed in any ipywidgets layout."""
 
     fixed = traitlets.Bytes(b"").tag(sync=True)
@@ -98,16 +98,16 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
             self.comm._reply_subshell_for = lambda data, named: _subshell()
 
     def _heard(self, _: Any, content: Any, buffers: Any) -> None:
-        self._feed.hear(self, content)
+        self._feed.on_message(self, content)
 
     def bundle(self, pinned: Bundle | None = None) -> Bundle:
         """Return the MIME bundle of the widget and its static fallback. `pinned` is the picture to save."""
-        if pinned or is_warm() or self.scene.subject is None or not attended():
+        if pinned or is_warm() or self.scene.subject is None or not is_interactive():
             return _bundle(self, pinned or self.scene.still(), is_pinned=bool(pinned))
         # Show the live view at once, instead of waiting for Graphviz to compile for the static picture.
         draw = find("text", type(self.scene.subject))
-        said = repr(self.scene.subject) if draw is None else draw(self.scene.subject)
-        return _bundle(self, {"text/plain": said, "text/html": f"<pre>{escape(said)}</pre>"})
+        text = repr(self.scene.subject) if draw is None else draw(self.scene.subject)
+        return _bundle(self, {"text/plain": text, "text/html": f"<pre>{escape(text)}</pre>"})
 
     def _repr_mimebundle_(self, **kwargs: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         return self.bundle(), {}
@@ -120,7 +120,7 @@ class LiveView(OpenedForSomebody, anywidget.AnyWidget):
         return f"<live view of {self.scene.subject!r}>"
 
 
-class Dashboard(OpenedForSomebody, ipywidgets.VBox):  # type: ignore[misc]
+class Dashboard(LazyWidget, ipywidgets.VBox):  # type: ignore[misc]
     """A vertical stack of live views, as returned by `dashboard`."""
 
     @property

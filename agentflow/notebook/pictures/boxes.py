@@ -22,22 +22,22 @@ import msgspec
 from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures import svg
 
-SINGLY_AT_MOST: Final = 40
+MAX_UNGROUPED: Final = 40
 """A graph with at most this many tasks shows each task, except for long columns of similar tasks."""
 
-ALIKE_AT_MOST: Final = 8
+MAX_SIMILAR: Final = 8
 """More independent tasks than this with similar names are grouped into one box."""
 
-COLUMN_AT_MOST: Final = 14
+MAX_COLUMN: Final = 14
 """The maximum number of boxes in a column."""
 
-BOXES_AT_MOST: Final = 70
+MAX_BOXES: Final = 70
 """With more boxes than this, the next grouping rule is applied."""
 
-CHAIN_AT_LEAST: Final = 4
+MIN_CHAIN: Final = 4
 _ITEM: Final = re.compile(r"^(.*)\[\d+\]$", re.DOTALL)
 _DIGITS: Final = re.compile(r"\d+")
-_JOINTS: Final = " -_.,:;#/([{"
+_SEPARATORS: Final = " -_.,:;#/([{"
 """The separators between a name and its number."""
 
 
@@ -50,7 +50,7 @@ class Box(msgspec.Struct, frozen=True):
 
 
 def collapse(
-    ids: Sequence[str], needs: Sequence[Sequence[int]], at_most: int = BOXES_AT_MOST
+    ids: Sequence[str], needs: Sequence[Sequence[int]], at_most: int = MAX_BOXES
 ) -> tuple[list[Box], list[tuple[int, int]]]:
     """Group tasks into few enough boxes to draw.
 
@@ -81,18 +81,18 @@ def collapse(
     steps: list[Callable[[list[Box], list[tuple[int, int]]], list[Box]]] = [
         lambda boxes, edges: _by_key(boxes, [_stem(box, ids) for box in boxes], "map"),
         _chains,
-        lambda boxes, edges: _by_key(boxes, _kin(boxes, edges), "level"),
-        lambda boxes, edges: _by_key(boxes, _twins(boxes, edges), "level"),
+        lambda boxes, edges: _by_key(boxes, _name_keys(boxes, edges), "level"),
+        lambda boxes, edges: _by_key(boxes, _neighbour_keys(boxes, edges), "level"),
         lambda boxes, edges: _by_key(boxes, _level_of(boxes, edges), "level"),
         lambda boxes, edges: _bands(boxes, edges, at_most),
     ]
-    if len(boxes) <= SINGLY_AT_MOST:
+    if len(boxes) <= MAX_UNGROUPED:
         steps = [
-            lambda boxes, edges: _by_key(boxes, _kin(boxes, edges), "map", ALIKE_AT_MOST + 1),
-            lambda boxes, edges: _by_key(boxes, _twins(boxes, edges), "level"),
+            lambda boxes, edges: _by_key(boxes, _name_keys(boxes, edges), "map", MAX_SIMILAR + 1),
+            lambda boxes, edges: _by_key(boxes, _neighbour_keys(boxes, edges), "level"),
         ]
     for i, step in enumerate(steps):
-        if i and len(boxes) <= at_most and _column(boxes, edges) <= COLUMN_AT_MOST:
+        if i and len(boxes) <= at_most and _column(boxes, edges) <= MAX_COLUMN:
             break
         boxes = step(boxes, edges)
         edges = _edges(boxes, needs)
@@ -151,7 +151,7 @@ def shared(names: Sequence[str]) -> str:
     if len(kinds) > 1 and any(name[len(common) :][:1].isalnum() for name in kinds):
         # Do not cut in the middle of a word.
         common = common[: max((at + 1 for at, char in enumerate(common) if not char.isalnum()), default=0)]
-    stem = common.partition("0")[0].rstrip(_JOINTS)
+    stem = common.partition("0")[0].rstrip(_SEPARATORS)
     if stem:
         return stem
     return ", ".join([*names[:2], *["…"][: len(names) - 2]])
@@ -181,7 +181,7 @@ def _chains(boxes: list[Box], edges: list[tuple[int, int]]) -> list[Box]:
         chain = [head]
         while chain[-1] in follows:
             chain.append(follows[chain[-1]])
-        if len(chain) >= CHAIN_AT_LEAST:
+        if len(chain) >= MIN_CHAIN:
             chains.append(chain)
     inside = {i for chain in chains for i in chain}
     joined = [box for i, box in enumerate(boxes) if i not in inside]
@@ -195,7 +195,7 @@ def _level_of(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[in
     return levels(_needs(boxes, edges))
 
 
-def _kin(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
+def _name_keys(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
     """Key each box by its depth and its name without digits. A single task without digits gets None."""
     return [
         (level, kind) if (kind := _DIGITS.sub("", box.label)) != box.label or len(box.tasks) > 1 else None
@@ -203,7 +203,7 @@ def _kin(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashabl
     ]
 
 
-def _twins(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
+def _neighbour_keys(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
     """Key each box by its dependencies and dependents. A box without either gets None."""
     before, after = _needs(boxes, edges), _needs(boxes, [(b, a) for a, b in edges])
     return [
@@ -245,7 +245,7 @@ TALLEST_PX: Final = 212.0
 CELLS: Final = ((96, 11.0), (700, 7.0))
 """Pairs of (maximum number of tasks, cell size) for a box in a graph. A box with more tasks shows a bar."""
 
-LARGE_AT_MOST: Final = 4
+MAX_LARGE_BOXES: Final = 4
 """The second entry of `CELLS` is used only if at most this many boxes have several tasks."""
 
 _LAST_NUMBER: Final = re.compile(r"(\d+)\D*$")
@@ -299,7 +299,7 @@ def _grid(count: int, across: int, wide: float, tall: float, head: float) -> Sha
 
 def shapes(boxes: Sequence[Box], edges: Sequence[tuple[int, int]], room: float) -> list[Shape]:
     """Return the sizes of all boxes. In a graph without edges, each may use the full width."""
-    large = sum(len(box.tasks) > 1 for box in boxes) <= LARGE_AT_MOST
+    large = sum(len(box.tasks) > 1 for box in boxes) <= MAX_LARGE_BOXES
     return [shape(box, 0.0 if edges else room, CELLS if large else CELLS[:1]) for box in boxes]
 
 

@@ -11,31 +11,31 @@ import msgspec
 from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.queue_depth import LAYERS, legend
-from agentflow.observe.status.details import LeaseStatus, MailStatus, WaitingStatus
+from agentflow.observe.status.details import LeaseStatus, MailStatus, QueueStatus
 from agentflow.observe.status.message_labels import brief
 
 WIDE: Final = 640.0
 PAD: Final = 16.0
 BINS: Final = 24
-ROWS_AT_MOST: Final = 24
+MAX_ROWS: Final = 24
 
 
 # --- a queue -------------------------------------------------------------------------------------------------
 
 
-def waiting_svg(status: WaitingStatus, width: float = WIDE, theme: str = "auto") -> str:
+def waiting_svg(status: QueueStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw the waiting tasks by score and by age.
 
     Examples
     --------
-    >>> waiting_svg(WaitingStatus("queue", ((4, 1000.0, 0.0),))).startswith("<svg")
+    >>> waiting_svg(QueueStatus("queue", ((4, 1000.0, 0.0),))).startswith("<svg")
     True
     """
     drawn, height = waiting(status, width - 2 * PAD)
-    return svg.document(width, height + 24, svg.group(PAD, 12, drawn), waiting_said(status), theme)
+    return svg.document(width, height + 24, svg.group(PAD, 12, drawn), describe_queue(status), theme)
 
 
-def waiting_said(status: WaitingStatus) -> str:
+def describe_queue(status: QueueStatus) -> str:
     """Describe the queue in a sentence."""
     depths = status.depths
     beside = [f"{status.delayed:,} backing off"] if status.delayed else []
@@ -44,9 +44,9 @@ def waiting_said(status: WaitingStatus) -> str:
     return f"{status.title}: {', '.join([f'{depths.depth:,} waiting', *by, *beside])}"
 
 
-def waiting(status: WaitingStatus, width: float) -> tuple[str, float]:
+def waiting(status: QueueStatus, width: float) -> tuple[str, float]:
     """Draw histograms of scores and of waiting times, side by side if they fit."""
-    parts = [svg.caption(0, 11, "waiting", waiting_said(status).partition(": ")[2], width)]
+    parts = [svg.caption(0, 11, "waiting", describe_queue(status).partition(": ")[2], width)]
     if not status.tasks:
         return "".join([*parts, svg.text(0, 40, "the queue is empty", "m", 12)]), 50
     beside = width >= 520
@@ -105,19 +105,19 @@ def mailboxes_svg(found: Sequence[MailStatus], title: str, width: float = WIDE, 
     room = width - 2 * PAD
     dead = sum(count for box in found for _, count in box.dead)
     waits = sum(box.waiting for box in found)
-    said = f"{plural(len(found), 'agent')}, {waits:,} waiting, {dead:,} dead letters"
-    parts = [svg.caption(0, 11, "mailboxes", said, room)]
+    text = f"{plural(len(found), 'agent')}, {waits:,} waiting, {dead:,} dead letters"
+    parts = [svg.caption(0, 11, "mailboxes", text, room)]
     y = 28.0
-    for box in sorted(found, key=lambda each: -each.waiting)[:ROWS_AT_MOST]:
+    for box in sorted(found, key=lambda each: -each.waiting)[:MAX_ROWS]:
         parts.append(_box(box, y, room))
         y += 22
-    if len(found) > ROWS_AT_MOST:
-        parts.append(svg.text(0, y + 9, f"and {len(found) - ROWS_AT_MOST:,} more agents", "m", 10.5))
+    if len(found) > MAX_ROWS:
+        parts.append(svg.text(0, y + 9, f"and {len(found) - MAX_ROWS:,} more agents", "m", 10.5))
         y += 18
     if not found:
         parts.append(svg.text(0, 40, "no agent is open", "m", 12))
         y += 18
-    return svg.document(width, y + 20, svg.group(PAD, 12, *parts), f"{title}: {said}", theme)
+    return svg.document(width, y + 20, svg.group(PAD, 12, *parts), f"{title}: {text}", theme)
 
 
 def _box(box: MailStatus, y: float, width: float) -> str:
@@ -136,10 +136,10 @@ def _box(box: MailStatus, y: float, width: float) -> str:
         names + wide - 4, y + 9.5, f"{box.waiting:,}/{box.capacity:,}", "t halo", 9.5, "end", wide - 8
     )
     wrong = f"✗ {', '.join(bad)}" if bad and not gone else ""
-    said = svg.text(x, y + 9.5, wrong, "bad", 10.5, width=room) if wrong else ""
+    text = svg.text(x, y + 9.5, wrong, "bad", 10.5, width=room) if wrong else ""
     used = svg.measure(svg.fit(wrong, room, 10.5), 10.5) + 10 if wrong else 0.0
     if room - used > 40:
-        said += svg.text(x + used, y + 9.5, words, "bad" if gone else "m", 10.5, width=room - used)
+        text += svg.text(x + used, y + 9.5, words, "bad" if gone else "m", 10.5, width=room - used)
     tip = f"{box.id}, {box.state}: {box.waiting:,} of {box.capacity:,} waiting; {counts}; {', '.join(bad) or 'none lost'}"
     return svg.hint(
         tip,
@@ -147,7 +147,7 @@ def _box(box: MailStatus, y: float, width: float) -> str:
         bar,
         fill if box.waiting else "",
         svg.cross(names + 8, y + 5.5, 3.5) if gone else number,
-        said,
+        text,
     )
 
 
@@ -162,11 +162,11 @@ def agent_svg(box: MailStatus, width: float = 480, theme: str = "auto") -> str:
     ]
     y = 78.0
     letters = int(room * 0.4 / (10.5 * 0.61))  # the font is monospaced
-    for way, kind, other, said in box.last:
+    for way, kind, other, text in box.last:
         arrow = "→" if way == "to" else "←"
         parts.append(svg.text(0, y, f"{arrow} {other or 'all'}", "t", 11, width=room * 0.3))
         parts.append(svg.text(room * 0.32, y, kind.replace("_", " "), "t", 11, width=room * 0.27))
-        parts.append(svg.text(room * 0.6, y, brief(said, letters), "m mono", 10.5, width=room * 0.4))
+        parts.append(svg.text(room * 0.6, y, brief(text, letters), "m mono", 10.5, width=room * 0.4))
         y += 17
     if not box.last:
         parts.append(svg.text(0, y, "no message yet", "m", 11))
@@ -182,11 +182,11 @@ def locks_svg(found: Sequence[LeaseStatus], title: str, width: float = WIDE, the
     """Draw one row for each lock: its holder, its token, and how much of the lease is left."""
     room = width - 2 * PAD
     gone = sum(1 for lease in found if lease.left_s <= 0)
-    said = plural(len(found), "lease") + (f", {gone:,} expired" if gone else "")
-    parts = [svg.caption(0, 11, "locks", said, room)]
+    text = plural(len(found), "lease") + (f", {gone:,} expired" if gone else "")
+    parts = [svg.caption(0, 11, "locks", text, room)]
     y = 28.0
     keys, owners, wide = room * 0.28, room * 0.24, room * 0.24
-    for lease in sorted(found, key=lambda each: (each.left_s, each.key))[:ROWS_AT_MOST]:
+    for lease in sorted(found, key=lambda each: (each.left_s, each.key))[:MAX_ROWS]:
         share = (
             min(1.0, lease.left_s / lease.ttl_s) if lease.ttl_s > 0 and math.isfinite(lease.ttl_s) else 0.0
         )
@@ -210,10 +210,10 @@ def locks_svg(found: Sequence[LeaseStatus], title: str, width: float = WIDE, the
             )
         )
         y += 21
-    if len(found) > ROWS_AT_MOST:
-        parts.append(svg.text(0, y + 9, f"and {len(found) - ROWS_AT_MOST:,} more", "m", 10.5))
+    if len(found) > MAX_ROWS:
+        parts.append(svg.text(0, y + 9, f"and {len(found) - MAX_ROWS:,} more", "m", 10.5))
         y += 18
     if not found:
         parts.append(svg.text(0, 40, "no locks are held", "m", 12))
         y += 18
-    return svg.document(width, y + 20, svg.group(PAD, 12, *parts), f"{title}: {said}", theme)
+    return svg.document(width, y + 20, svg.group(PAD, 12, *parts), f"{title}: {text}", theme)

@@ -18,7 +18,7 @@ from agentflow.notebook.pictures.masters import disc
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.notebook.pictures.time_axis import axis
-from agentflow.observe.status.narration import Course, Held, headline
+from agentflow.observe.status.narration import EntrySpan, FilmScript, headline
 from agentflow.observe.status.spacetime import Hop, SpaceTime
 
 WIDE: Final = 960.0
@@ -42,7 +42,7 @@ LINE_PX: Final = 20.0
 BOX_PX: Final = 84.0
 """The width of a node that is not a master."""
 
-ROWS_AT_MOST: Final = 3
+MAX_ROWS: Final = 3
 """The maximum number of rows of such nodes."""
 
 LINES: Final = 3
@@ -50,16 +50,16 @@ LINES: Final = 3
 Place = tuple[float, float]
 
 
-def describe(story: SpaceTime) -> str:
+def describe(chart: SpaceTime) -> str:
     """Describe the film in a sentence, for screen readers."""
-    told = headline(story)
-    return f"film of {story.title or 'a run'}, {story.start:.4g} s to {story.end:.4g} s" + (
-        f": {told}" if told else ""
+    summary = headline(chart)
+    return f"film of {chart.title or 'a run'}, {chart.start:.4g} s to {chart.end:.4g} s" + (
+        f": {summary}" if summary else ""
     )
 
 
 def film_svg(
-    story: SpaceTime, course: Course, width: float = WIDE, theme: str = "auto", *, moving: bool = True
+    chart: SpaceTime, course: FilmScript, width: float = WIDE, theme: str = "auto", *, moving: bool = True
 ) -> str:
     """Draw a film, or only its final frame.
 
@@ -76,32 +76,32 @@ def film_svg(
     moving : bool
         If false, draw only the final frame.
     """
-    return _Film(story, course, width, moving).document(theme)
+    return _Film(chart, course, width, moving).document(theme)
 
 
 class _Film:
     """Draws the parts of a film on a shared timeline."""
 
-    def __init__(self, story: SpaceTime, course: Course, width: float, moving: bool) -> None:
-        self.story, self.course, self.width = story, course, width
+    def __init__(self, chart: SpaceTime, course: FilmScript, width: float, moving: bool) -> None:
+        self.chart, self.course, self.width = chart, course, width
         self.inner = width - 2 * PAD
-        happenings = [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in story.hops]
+        happenings = [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in chart.hops]
         happenings += [(at, at) for at, _ in course.lines]
-        [self.band] = axis(story.start, story.end, happenings, self.inner, 1)
+        [self.band] = axis(chart.start, chart.end, happenings, self.inner, 1)
         self.frames = Keyframes(self._seconds(), moving=moving)
         names = {phase.master.id for phase in course.phases}
-        self.masters = [node for node in story.nodes if node in names]
-        self.others = [node for node in story.nodes if node not in names]
+        self.masters = [node for node in chart.nodes if node in names]
+        self.others = [node for node in chart.nodes if node not in names]
         stacked = width < STACKED
         self.stage = self.inner if stacked else self.inner * 0.42
         self.side = 0.0 if stacked else self.stage + 20
         self.at = self._places()
 
     def _seconds(self) -> float:
-        flights = [self.band.x(hop.ended) - self.band.x(hop.sent) for hop in self.story.hops if hop.ended]
+        flights = [self.band.x(hop.ended) - self.band.x(hop.sent) for hop in self.chart.hops if hop.ended]
         usual = median(flights) if flights else 0.0
-        wished = FLIGHT_SECS * self.inner / usual if usual > 0 else 0.0
-        return min(max(wished, READING_SECS * len(self.course.lines), SECONDS[0]), SECONDS[1])
+        desired = FLIGHT_SECS * self.inner / usual if usual > 0 else 0.0
+        return min(max(desired, READING_SECS * len(self.course.lines), SECONDS[0]), SECONDS[1])
 
     def share(self, time: float) -> float:
         """Return the fraction of the film that has played at a simulated time."""
@@ -110,25 +110,25 @@ class _Film:
     def during(self, begin: float, end: float, part: str) -> str:
         """Show a part between two simulated times."""
         return self.frames.shown(
-            0.0 if begin <= self.story.start else self.share(begin),
-            1.0 if end >= self.story.end else self.share(end),
+            0.0 if begin <= self.chart.start else self.share(begin),
+            1.0 if end >= self.chart.end else self.share(end),
             part,
         )
 
     def document(self, theme: str) -> str:
         """Return the complete SVG."""
-        said = f"{self.story.title} · " if self.story.title else ""
-        said += f"{self.story.start:.4g} s to {self.story.end:.4g} s, slowed while messages are in flight"
-        hidden = len(self.story.nodes) - len(self.at)
-        said += f", {plural(hidden, 'node')} hidden: select with nodes=" if hidden else ""
-        said += ", some messages omitted" if self.story.thinned else ""
+        text = f"{self.chart.title} · " if self.chart.title else ""
+        text += f"{self.chart.start:.4g} s to {self.chart.end:.4g} s, slowed while messages are in flight"
+        hidden = len(self.chart.nodes) - len(self.at)
+        text += f", {plural(hidden, 'node')} hidden: select with nodes=" if hidden else ""
+        text += ", some messages omitted" if self.chart.thinned else ""
         logs, tall = self._logs()
         column = self.inner - self.side
         beside = int((self.high - tall - 30) // LINE_PX) if self.side else 0
         lines = max(LINES, beside)
         words = svg.group(0, tall + 26, self._lines(lines, column))
         parts = [
-            svg.caption(0, 11, "film", said, self.inner),
+            svg.caption(0, 11, "film", text, self.inner),
             svg.group(
                 0, 20, self._stage() if self.at else svg.text(0, 20, NOTHING, "m", 12, width=self.inner)
             ),
@@ -138,7 +138,7 @@ class _Film:
         y = max(20 + self.high, right) + 10 if self.side else self.high + right + 10
         parts.append(svg.group(0, y, self._clock()))
         body = svg.group(PAD, PAD, *parts)
-        return svg.document(self.width, y + 48, self.frames.css() + body, describe(self.story), theme)
+        return svg.document(self.width, y + 48, self.frames.css() + body, describe(self.chart), theme)
 
     # --- the nodes ---------------------------------------------------------------------------------------
 
@@ -161,7 +161,7 @@ class _Film:
             down = (y + 1) / (lowest + 1) if count > 1 else 0.5
             found[node] = (self.stage / 2 + across * x, top + (bottom - top) * down)
         fits = max(1, int(self.stage // BOX_PX))
-        del self.others[fits * ROWS_AT_MOST :]
+        del self.others[fits * MAX_ROWS :]
         for first in range(0, len(self.others), fits):
             row = self.others[first : first + fits]
             self.high += 42 if not first else 30
@@ -177,14 +177,14 @@ class _Film:
                 for i, a in enumerate(self.masters)
                 for b in self.masters[i + 1 :]
             ]
-        for cut in self.story.cuts:
+        for cut in self.chart.cuts:
             walls = "".join(
                 svg.line(*self.at[a], *self.at[b], "badline dash", 1.4)
                 for a in cut.apart
                 for b in self.masters
                 if a in self.at and b not in cut.apart
             )
-            parts.append(self.during(cut.start, self.story.end if cut.end is None else cut.end, walls))
+            parts.append(self.during(cut.start, self.chart.end if cut.end is None else cut.end, walls))
         middle = sum(self.at[node][1] for node in self.masters) / max(1, len(self.masters))
         for phase in self.course.phases:
             x, y = self.at.get(phase.master.id, (0.0, 0.0))
@@ -197,12 +197,12 @@ class _Film:
             parts.append(svg.rect(x - half, y - 11, 2 * half, 22, "bg", 4))
             parts.append(svg.rect(x - half, y - 11, 2 * half, 22, "wire none", 4))
             parts.append(svg.text(x, y + 4, node, "t", 10.5, "middle", 2 * half - 6))
-        told: set[tuple[str, float, str]] = set()
-        for hop in self.story.hops:
+        summary: set[tuple[str, float, str]] = set()
+        for hop in self.chart.hops:
             # A broadcast is labelled only once.
-            said = (hop.source, hop.sent, hop.saying.label)
-            parts.append(self._flight(hop, "" if said in told else hop.saying.label))
-            told.add(said)
+            text = (hop.source, hop.sent, hop.message_label.label)
+            parts.append(self._flight(hop, "" if text in summary else hop.message_label.label))
+            summary.add(text)
         return "".join(parts)
 
     # --- messages -------------------------------------------------------------------------------------------
@@ -217,8 +217,8 @@ class _Film:
         x1, y1, x2, y2 = x1 + dx, y1 + dy, x2 - dx, y2 - dy
         room = min(x1, x2) - svg.measure(label, 10) > 8
         outside = "end" if x1 + x2 < self.stage - 1 and room else ""
-        begin = self.share(max(hop.sent, self.story.start))
-        end = self.share(self.story.end if hop.ended is None else hop.ended)
+        begin = self.share(max(hop.sent, self.chart.start))
+        end = self.share(self.chart.end if hop.ended is None else hop.ended)
         lost = ""
         if hop.lost:
             x2, y2 = (x1 + x2) / 2, (y1 + y2) / 2
@@ -253,14 +253,14 @@ class _Film:
 
     def _lines(self, count: int, room: float) -> str:
         """Draw the scrolling captions, with the newest at the bottom in bold."""
-        said = self.course.lines
+        text = self.course.lines
         parts = []
-        for i, (begin, words) in enumerate(said):
+        for i, (begin, words) in enumerate(text):
             time = svg.text(
-                0, 0, f"{begin * 1000:.1f} ms" if self.story.end < 1 else f"{begin:.3f} s", "m", 11
+                0, 0, f"{begin * 1000:.1f} ms" if self.chart.end < 1 else f"{begin:.3f} s", "m", 11
             )
             for back in range(count):
-                follows = said[i + back + 1][0] if i + back + 1 < len(said) else math.inf
+                follows = text[i + back + 1][0] if i + back + 1 < len(text) else math.inf
                 line = svg.text(60, 0, words, "m" if back else "t b", 12, width=room - 60)
                 if follows > begin:
                     y = LINE_PX * (count - back)
@@ -292,10 +292,14 @@ class _Film:
 
 def _message(hop: Hop, label: str, anchor: str) -> str:
     """Draw a labelled message at the origin: a disc for a request, a ring for a reply."""
-    family, answer = hop.saying.family, hop.saying.answer
+    family, answer = hop.message_label.family, hop.message_label.answer
     if family == "heartbeat":
         return svg.circle(0, 0, 2.6, "m")
-    term = term_class(hop.saying.term) if family in ("election", "append") and hop.saying.term else None
+    term = (
+        term_class(hop.message_label.term)
+        if family in ("election", "append") and hop.message_label.term
+        else None
+    )
     fill, line = ("bluefill", "blue") if term is None else (f"h{term}", f"a{term}")
     shape = (
         svg.circle(0, 0, 4.5, "bg") + svg.circle(0, 0, 4.5, f"{line} none", 2)
@@ -308,7 +312,7 @@ def _message(hop: Hop, label: str, anchor: str) -> str:
     return shape + svg.text(-8 if anchor else 8, 3.5, label, look, 10, anchor)
 
 
-def _cell(held: Held, x: float, y: float) -> str:
+def _cell(held: EntrySpan, x: float, y: float) -> str:
     return cell(Cell(held.index, held.term, held.committed), x, y)
 
 

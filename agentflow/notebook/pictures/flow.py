@@ -32,14 +32,14 @@ from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 
 LINES: Final = {"PENDING": " dash", "RETRYING": " dash", "CANCELLED": " dot", "SKIPPED": " dot"}
 WIDE: Final = 960.0
-SHRUNK_AT_MOST: Final = 0.55
+MIN_SCALE: Final = 0.55
 """The smallest scale for a graph. If it still does not fit, it is laid out again with fewer boxes."""
 
 COARSER: Final = (24, 9, 5, 3, 2)
 """The numbers of levels to try in that case."""
 
 STRUCK: Final = ("CANCELLED", "SKIPPED")
-CROSSES_AT_MOST: Final = 200
+MAX_CROSSES: Final = 200
 
 
 def graph_part(
@@ -61,7 +61,7 @@ def graph_part(
         sizes = shapes(boxes, edges, width)
         placed = layout([(each.width, each.height) for each in sizes], edges, width)
         factor = min(1.0, width / max(1.0, placed.width), tallest / max(1.0, placed.height))
-        if factor >= SHRUNK_AT_MOST:
+        if factor >= MIN_SCALE:
             break
     home = {task: i for i, box in enumerate(boxes) for task in box.tasks}
     heavy = {(home[a], home[b]) for a, b in itertools.pairwise(critical)}
@@ -142,7 +142,7 @@ def _group(
     """Draw a box of several tasks: its name, the numbers of tasks and failures, and each task if it fits."""
     now = [STATES[states[task]] if states is not None else "READY" for task in box.tasks]
     counts = Counter(now)
-    state = _joint(counts) if states is not None else "READY"
+    state = _group_state(counts) if states is not None else "READY"
     label = svg.fit(box.label, LABEL_PX, SIZE)
     after = x + PAD_PX + svg.measure(label, SIZE) + 5
     parts = [
@@ -152,8 +152,8 @@ def _group(
     ]
     failed = counts["FAILED"]
     if failed:
-        said = f"✗ {failed:,}" + (" failed" if size.width > after - x + 150 else "")
-        parts.append(svg.text(x + size.width - PAD_PX, y + 17.5, said, "bad", SIZE, "end"))
+        text = f"✗ {failed:,}" + (" failed" if size.width > after - x + 150 else "")
+        parts.append(svg.text(x + size.width - PAD_PX, y + 17.5, text, "bad", SIZE, "end"))
     tip = f"{box.label}: {plural(len(now), 'task')}"
     if states is not None:
         tip += "".join(f", {counts[name]:,} {WORDS[name]}" for name in BAR_ORDER if counts[name])
@@ -177,10 +177,10 @@ def _tiles(
         low, failed = state.lower(), state == "FAILED"
         look = f"l-{low} {'s' if failed else 'n'}-{low}{LINES.get(state, '')}"
         number = number_of(ids[task])
-        said = f"✗{number}" if failed else number
+        text = f"✗{number}" if failed else number
         ink = "bg b" if failed else "t strike" if state in STRUCK else "t"
         parts.append(svg.rect(x + 0.5, y + 0.5, size.wide - 3, size.tall - 3, look, 3))
-        parts.append(svg.text(x + size.wide / 2 - 1, y + 13, said, ink, 10, "middle", size.wide - 3))
+        parts.append(svg.text(x + size.wide / 2 - 1, y + 13, text, ink, 10, "middle", size.wide - 3))
     return parts
 
 
@@ -195,13 +195,13 @@ def _cells(now: Sequence[str], size: Shape, left: float, top: float) -> list[str
         low = state.lower()
         look = f"n-{low} l-{low}" if state == "PENDING" else f"s-{low}"
         parts.append(svg.path(squares(found, *grid), look, 0.8))
-    if failed := places.get("FAILED", [])[:CROSSES_AT_MOST]:
+    if failed := places.get("FAILED", [])[:MAX_CROSSES]:
         parts.append(svg.path(crosses(failed, *grid), "halo none", 3.5))
         parts.append(svg.path(crosses(failed, *grid), "badline none", 1.8))
     return parts
 
 
-def _joint(counts: Mapping[str, int]) -> str:
+def _group_state(counts: Mapping[str, int]) -> str:
     """Return the state that represents a box of several tasks: the one that most needs attention."""
     for name in ("FAILED", "RUNNING", "RETRYING", "READY"):
         if counts.get(name):

@@ -16,14 +16,14 @@ from agentflow.notebook.pictures.boxes import number_of
 from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import TONES, mark, vacancy
 from agentflow.notebook.pictures.theme import WORDS, tone
-from agentflow.observe.status import RunStatus, Try
+from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.milestones import Milestone, during, vacancies
 
-LANES_AT_MOST: Final = 40
-ROWS_AT_MOST: Final = 30
+MAX_LANES: Final = 40
+MAX_ROWS: Final = 30
 LANE: Final = 15.0
 BINS: Final = 240
-MARKS_AT_MOST: Final = 60
+MAX_MARKS: Final = 60
 MARKS_PX: Final = 16.0
 """The space above the rows for cluster events."""
 
@@ -36,12 +36,12 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     tries = [each for each in run.tries if each.started >= 0]
     retried = sum(1 for each in tries if each.number > 1)
     lost = sum(1 for each in tries if each.state == "LOST")
-    said = (
+    text = (
         plural(len(tries), "attempt")
         + (f", {plural(retried, 'retry', 'retries')}" if retried else "")
         + (f", {lost:,} lost with a worker" if lost else "")
     )
-    parts = [svg.caption(0, 11, "attempts by worker", said, width)]
+    parts = [svg.caption(0, 11, "attempts by worker", text, width)]
     if not tries:
         none = "no longer available" if run.note else "nothing has started"
         return "".join([*parts, svg.text(0, 38, none, "m", 12)]), 48
@@ -49,7 +49,7 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     end = max(max(run.now if each.finished is None else each.finished for each in tries), begin + 1e-6)
     scale = (width - side - 4) / (end - begin)
     rows = _rows(tries, run.now)
-    if sum(len(lanes) for _, lanes in rows) <= LANES_AT_MOST:
+    if sum(len(lanes) for _, lanes in rows) <= MAX_LANES:
         body, height = _lanes(run, rows, begin, scale, side)
         middles = _middles(rows)
     else:
@@ -69,7 +69,7 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     return "".join(parts), top + height + 4
 
 
-def _middles(rows: Sequence[tuple[str, list[list[Try]]]]) -> dict[str, float]:
+def _middles(rows: Sequence[tuple[str, list[list[AttemptStatus]]]]) -> dict[str, float]:
     """Return the vertical centre of each worker's row."""
     found, y = {}, 0.0
     for worker, lanes in rows:
@@ -92,7 +92,7 @@ def _happened(
     """
     begin, end, scale, side = span
     behind, over, labels, tones = [], [], [], []
-    for each in found[-MARKS_AT_MOST:]:
+    for each in found[-MAX_MARKS:]:
         x = side + (max(each.time, begin) - begin) * scale
         if each.kind == "leaderless":
             until = end if each.ended is None else min(end, each.ended)
@@ -122,14 +122,14 @@ def _beside(x: float, top: float) -> list[tuple[float, float, str]]:
     return [(x + aside, top - 10, anchor) for aside, anchor in places]
 
 
-def _rows(tries: Sequence[Try], now: float) -> list[tuple[str, list[list[Try]]]]:
+def _rows(tries: Sequence[AttemptStatus], now: float) -> list[tuple[str, list[list[AttemptStatus]]]]:
     """Sort the workers by name, and pack each one's attempts into as few lanes as possible."""
-    by_worker: dict[str, list[Try]] = {}
+    by_worker: dict[str, list[AttemptStatus]] = {}
     for each in tries:
         by_worker.setdefault(each.worker, []).append(each)
     found = []
     for worker in sorted(by_worker, key=in_order):
-        lanes: list[list[Try]] = []
+        lanes: list[list[AttemptStatus]] = []
         free: list[tuple[float, int]] = []
         for each in sorted(by_worker[worker], key=lambda t: t.started):
             end = now if each.finished is None else each.finished
@@ -146,7 +146,11 @@ def _rows(tries: Sequence[Try], now: float) -> list[tuple[str, list[list[Try]]]]
 
 
 def _lanes(
-    run: RunStatus, rows: Sequence[tuple[str, list[list[Try]]]], begin: float, scale: float, side: float
+    run: RunStatus,
+    rows: Sequence[tuple[str, list[list[AttemptStatus]]]],
+    begin: float,
+    scale: float,
+    side: float,
 ) -> tuple[str, float]:
     critical = frozenset(run.critical)
     room = scale * (
@@ -168,7 +172,7 @@ def _lanes(
 
 def _lane(
     run: RunStatus,
-    lane: Sequence[Try],
+    lane: Sequence[AttemptStatus],
     y: float,
     begin: float,
     scale: float,
@@ -209,7 +213,7 @@ def _lane(
     return parts
 
 
-def _bar(run: RunStatus, each: Try, x: float, wide: float, y: float, heavy: bool) -> str:
+def _bar(run: RunStatus, each: AttemptStatus, x: float, wide: float, y: float, heavy: bool) -> str:
     name = run.ids[each.task] if each.task < len(run.ids) else "?"
     took = "" if each.finished is None else f" for {svg.seconds(each.finished - each.started)}"
     tip = f"{name}, attempt {each.number} on {each.worker}: {WORDS[each.state]}{took}" + (
@@ -236,15 +240,15 @@ def _bar(run: RunStatus, each: Try, x: float, wide: float, y: float, heavy: bool
     again = f" #{each.number}" if each.number > 1 else ""
     words = (f"{sign}{name}{again}", f"{sign}{number_of(name)}{again}")
     fitting = next(
-        (said for said in words if svg.measure(said, 9.5) < wide - 8), words[0] if wide >= 60 else ""
+        (text for text in words if svg.measure(text, 9.5) < wide - 8), words[0] if wide >= 60 else ""
     )
-    said = svg.text(x + 5, y + 11, fitting, "t", 9.5, width=wide - 9) if fitting else ""
+    text = svg.text(x + 5, y + 11, fitting, "t", 9.5, width=wide - 9) if fitting else ""
     edge = svg.rect(x + wide - 3, y + 1.5, 3, LANE - 3, "s-running", 1) if each.finished is None else ""
-    return svg.hint(tip, box, edge, said)
+    return svg.hint(tip, box, edge, text)
 
 
 def _dense(
-    rows: Sequence[tuple[str, list[list[Try]]]],
+    rows: Sequence[tuple[str, list[list[AttemptStatus]]]],
     now: float,
     begin: float,
     end: float,
@@ -252,7 +256,7 @@ def _dense(
     width: float,
 ) -> tuple[str, float]:
     """Draw concurrency over time instead of bars, with one row for each worker or group of workers."""
-    per = -(-len(rows) // ROWS_AT_MOST)
+    per = -(-len(rows) // MAX_ROWS)
     parts, y = [], 0.0
     room = width - side - 4
     for i in range(0, len(rows), per):
@@ -282,12 +286,12 @@ def _dense(
     return "".join(parts), y
 
 
-def busy_bins(tries: Sequence[Try], now: float, begin: float, end: float, bins: int) -> list[float]:
+def busy_bins(tries: Sequence[AttemptStatus], now: float, begin: float, end: float, bins: int) -> list[float]:
     """Return the mean number of running attempts in each of `bins` equal intervals.
 
     Examples
     --------
-    >>> busy_bins([Try(0, 1, "w", "COMPLETED", 0.0, 1.0), Try(1, 1, "w", "COMPLETED", 0.0, 2.0)], 2, 0, 2, 2)
+    >>> busy_bins([AttemptStatus(0, 1, "w", "COMPLETED", 0.0, 1.0), AttemptStatus(1, 1, "w", "COMPLETED", 0.0, 2.0)], 2, 0, 2, 2)
     [2.0, 1.0]
     """
     step = (end - begin) / bins

@@ -17,16 +17,16 @@ from agentflow.notebook.pictures.theme import term_class
 PAD: Final = 16.0
 CELL: Final = 26.0
 ROW: Final = 28.0
-ROWS_AT_MOST: Final = 40
+MAX_ROWS: Final = 40
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """A log entry. `said` summarizes its contents."""
+    """A log entry. `text` summarizes its contents."""
 
     index: int
     term: int
     committed: bool = False
-    said: str = ""
+    text: str = ""
 
 
 class Log(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class Log(msgspec.Struct, frozen=True):
 
 def describe(logs: Sequence[Log]) -> str:
     """Describe the logs in a sentence, for screen readers."""
-    each = (f"{log.master} {plural(len(log.cells), 'entry', 'entries')}" for log in logs[:ROWS_AT_MOST])
+    each = (f"{log.master} {plural(len(log.cells), 'entry', 'entries')}" for log in logs[:MAX_ROWS])
     return f"logs: {', '.join(each) or 'no masters'}"
 
 
@@ -51,7 +51,7 @@ def logs_svg(logs: Sequence[Log], width: float, theme: str = "auto") -> str:
     >>> "<svg" in logs_svg([Log("master-1", (Cell(1, 1, True),))], 300)
     True
     """
-    shown = logs[:ROWS_AT_MOST]
+    shown = logs[:MAX_ROWS]
     side = min(150.0, max([svg.measure(log.master, 12) + 18 for log in shown], default=60.0))
     last = max((cell.index for log in shown for cell in log.cells), default=0)
     first = min((cell.index for log in shown for cell in log.cells), default=1)
@@ -98,5 +98,5 @@ def cell(each: Cell, x: float, y: float) -> str:
             svg.rect(x + 0.7, y + 0.7, 20.6, 19.6, f"a{colour} none dash", 3, " stroke-width='1.4'"),
             "t",
         )
-    words = f"entry {each.index}, term {each.term}, {state}" + (f": {each.said}" if each.said else "")
+    words = f"entry {each.index}, term {each.term}, {state}" + (f": {each.text}" if each.text else "")
     return svg.hint(words, box, svg.text(x + 11, y + 14.5, number, ink, 11, "middle", 21))

@@ -29,11 +29,11 @@ TONES: Final = {
 """The CSS class of each kind's label."""
 
 
-def vacancy(x: float, wide: float, top: float, height: float, said: str, thick: float = 2) -> str:
+def vacancy(x: float, wide: float, top: float, height: float, text: str, thick: float = 2) -> str:
     """Shade an interval without a leader, with a red line along its top."""
     wide = max(1.5, wide)
     return svg.hint(
-        said, svg.rect(x, top, wide, height, "zone"), svg.rect(x, top - thick / 2, wide, thick, "bad")
+        text, svg.rect(x, top, wide, height, "zone"), svg.rect(x, top - thick / 2, wide, thick, "bad")
     )
 
 

@@ -12,12 +12,12 @@ from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import ClusterStatus, MasterStatus
 
-RING_AT_MOST: Final = 15
-ROWS_AT_MOST: Final = 9
+MAX_RING: Final = 15
+MAX_ROWS: Final = 9
 SHOWN: Final = {"leader": "●", "follower": "○", "candidate": "◌", "pre-candidate": "◌"}
 
 
-def said_of(master: MasterStatus) -> str:
+def role_label(master: MasterStatus) -> str:
     """Return a master's role, or its state if it is not up."""
     words = {"down": "crashed", "paused": "paused", "starting": "starting"}
     return words.get(master.state, master.role)
@@ -28,7 +28,7 @@ def ring(status: ClusterStatus, width: float, height: float) -> str:
 
     The leader is filled, candidates are dashed, and crashed masters are crossed out.
     """
-    masters = status.masters[:RING_AT_MOST]
+    masters = status.masters[:MAX_RING]
     count = len(masters)
     if not count:
         return svg.text(width / 2, height / 2, "no masters", "m", 12, "middle")
@@ -117,8 +117,8 @@ def disc(
     else:
         dashed = " dash" if "candidate" in master.role else ""
         body = [back, svg.circle(x, y, r, f"{outline}{dashed}", 2.6)]
-        if not dashed and master.fuse > 0:
-            body.append(_arc(x, y, r + 4.5, master.fuse))
+        if not dashed and master.timeout_share > 0:
+            body.append(_arc(x, y, r + 4.5, master.timeout_share))
         body.append(svg.text(x, y + size * 0.36, master.term, "t b", size, "middle"))
         body += [
             svg.circle(
@@ -130,7 +130,7 @@ def disc(
             for i in range(len(master.votes[:9]))
         ]
     room = 118 if count <= 9 else 76
-    word = said_of(master)
+    word = role_label(master)
     odd = apart or word not in ("leader", "follower")
     # Place the name away from the centre, where the links are.
     first = y - r - (30 if odd or master.votes else 12) if above else y + r + 19
@@ -158,7 +158,7 @@ def _arc(x: float, y: float, r: float, share: float) -> str:
 def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
     """Draw a row for each master: its last entries, solid if committed, and its commit and last index."""
     parts = [svg.caption(0, 11, "replicated log", "solid: committed · dashed: uncommitted", width)]
-    shown = masters[:ROWS_AT_MOST]
+    shown = masters[:MAX_ROWS]
     names, numbers, cell = 118.0, 112.0, 25.0
     last = max((master.last for master in shown), default=0)
     numbers = max(numbers, svg.measure(f"{last:,} / {last:,}", 12) + 8)
@@ -179,7 +179,7 @@ def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
 def _log_row(
     master: MasterStatus, y: float, width: float, names: float, cell: float, first: int, last: int
 ) -> str:
-    word = said_of(master)
+    word = role_label(master)
     mark = "✕" if word == "crashed" else "‖" if word == "paused" else SHOWN.get(master.role, "○")
     tail = [entry for entry in master.tail if entry[0] >= first]
     before = (tail[0][0] if tail else master.last + 1) - 1
@@ -207,13 +207,13 @@ def _log_row(
         at = x + (index - first) * cell
         colour = term_class(term)
         done = index <= master.commit
-        said = str(term) if term < 1000 else "…"
+        text = str(term) if term < 1000 else "…"
         if done:
             box = svg.rect(at, y + 4, 22, 20, f"t{colour}", 3)
-            number = svg.text(at + 11, y + 18, said, f"k{colour}", 10.5, "middle", 21)
+            number = svg.text(at + 11, y + 18, text, f"k{colour}", 10.5, "middle", 21)
         else:
             box = svg.rect(at + 0.5, y + 4.5, 21, 19, f"a{colour} dash", 3, " stroke-width='1.3'")
-            number = svg.text(at + 11, y + 18, said, "t", 10.5, "middle", 21)
+            number = svg.text(at + 11, y + 18, text, "t", 10.5, "middle", 21)
         parts.append(box + number)
     parts.append(svg.text(width, y + 18, f"{master.commit:,} / {master.last:,}", "m", 12, "end"))
     return "".join(parts)

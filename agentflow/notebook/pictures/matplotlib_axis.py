@@ -11,16 +11,16 @@ from agentflow.ids import in_order
 from agentflow.notebook.pictures.gantt import BINS, busy_bins
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.notebook.pictures.queue_depth import LAYERS
-from agentflow.notebook.pictures.theme import BOTH, TERMS, WORDS, colour, term_class, tone
+from agentflow.notebook.pictures.theme import NEUTRAL_INK, TERMS, WORDS, colour, term_class, tone
 from agentflow.observe.status import ClusterStatus, RunStatus
 from agentflow.observe.status.milestones import during, vacancies
 from agentflow.observe.status.spacetime import SpaceTime
 
 HATCH: Final = {"FAILED": "xx", "LOST": "xx", "TIMED_OUT": "xx", "RUNNING": "//", "CANCELLED": ".."}
-LOOKS: Final = {"crash": "x", "stop": "x", "remove": "x", "restart": "o", "resume": "o", "pause": "s"}
+MARKERS: Final = {"crash": "x", "stop": "x", "remove": "x", "restart": "o", "resume": "o", "pause": "s"}
 """The matplotlib marker for each kind of node event."""
 
-OURS: Final = "agentflow"
+AXIS_GID: Final = "agentflow"
 """The group id that identifies an axis drawn by agentflow."""
 
 
@@ -34,7 +34,7 @@ def gantt(run: RunStatus, ax: Any) -> Any:
             [(run.now if each.finished is None else each.finished) - each.started for each in mine],
             left=[each.started - run.submitted for each in mine],
             height=0.7,
-            color=colour(f"s-{tone(state)}") if state in WORDS else BOTH,
+            color=colour(f"s-{tone(state)}") if state in WORDS else NEUTRAL_INK,
             hatch=HATCH.get(state),
             edgecolor=(1, 1, 1, 0.6),
             linewidth=0.4,
@@ -42,7 +42,7 @@ def gantt(run: RunStatus, ax: Any) -> Any:
         )
     end = max((run.now if each.finished is None else each.finished for each in run.tries), default=run.now)
     for each in during(run.milestones, run.submitted, end):
-        if each.kind in LOOKS and each.node in workers:
+        if each.kind in MARKERS and each.node in workers:
             _mark(ax, each.kind, each.time - run.submitted, workers.index(each.node))
     _vacant(ax, _since_submission(run, end))
     _rows(ax, workers)
@@ -82,7 +82,7 @@ def elections(status: ClusterStatus, ax: Any) -> Any:
         ink = TERMS[term_class(reign.term)][1]
         ax.annotate(str(reign.term), middle, ha="center", va="center", color=ink)
     for each in status.milestones:
-        if each.kind in LOOKS and each.node in names:
+        if each.kind in MARKERS and each.node in names:
             _mark(ax, each.kind, each.time, names.index(each.node))
     _vacant(ax, status.vacant)
     _rows(ax, names)
@@ -108,21 +108,21 @@ def queue(status: ClusterStatus, ax: Any) -> Any:
     return _finish(ax, f"queue of {status.title}", "time [s]", bool(status.queue))
 
 
-def spacetime(story: SpaceTime, ax: Any) -> Any:
+def spacetime(chart: SpaceTime, ax: Any) -> Any:
     """Draw one line for each node and one arrow for each message; return the axis."""
-    row = {node: -i for i, node in enumerate(story.nodes)}
-    for each in story.stretches:
+    row = {node: -i for i, node in enumerate(chart.nodes)}
+    for each in chart.stretches:
         if each.node in row:
-            term = TERMS[term_class(each.term)][0] if each.term else BOTH
+            term = TERMS[term_class(each.term)][0] if each.term else NEUTRAL_INK
             style = {"down": ":", "paused": "--"}.get(each.state, "-")
             thick = 5.0 if each.role == "leader" and each.state == "up" else 1.6
             at = row[each.node]
             ax.plot([each.start, each.end], [at, at], style, color=term, linewidth=thick)
-    for hop in story.hops:
+    for hop in chart.hops:
         y1, y2 = row[hop.source], row[hop.destination]
-        end = story.end if hop.ended is None else hop.ended
+        end = chart.end if hop.ended is None else hop.ended
         if hop.lost or hop.ended is None:
-            ax.plot([hop.sent, end], [y1, (y1 + y2) / 2], ":", color=BOTH, linewidth=0.8)
+            ax.plot([hop.sent, end], [y1, (y1 + y2) / 2], ":", color=NEUTRAL_INK, linewidth=0.8)
             if hop.lost:
                 ax.plot([end], [(y1 + y2) / 2], "x", color=colour("badline"))
             continue
@@ -132,27 +132,27 @@ def spacetime(story: SpaceTime, ax: Any) -> Any:
             xytext=(hop.sent, y1),
             arrowprops={
                 "arrowstyle": "-|>",
-                "color": BOTH,
+                "color": NEUTRAL_INK,
                 "linewidth": 0.7,
                 "shrinkA": 0,
                 "shrinkB": 0,
             },
         )
-    for mark in story.marks:
+    for mark in chart.marks:
         if mark.node in row:
             _mark(ax, mark.kind, mark.time, row[mark.node])
             ax.annotate(
-                mark.said,
+                mark.text,
                 (mark.time, row[mark.node]),
                 xytext=(4, 6),
                 textcoords="offset points",
                 color=_tone(mark.kind),
                 fontsize="small",
             )
-    _vacant(ax, story.vacant)
+    _vacant(ax, chart.vacant)
     ax.set_yticks(list(row.values()), list(row))
-    ax.set_xlim(story.start, story.end or 1.0)
-    return _finish(ax, f"space-time of {story.title}", "event" if story.clock else "time [s]", False)
+    ax.set_xlim(chart.start, chart.end or 1.0)
+    return _finish(ax, f"space-time of {chart.title}", "event" if chart.clock else "time [s]", False)
 
 
 def _since_submission(run: RunStatus, end: float) -> list[tuple[float, float]]:
@@ -171,7 +171,13 @@ def _mark(ax: Any, kind: str, time: float, row: int) -> None:
     """Draw a node event with the marker closest to its symbol in the SVG pictures."""
     tone = _tone(kind)
     ax.plot(
-        [time], [row], LOOKS.get(kind, "^"), color=tone, markerfacecolor="none", markeredgewidth=1.8, zorder=4
+        [time],
+        [row],
+        MARKERS.get(kind, "^"),
+        color=tone,
+        markerfacecolor="none",
+        markeredgewidth=1.8,
+        zorder=4,
     )
 
 
@@ -190,9 +196,9 @@ def _finish(ax: Any, title: str, across: str, legend: bool) -> Any:
     ax.set_title(title.replace("$", r"\$"))
     if legend:
         ax.legend()
-    ax.set_gid(OURS)
+    ax.set_gid(AXIS_GID)
     chosen = tuple(ax.figure.get_facecolor())[:3] != (1, 1, 1)
-    if not chosen and all(other.get_gid() == OURS for other in ax.figure.axes):
+    if not chosen and all(other.get_gid() == AXIS_GID for other in ax.figure.axes):
         for each in ax.figure.axes:
             _blend(each)
         ax.figure.patch.set_alpha(0)
@@ -205,15 +211,15 @@ def _blend(ax: Any) -> None:
     This is done only if the figure has the default background and contains no other plots.
     """
     ax.patch.set_alpha(0)
-    ax.tick_params(colors=BOTH, which="both")
+    ax.tick_params(colors=NEUTRAL_INK, which="both")
     for part in (
         ax.title,
         ax.xaxis.label,
         ax.yaxis.label,
         *(() if ax.get_legend() is None else ax.get_legend().get_texts()),
     ):
-        part.set_color(BOTH)
+        part.set_color(NEUTRAL_INK)
     for spine in ax.spines.values():
-        spine.set_edgecolor(BOTH)
+        spine.set_edgecolor(NEUTRAL_INK)
     if ax.get_legend() is not None:
         ax.get_legend().get_frame().set_alpha(0)

@@ -9,12 +9,12 @@ from agentflow._util.text import plural
 from agentflow.notebook.pictures import masters, queue_depth, svg, timeline
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import term_class
-from agentflow.observe.status import ClusterStatus, MasterStatus, RunBrief, WorkerStatus
+from agentflow.observe.status import ClusterStatus, MasterStatus, RunSummary, WorkerStatus
 
 WIDE: Final = 960.0
 STACKED_BELOW: Final = 700.0
-RUNS_AT_MOST: Final = 4
-ALERTS_AT_MOST: Final = 4
+MAX_RUNS: Final = 4
+MAX_ALERTS: Final = 4
 PAD: Final = 16.0
 
 
@@ -58,16 +58,14 @@ def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto")
     stacked = width < STACKED_BELOW
     parts, y = [_header(status, width)], 44.0
     parts.append(svg.line(0, y, width, y, "edge"))
-    for alert in status.alerts[:ALERTS_AT_MOST]:
+    for alert in status.alerts[:MAX_ALERTS]:
         parts.append(svg.text(PAD, y + 19, "!", "bad b", 12))
         for line in svg.wrapped(alert, width - 2 * PAD - 12, 11.5):
             parts.append(svg.text(PAD + 12, y + 19, line, "bad", 11.5))
             y += 15
         y += 5
-    if len(status.alerts) > ALERTS_AT_MOST:
-        parts.append(
-            svg.text(PAD + 12, y + 19, f"and {len(status.alerts) - ALERTS_AT_MOST} more", "bad", 11.5)
-        )
+    if len(status.alerts) > MAX_ALERTS:
+        parts.append(svg.text(PAD + 12, y + 19, f"and {len(status.alerts) - MAX_ALERTS} more", "bad", 11.5))
         y += 20
     if status.alerts:
         y += 8
@@ -135,10 +133,10 @@ def _header(status: ClusterStatus, width: float) -> str:
     return "".join(parts)
 
 
-def _runs(runs: Sequence[RunBrief], width: float, now: float) -> tuple[str, float]:
+def _runs(runs: Sequence[RunSummary], width: float, now: float) -> tuple[str, float]:
     if not runs:
         return svg.caption(0, 11, "runs", "none yet: cluster.submit(flow)", width), 18
-    newest = runs[-RUNS_AT_MOST:][::-1]
+    newest = runs[-MAX_RUNS:][::-1]
     earlier = len(runs) - len(newest)
     parts, y = [], 0.0
     for run in newest:
@@ -190,7 +188,7 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
         master.id, 0.0, masters=(master,), leader=master.id if master.role == "leader" else None
     )
     facts: tuple[tuple[str, str | int], ...] = (
-        ("role", masters.said_of(master)),
+        ("role", masters.role_label(master)),
         ("term", master.term),
         ("commit", master.commit),
         ("applied", master.applied),
@@ -213,9 +211,7 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
             )
         )
         x += 25
-    label = (
-        f"{master.id}: {masters.said_of(master)}, term {master.term}, commit {master.commit} of {master.last}"
-    )
+    label = f"{master.id}: {masters.role_label(master)}, term {master.term}, commit {master.commit} of {master.last}"
     return svg.document(width, 166, "".join(parts), label, theme)
 
 
@@ -225,9 +221,9 @@ def worker_svg(worker: WorkerStatus, width: float = 420, theme: str = "auto") ->
     age = (
         "" if worker.heartbeat_age_s is None else f"last heartbeat {svg.seconds(worker.heartbeat_age_s)} ago"
     )
-    said = svg.text(PAD, height + 30, worker.reason or age, "m", 11, width=width - 2 * PAD)
+    text = svg.text(PAD, height + 30, worker.reason or age, "m", 11, width=width - 2 * PAD)
     label = f"{worker.id}: {worker.status.lower()}, {worker.running} of {worker.slots} slots in use"
-    return svg.document(width, height + 42, svg.group(PAD, 12, drawn) + said, label, theme)
+    return svg.document(width, height + 42, svg.group(PAD, 12, drawn) + text, label, theme)
 
 
 def elections_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -> str:
@@ -255,10 +251,10 @@ def workers_svg(status: ClusterStatus, width: float = 620, theme: str = "auto") 
 
 # --- workers ------------------------------------------------------------------------------------------------
 
-SINGLY_AT_MOST: Final = 6
-GROUPS_AT_MOST: Final = 8
+MAX_UNGROUPED: Final = 6
+MAX_GROUPS: Final = 8
 GONE: Final = frozenset({"OFFLINE", "DOWN"})
-GONE_AT_MOST: Final = 4
+MAX_GONE: Final = 4
 """How many unavailable workers are listed below the groups."""
 
 CLASS: Final = {
@@ -269,24 +265,24 @@ CLASS: Final = {
 }
 
 
-def workers(found: Sequence[WorkerStatus], width: float, singly: int = SINGLY_AT_MOST) -> tuple[str, float]:
+def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGROUPED) -> tuple[str, float]:
     """Draw the slots in use for each worker or, with more than `singly` workers, for each group."""
     alive = sum(1 for worker in found if not worker.absent)
     slots = sum(worker.slots for worker in found if not worker.absent)
     running = sum(worker.running for worker in found if not worker.absent)
     if not found:
         return svg.caption(0, 11, "workers") + svg.text(0, 40, "no workers", "m", 12), 50
-    said = f"{alive} of {len(found)} up, {running:,} of {slots:,} slots in use"
-    parts = [svg.caption(0, 11, "workers", said, width)]
+    text = f"{alive} of {len(found)} up, {running:,} of {slots:,} slots in use"
+    parts = [svg.caption(0, 11, "workers", text, width)]
     ordered = sorted(found, key=lambda worker: worker.group)
     grouped = len({worker.group for worker in found}) > 1
     if len(found) <= singly:
         rows, left = [_single(worker, grouped) for worker in ordered], 0
     else:
         groups = _groups(found)
-        left = max(0, len(groups) - GROUPS_AT_MOST)
+        left = max(0, len(groups) - MAX_GROUPS)
         gone = [_single(worker, grouped) for worker in ordered if worker.status in GONE]
-        rows = [*groups[:GROUPS_AT_MOST], *gone[:GONE_AT_MOST]]
+        rows = [*groups[:MAX_GROUPS], *gone[:MAX_GONE]]
     names, after = min(150.0, width * 0.36), 104.0
     wide = max(20.0, width - names - after)
     y = 26.0

@@ -17,11 +17,20 @@ from typing import Any, Final
 
 from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig, MissingExtra
-from agentflow.notebook.html import PHONE, PHONE_MEDIA, SECOND_AT_MOST, STYLE, block, escape, image, source
+from agentflow.notebook.html import (
+    MAX_PHONE_VARIANT_CHARS,
+    PHONE,
+    PHONE_MEDIA,
+    STYLE,
+    block,
+    escape,
+    image,
+    source,
+)
 
 KINDS: Final = (".svg", ".html", ".png")
 SECS: Final = 60.0
-CHROME_LEAST: Final = 400
+MIN_CHROME_HEIGHT: Final = 400
 """The minimum height of a Chromium window, in pixels."""
 CHROMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
 
@@ -199,11 +208,14 @@ def _by_chrome(svg: str, scale: float) -> bytes | None:
                 f"--user-data-dir={folder}/profile",
                 f"--force-device-scale-factor={scale:g}",
             ),
-            *("--default-background-color=00000000", f"--window-size={width},{max(height, CHROME_LEAST)}"),
+            *(
+                "--default-background-color=00000000",
+                f"--window-size={width},{max(height, MIN_CHROME_HEIGHT)}",
+            ),
             *(f"--screenshot={target}", source.as_uri()),
         ]
         made = target.read_bytes() if _run(command) and target.exists() else None
-    return made if made is None or height >= CHROME_LEAST else cropped(made, round(height * scale))
+    return made if made is None or height >= MIN_CHROME_HEIGHT else cropped(made, round(height * scale))
 
 
 def cropped(data: bytes, rows: int) -> bytes:
@@ -283,7 +295,7 @@ show(); follow();
 """Play, pause and seek controls for all animations on a saved HTML page."""
 
 
-CALM_MEDIA: Final = "(prefers-reduced-motion:reduce)"
+REDUCED_MOTION_MEDIA: Final = "(prefers-reduced-motion:reduce)"
 
 
 class Film(Picture):
@@ -314,9 +326,9 @@ class Film(Picture):
         An image cannot see the reduced-motion preference, so a media query selects the final frame for
         those viewers.
         """
-        chosen = source(CALM_MEDIA, self._film("auto", False))
-        if self._small and len(moving := self._small(True)) <= SECOND_AT_MOST:
-            calm = source(f"{CALM_MEDIA} and {PHONE_MEDIA}", self._small(False))
+        chosen = source(REDUCED_MOTION_MEDIA, self._film("auto", False))
+        if self._small and len(moving := self._small(True)) <= MAX_PHONE_VARIANT_CHARS:
+            calm = source(f"{REDUCED_MOTION_MEDIA} and {PHONE_MEDIA}", self._small(False))
             chosen = f"{calm}{chosen}{source(PHONE_MEDIA, moving)}"
         return block(f"<picture>{chosen}{image(self.svg(), self.label)}</picture>")
 

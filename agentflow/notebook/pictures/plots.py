@@ -30,15 +30,15 @@ from agentflow.notebook.pictures import spacetime as diagrams
 from agentflow.notebook.pictures.picture import Film, Picture, sized
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
-from agentflow.observe.status.field_selector import MISSING, ChosenFact
+from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.narration import course
-from agentflow.observe.status.spacetime import HOPS_AT_MOST, HOPS_IN_ORDER, SpaceTime, spacetime
+from agentflow.observe.status.spacetime import MAX_HOPS, MAX_ORDERED_HOPS, SpaceTime, spacetime
 from agentflow.observe.tables.rows import log_rows
 from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.rewind import Past
 
-HOPS_IN_FILM: Final = 240
+MAX_FILM_HOPS: Final = 240
 """The maximum number of messages in a film, which keeps it short and the file small."""
 
 PIXELS: Final = (200, 10_000)
@@ -96,13 +96,13 @@ class ClusterPlots:
     def waiting(self, width: float = details.WIDE) -> Picture:
         """Draw histograms of the queued tasks by score and by age."""
         status = waiting_in_cluster(self._cluster)
-        return sized(partial(details.waiting_svg, status), details.waiting_said(status), width)
+        return sized(partial(details.waiting_svg, status), details.describe_queue(status), width)
 
-    def spacetime(self, ax: Any = None, **wishes: Any) -> Any:
+    def spacetime(self, ax: Any = None, **options: Any) -> Any:
         """Draw the space-time diagram. The keyword arguments are those of `diagram()`."""
         if ax is None:
-            return diagram(self._cluster, **wishes)
-        return matplotlib_axis.spacetime(drawn_story(self._cluster, **wishes), ax)
+            return diagram(self._cluster, **options)
+        return matplotlib_axis.spacetime(build_chart(self._cluster, **options), ax)
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""
@@ -128,8 +128,8 @@ def logs_of(cluster: Facade) -> list[logs.Log]:
     """Read the logs of all masters."""
     found: dict[str, list[logs.Cell]] = {}
     up = cluster.read(lambda: {node: master is not None for node, master in cluster.masters_up().items()})
-    for node, index, term, _, said, committed, *_ in cluster.read(lambda: list(log_rows(cluster))):
-        found.setdefault(node, []).append(logs.Cell(index, term, committed, said))
+    for node, index, term, _, text, committed, *_ in cluster.read(lambda: list(log_rows(cluster))):
+        found.setdefault(node, []).append(logs.Cell(index, term, committed, text))
     return [logs.Log(node, tuple(found.get(node, ())), here) for node, here in up.items()]
 
 
@@ -229,24 +229,24 @@ def diagram(
     _check(width)
     if conversation is not None:
         home = Conversation(home, conversation)
-        start, label = home.began if start is None else start, label or words_of
-    story = drawn_story(home, by, label, state, start=start, end=end, nodes=nodes, kinds=kinds)
-    return sized(partial(diagrams.spacetime_svg, story), diagrams.describe(story), width)
+        start, label = home.began if start is None else start, label or conversation_label
+    chart = build_chart(home, by, label, state, start=start, end=end, nodes=nodes, kinds=kinds)
+    return sized(partial(diagrams.spacetime_svg, chart), diagrams.describe(chart), width)
 
 
-def drawn_story(
+def build_chart(
     home: Any,
     by: str | None = None,
     label: str | Callable[[Any], Any] | None = None,
     state: str | bool | Callable[[Any], Any] | Recorded | None = None,
-    **wishes: Any,
+    **options: Any,
 ) -> SpaceTime:
     """Build a diagram's data. It is laid out by events if requested, or by default if no message took time."""
     if by not in (None, "time", "events"):
         raise InvalidConfig(f"by must be 'time' or 'events', not {by!r}", field="by")
     words = None if label is None else Labels(label)
     if isinstance(state, Recorded):
-        wishes["changes"] = state.changes
+        options["changes"] = state.changes
     elif state is not None:
         past = home.past if isinstance(home, BadMoment) else home
         if not isinstance(past, Past):
@@ -254,16 +254,16 @@ def drawn_story(
                 "state= needs the nodes' past states, which only a simulation can replay; record them with ctx.log(...)",
                 field="state",
             )
-        wishes["changes"] = changes(
+        options["changes"] = changes(
             past, state, [each for each in home.records() if each.kind != "violation"]
         )
-    most = HOPS_IN_ORDER if by == "events" else HOPS_AT_MOST
-    story = story_of(home, by=by or "time", label=words, most=most, **wishes)
-    if by is None and story.stands_still:
-        story = story_of(home, by="events", label=words, most=HOPS_IN_ORDER, **wishes)
+    most = MAX_ORDERED_HOPS if by == "events" else MAX_HOPS
+    chart = chart_of(home, by=by or "time", label=words, most=most, **options)
+    if by is None and chart.is_instantaneous:
+        chart = chart_of(home, by="events", label=words, most=MAX_ORDERED_HOPS, **options)
     if words is not None:
         words.check()
-    return story
+    return chart
 
 
 def film(
@@ -277,24 +277,24 @@ def film(
 ) -> Film:
     """Return a film of a cluster or a simulation."""
     _check(width)
-    whole = story_of(home, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
-    story = whole
-    if len(whole.hops) > HOPS_IN_FILM:
+    whole = chart_of(home, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
+    chart = whole
+    if len(whole.hops) > MAX_FILM_HOPS:
         # By default, show the most recent messages. Leave room for those already in flight at the start.
-        late = whole.hops[-HOPS_IN_FILM * 5 // 6].sent
-        story = story_of(home, start=late, end=end, nodes=nodes, kinds=kinds, most=HOPS_IN_FILM)
+        late = whole.hops[-MAX_FILM_HOPS * 5 // 6].sent
+        chart = chart_of(home, start=late, end=end, nodes=nodes, kinds=kinds, most=MAX_FILM_HOPS)
         if start is not None:
             raise InvalidConfig(
                 f"between {whole.start:g} s and {whole.end:g} s there are {len(whole.hops):,} messages, but a film can "
-                f"show only {HOPS_IN_FILM}; choose a shorter interval, such as film(start={late:.3f}, end={whole.end:.3f})",
+                f"show only {MAX_FILM_HOPS}; choose a shorter interval, such as film(start={late:.3f}, end={whole.end:.3f})",
                 field="start",
             )
-    followed = course(home.records(), story)
+    followed = course(home.records(), chart)
 
     def draw(theme: str, moving: bool, wide: float = width) -> str:
-        return films.film_svg(story, followed, wide, theme, moving=moving)
+        return films.film_svg(chart, followed, wide, theme, moving=moving)
 
-    return Film(draw, films.describe(story), lambda moving: draw("auto", moving, min(width, PHONE)))
+    return Film(draw, films.describe(chart), lambda moving: draw("auto", moving, min(width, PHONE)))
 
 
 def _check(width: float) -> None:
@@ -302,12 +302,12 @@ def _check(width: float) -> None:
         raise InvalidConfig(f"width must be {PIXELS[0]} to {PIXELS[1]} pixels, not {width!r}", field="width")
 
 
-def story_of(home: Any, *, broken: Iterable[Verdict] = (), **wishes: Any) -> SpaceTime:
+def chart_of(home: Any, *, broken: Iterable[Verdict] = (), **options: Any) -> SpaceTime:
     """Build a diagram's data from an object's trace, marking the violations in `broken`."""
     seed = getattr(home, "seed", None)
     title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
     wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "initial_network", None)
-    return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **wishes)
+    return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **options)
 
 
 def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = details.WIDE) -> Picture:
@@ -334,7 +334,7 @@ class Labels:
 
     def __init__(self, label: str | Callable[[Any], Any]) -> None:
         what = "name a field of messages, or be a function of a message"
-        self._fact = ChosenFact(label, "label", what, _field_of, "matches no message")
+        self._fact = FieldSelector(label, "label", what, _field_of, "matches no message")
         self.check = self._fact.check
 
     def __call__(self, sent: Record) -> str | None:
@@ -377,21 +377,21 @@ class Conversation:
 
 
 def _said_in(records: Iterable[Record], name: str) -> Iterator[Record]:
-    said = [
+    text = [
         (each, each.payload)
         for each in records
         if each.kind == "send" and each.payload.__class__ is AgentMessage and each.payload.subject != MORE
     ]
-    names = {message.conversation for _, message in said if message.id == name} or {name}
-    numbers = {each.message for each, message in said if message.conversation in names}
+    names = {message.conversation for _, message in text if message.id == name} or {name}
+    numbers = {each.message for each, message in text if message.conversation in names}
     return (each for each in records if each.message in numbers)
 
 
-def words_of(message: Any) -> Any:
+def conversation_label(message: Any) -> Any:
     """Return the label of a message in a conversation: its type or, for an error reply, the error."""
     if not isinstance(message, AgentMessage) or (message.part and message.in_reply_to and not message.more):
         return None  # the end marker of a streamed reply has no content
     if message.subject == STOP:
         return "cancelled"
-    said = content_summary(message)
-    return message.type.replace("_", " ") if said is None else said
+    text = content_summary(message)
+    return message.type.replace("_", " ") if text is None else text

@@ -8,7 +8,7 @@ from typing import Final
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 
-LEAST_PX: Final = 3.0
+MIN_SEGMENT_PX: Final = 3.0
 """The minimum width of a state's segment, so that one task among thousands is visible."""
 
 
@@ -21,9 +21,9 @@ def stretches(counts: Mapping[str, int], width: float) -> Iterator[tuple[str, fl
     [('COMPLETED', 0.0, 13.0), ('FAILED', 13.0, 33.0)]
     """
     present = [name for name in BAR_ORDER if counts.get(name)]
-    spare, x, total = width - LEAST_PX * len(present), 0.0, sum(counts.values())
+    spare, x, total = width - MIN_SEGMENT_PX * len(present), 0.0, sum(counts.values())
     for name in present:
-        wide = LEAST_PX + spare * counts[name] / total
+        wide = MIN_SEGMENT_PX + spare * counts[name] / total
         yield name, x, wide
         x += wide
 
@@ -63,14 +63,14 @@ def bar(counts: Sequence[int], width: float, height: float = 12) -> tuple[str, f
     parts.append(svg.rect(0.5, 0.5, width - 1, height - 1, "edge", 3))
     x, y = 0.0, height + 15
     for name in filter(found.get, BAR_ORDER):
-        said = f"{MARKS[name]} {found[name]:,} {WORDS[name]}".strip()
-        wide = svg.measure(said, 11)
+        text = f"{MARKS[name]} {found[name]:,} {WORDS[name]}".strip()
+        wide = svg.measure(text, 11)
         if x + wide + 14 > width and x:
             x, y = 0.0, y + 15
         parts.append(
             svg.rect(x, y - 8, 8, 8, f"s-{name.lower()}", 1.5) + svg.rect(x + 0.5, y - 7.5, 7, 7, "edge", 1.5)
         )
-        parts.append(svg.text(x + 12, y, said, "m", 11))
+        parts.append(svg.text(x + 12, y, text, "m", 11))
         x += wide + 22
     if not any(counts):
         parts.append(svg.text(0, y, "no tasks", "m", 11))

@@ -95,11 +95,11 @@ def queue(
     """Draw the depth until now, the most urgent tasks on top, and shade the intervals without a leader."""
     now = waiting.time
     deepest = max((point.depth for point in points), default=0)
-    said = f"{waiting.depth:,} waiting"
+    text = f"{waiting.depth:,} waiting"
     if waiting.oldest_s is not None and waiting.depth:
-        said += f", oldest {svg.seconds(waiting.oldest_s)}"
+        text += f", oldest {svg.seconds(waiting.oldest_s)}"
     top, left = 26.0, 34.0
-    parts = [svg.caption(0, 11, "queue", said, width)]
+    parts = [svg.caption(0, 11, "queue", text, width)]
     if not deepest:
         return "".join([*parts, svg.text(0, 40, "no task has waited", "m", 12)]), 50
     kept = thinned(points, now, int((width - left) / STEP_PX))

@@ -86,7 +86,7 @@ def slowest(status: RunStatus) -> list[tuple[Any, ...]]:
 
 
 def _around(status: ClusterStatus) -> list[str]:
-    stands: Iterable[Sequence[Any]] = (
+    candidacies: Iterable[Sequence[Any]] = (
         (
             s.term,
             s.candidate,
@@ -96,7 +96,7 @@ def _around(status: ClusterStatus) -> list[str]:
             None if s.decided is None else s.decided - s.started,
             s.cause,
         )
-        for s in status.stands
+        for s in status.candidacies
     )
     workers = (
         (w.id, w.group, w.status.lower(), w.running, w.slots, w.reason or None) for w in status.workers
@@ -107,7 +107,7 @@ def _around(status: ClusterStatus) -> list[str]:
         table(
             "candidacies",
             ("term", "candidate", "outcome", "votes", "at [s]", "took [s]", "cause"),
-            stands,
+            candidacies,
             50,
         ),
         "<h2>Queue and workers</h2>",

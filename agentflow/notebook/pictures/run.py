@@ -15,16 +15,16 @@ from agentflow.observe.status import RunStatus
 
 WIDE: Final = 960.0
 PAD: Final = 16.0
-ERRORS_AT_MOST: Final = 5
+MAX_ERRORS: Final = 5
 
 
 def describe(run: RunStatus) -> str:
     """Describe the run in a sentence, for screen readers."""
     counts = dict(zip(STATES, run.counts, strict=True))
-    said = ", ".join(f"{count:,} {WORDS[name]}" for name, count in counts.items() if count) or "no tasks"
+    text = ", ".join(f"{count:,} {WORDS[name]}" for name, count in counts.items() if count) or "no tasks"
     took = "" if run.note else f", {svg.seconds(run.elapsed)}"
     source = f"; from {run.origin}" if run.origin else ""
-    return f"{run.id} of {run.name}: {said}{took}{source}"
+    return f"{run.id} of {run.name}: {text}{took}{source}"
 
 
 def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
@@ -41,7 +41,7 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     parts.append(svg.group(PAD, 46, drawn))
     y = 46 + height + 10
     parts.append(svg.line(0, y, width, y, "edge"))
-    chain = critical_sum(run)
+    chain = describe_critical_path(run)
     parts.append(svg.caption(PAD, y + 22, "graph" if any(run.needs) else "tasks", chain, room))
     drawn, height = graph_part(run.ids, run.needs, run.states, run.critical, room, tries_of(run))
     parts.append(svg.group(PAD, y + 36, drawn))
@@ -54,14 +54,14 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
         parts.append(svg.line(0, y, width, y, "edge"))
         parts.append(svg.caption(PAD, y + 22, "errors", f"{plural(len(run.errors), 'task')} failed", room))
         y += 30
-        for task, kind, message in run.errors[:ERRORS_AT_MOST]:
+        for task, kind, message in run.errors[:MAX_ERRORS]:
             parts.append(svg.text(PAD, y + 12, f"✗ {task}", "bad", 11.5, width=room * 0.3))
             parts.append(
                 svg.text(PAD + room * 0.32, y + 12, f"{kind}: {message}", "t", 11.5, width=room * 0.68)
             )
             y += 18
-        if len(run.errors) > ERRORS_AT_MOST:
-            parts.append(svg.text(PAD, y + 12, f"and {len(run.errors) - ERRORS_AT_MOST:,} more", "m", 11.5))
+        if len(run.errors) > MAX_ERRORS:
+            parts.append(svg.text(PAD, y + 12, f"and {len(run.errors) - MAX_ERRORS:,} more", "m", 11.5))
             y += 18
         y += 6
     return svg.document(width, y, "".join(parts), describe(run), theme)
@@ -100,7 +100,7 @@ def tries_of(run: RunStatus) -> dict[int, int]:
     return found
 
 
-def critical_sum(run: RunStatus) -> str:
+def describe_critical_path(run: RunStatus) -> str:
     """Describe the critical path."""
     if not run.critical:
         return ""
@@ -114,7 +114,7 @@ def critical_sum(run: RunStatus) -> str:
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw only the graph."""
     drawn, height = graph_part(run.ids, run.needs, run.states, run.critical, width - 2 * PAD, tries_of(run))
-    head = svg.caption(PAD, 24, f"graph of {run.id}", critical_sum(run), width - 2 * PAD)
+    head = svg.caption(PAD, 24, f"graph of {run.id}", describe_critical_path(run), width - 2 * PAD)
     return svg.document(width, height + 54, head + svg.group(PAD, 38, drawn), describe(run), theme)
 
 
@@ -142,10 +142,10 @@ def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto")
     for each in mine[-8:]:
         took = "running" if each.finished is None else svg.seconds(each.finished - each.started)
         parts.append(svg.rect(PAD, y - 8, 9, 9, f"s-{each.state.lower()}", 2))
-        said = f"attempt {each.number} on {each.worker}: {WORDS[each.state]}, {took}" + (
+        text = f"attempt {each.number} on {each.worker}: {WORDS[each.state]}, {took}" + (
             f" – {each.error}" if each.error else ""
         )
-        parts.append(svg.text(PAD + 15, y, said, "t", 11.5, width=width - 2 * PAD - 15))
+        parts.append(svg.text(PAD + 15, y, text, "t", 11.5, width=width - 2 * PAD - 15))
         y += 18
     if not mine:
         parts.append(svg.text(PAD, y, "no attempt yet", "m", 11.5))

@@ -19,8 +19,8 @@ from agentflow.observe.status.spacetime import SpaceTime
 
 WIDE: Final = 960.0
 PAD: Final = 16.0
-ROWS_AT_MOST: Final = 24
-LINES_AT_MOST: Final = 3
+MAX_ROWS: Final = 24
+MAX_LINES: Final = 3
 SIDE: Final = 92.0
 """The width of the node names in the player's strip."""
 
@@ -39,16 +39,16 @@ _MANY: Final = {
 }
 
 
-def describe(story: SpaceTime) -> str:
+def describe(chart: SpaceTime) -> str:
     """Describe the diagram in a sentence, for screen readers."""
     return (
-        f"{story.title or 'space-time'}: {plural(len(story.hops), 'message')} between "
-        f"{plural(len(story.nodes), 'node')}, {story.lost} lost, "
-        f"from {story.when(story.start):.3g} s to {story.when(story.end):.3g} s"
+        f"{chart.title or 'space-time'}: {plural(len(chart.hops), 'message')} between "
+        f"{plural(len(chart.nodes), 'node')}, {chart.lost} lost, "
+        f"from {chart.when(chart.start):.3g} s to {chart.when(chart.end):.3g} s"
     )
 
 
-def spacetime_svg(story: SpaceTime, width: float = WIDE, theme: str = "auto") -> str:
+def spacetime_svg(chart: SpaceTime, width: float = WIDE, theme: str = "auto") -> str:
     """Draw a space-time diagram.
 
     Parameters
@@ -66,35 +66,35 @@ def spacetime_svg(story: SpaceTime, width: float = WIDE, theme: str = "auto") ->
     True
     """
     inner = width - 2 * PAD
-    parts = [svg.group(PAD, PAD, svg.caption(0, 11, "space-time", _caption(story), inner))]
+    parts = [svg.group(PAD, PAD, svg.caption(0, 11, "space-time", _caption(chart), inner))]
     y = PAD + 20
-    told = _lines(headline(story), inner)
-    parts += [svg.text(PAD, y + 13 + 17 * i, line, "t", 12, width=inner) for i, line in enumerate(told)]
-    y += 17 * len(told) + 4
-    rows = story.nodes[:ROWS_AT_MOST]
+    summary = _lines(headline(chart), inner)
+    parts += [svg.text(PAD, y + 13 + 17 * i, line, "t", 12, width=inner) for i, line in enumerate(summary)]
+    y += 17 * len(summary) + 4
+    rows = chart.nodes[:MAX_ROWS]
     if not rows:
         parts.append(svg.text(PAD, y + 22, "nothing has happened", "m", 12))
-        return svg.document(width, y + 44, "".join(parts), describe(story), theme)
+        return svg.document(width, y + 44, "".join(parts), describe(chart), theme)
     widest = max(svg.measure(node, 11.5) for node in rows) + 14
     side = min(max(widest, NAMES_PX[0]), NAMES_PX[1], inner * 0.3)
-    bands = _bands(story, rows, inner - side - 4)
+    bands = _bands(chart, rows, inner - side - 4)
     for band in bands:
-        drawn = BandDrawing(story, rows, band, side)
+        drawn = BandDrawing(chart, rows, band, side)
         parts.append(svg.group(PAD, y, drawn.body()))
         y += drawn.height
-    if len(story.nodes) > len(rows):
+    if len(chart.nodes) > len(rows):
         parts.append(
             svg.text(
-                PAD, y + 8, f"and {len(story.nodes) - len(rows)} more nodes; select with nodes=", "m", 10.5
+                PAD, y + 8, f"and {len(chart.nodes) - len(rows)} more nodes; select with nodes=", "m", 10.5
             )
         )
         y += 16
-    key, high = legend(story, inner, any(piece.quiet for band in bands for piece in band.pieces))
+    key, high = legend(chart, inner, any(piece.quiet for band in bands for piece in band.pieces))
     parts.append(svg.group(PAD, y + 4, key))
-    return svg.document(width, y + high + 12, "".join(parts), describe(story), theme)
+    return svg.document(width, y + high + 12, "".join(parts), describe(chart), theme)
 
 
-def strip_svg(story: SpaceTime, band: Band, width: float) -> str:
+def strip_svg(chart: SpaceTime, band: Band, width: float) -> str:
     """Draw a diagram as a single band without background or styles, for embedding in the player.
 
     Its height depends only on the number of nodes, so the layout does not shift during playback.
@@ -104,47 +104,47 @@ def strip_svg(story: SpaceTime, band: Band, width: float) -> str:
     >>> strip_svg(SpaceTime("demo", 0.0, 1.0, ("a",)), axis(0, 1, [], 100)[0], 200)[:24]
     "<svg viewBox='0 0 200 90"
     """
-    drawn = BandDrawing(story, story.nodes[:ROWS_AT_MOST], band, SIDE, steady=True)
+    drawn = BandDrawing(chart, chart.nodes[:MAX_ROWS], band, SIDE, steady=True)
     return (
-        f"<svg viewBox='0 0 {n(width)} {n(drawn.height)}' role='img' aria-label='{escape(describe(story))}'>"
+        f"<svg viewBox='0 0 {n(width)} {n(drawn.height)}' role='img' aria-label='{escape(describe(chart))}'>"
         f"{drawn.body()}</svg>"
     )
 
 
-def _lines(told: str, room: float) -> list[str]:
+def _lines(summary: str, room: float) -> list[str]:
     """Wrap a headline into at most three lines, breaking between its parts."""
     lines: list[str] = []
-    for part in filter(None, told.split(" · ")):
+    for part in filter(None, summary.split(" · ")):
         longer = f"{lines[-1]} · {part}" if lines else part
-        if lines and (len(lines) == LINES_AT_MOST or svg.measure(longer, 12) <= room):
+        if lines and (len(lines) == MAX_LINES or svg.measure(longer, 12) <= room):
             lines[-1] = longer
         else:
             lines.append(part)
     return lines
 
 
-def _caption(story: SpaceTime) -> str:
-    said = [svg.fit(story.title, TITLE_PX, 11)] if story.title else []
-    lost = f", {story.lost:,} lost" if story.lost else ""
-    start, end = story.when(story.start), story.when(story.end)
-    span = f"{start:.4g} s to {end:.4g} s" if end > start or not story.clock else f"all at {start:.4g} s"
-    events = f"{plural(len(story.clock), 'event')} in order, " if story.clock else ""
-    said.append(f"{events}{span}, {plural(len(story.hops), 'message')}{lost}")
-    if story.hidden:
-        hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in story.hidden)
-        said.append(
-            f"no room for {hidden}: narrow with start= or end=" if story.thinned else f"not shown: {hidden}"
+def _caption(chart: SpaceTime) -> str:
+    text = [svg.fit(chart.title, TITLE_PX, 11)] if chart.title else []
+    lost = f", {chart.lost:,} lost" if chart.lost else ""
+    start, end = chart.when(chart.start), chart.when(chart.end)
+    span = f"{start:.4g} s to {end:.4g} s" if end > start or not chart.clock else f"all at {start:.4g} s"
+    events = f"{plural(len(chart.clock), 'event')} in order, " if chart.clock else ""
+    text.append(f"{events}{span}, {plural(len(chart.hops), 'message')}{lost}")
+    if chart.hidden:
+        hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in chart.hidden)
+        text.append(
+            f"no room for {hidden}: narrow with start= or end=" if chart.thinned else f"not shown: {hidden}"
         )
-    return " · ".join(said)
+    return " · ".join(text)
 
 
-def _bands(story: SpaceTime, rows: Sequence[str], room: float) -> list[Band]:
-    if story.clock:
-        return in_order(len(story.clock), room)
+def _bands(chart: SpaceTime, rows: Sequence[str], room: float) -> list[Band]:
+    if chart.clock:
+        return in_order(len(chart.clock), room)
     shown = frozenset(rows)
-    instants = [mark.time for mark in story.marks]
-    instants += [cut.start for cut in story.cuts] + [cut.end for cut in story.cuts if cut.end is not None]
-    instants += [s.start for s in story.stretches if s.node in shown and s.start > story.start]
+    instants = [mark.time for mark in chart.marks]
+    instants += [cut.start for cut in chart.cuts] + [cut.end for cut in chart.cuts if cut.end is not None]
+    instants += [s.start for s in chart.stretches if s.node in shown and s.start > chart.start]
     happenings = [(at, at) for at in instants]
-    happenings += [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in story.hops]
-    return axis(story.start, story.end, happenings, room)
+    happenings += [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in chart.hops]
+    return axis(chart.start, chart.end, happenings, room)

@@ -42,18 +42,18 @@ class BandDrawing:
     """Draws one band. The height of a `steady` band does not depend on its events."""
 
     def __init__(
-        self, story: SpaceTime, rows: Sequence[str], band: Band, side: float, *, steady: bool = False
+        self, chart: SpaceTime, rows: Sequence[str], band: Band, side: float, *, steady: bool = False
     ) -> None:
-        self.story, self.rows, self.band, self.side, self.steady = story, rows, band, side, steady
+        self.chart, self.rows, self.band, self.side, self.steady = chart, rows, band, side, steady
         tall = 54.0 if len(rows) <= 5 else 44.0 if len(rows) <= 9 else 34.0
-        self.cuts = [c for c in story.cuts if c.start <= band.end and (c.end is None or c.end >= band.start)]
-        self.vacant = [gap for gap in story.vacant if gap[0] < band.end and gap[1] > band.start]
+        self.cuts = [c for c in chart.cuts if c.start <= band.end and (c.end is None or c.end >= band.start)]
+        self.vacant = [gap for gap in chart.vacant if gap[0] < band.end and gap[1] > band.start]
         heads = (
             steady
             or self.cuts
             or self.vacant
-            or any(not m.node and band.holds(m.time) for m in story.marks)
-            or len({*story.clock}) > 1
+            or any(not m.node and band.holds(m.time) for m in chart.marks)
+            or len({*chart.clock}) > 1
         )
         self.top = TICKS_PX + (HEADS_PX if heads else 0.0)
         self.first = self.top + 24
@@ -62,20 +62,20 @@ class BandDrawing:
         self.height = self.bottom + (18 if steady or any(piece.quiet for piece in band.pieces) else 8)
         self.right = side + band.right
         self.stretches = [
-            s for s in story.stretches if s.node in self.at and s.start <= band.end and s.end >= band.start
+            s for s in chart.stretches if s.node in self.at and s.start <= band.end and s.end >= band.start
         ]
         self.lines = {node: [s for s in self.stretches if s.node == node] for node in rows}
         self.phases = [
-            p for p in story.phases if p.node in self.at and p.start < band.end and p.end > band.start
+            p for p in chart.phases if p.node in self.at and p.start < band.end and p.end > band.start
         ]
         self.boxes: list[Box] = []
         self.arrows: list[Box] = []
         self.labels: list[Label] = []
         self.looks: list[str] = []
-        self.said: list[str] = []
+        self.text: list[str] = []
         """The labels drawn inside state bars, which need no placement."""
-        self.shifts = shifts(story, band)
-        self.spots = [self.x(m.time) + self.shifts.get(("mark", i), 0.0) for i, m in enumerate(story.marks)]
+        self.shifts = shifts(chart, band)
+        self.spots = [self.x(m.time) + self.shifts.get(("mark", i), 0.0) for i, m in enumerate(chart.marks)]
         """The x position of each mark."""
 
     def x(self, time: float) -> float:
@@ -84,7 +84,7 @@ class BandDrawing:
 
     def _long(self, start: float, end: float) -> str:
         """Format the duration between two positions on the axis."""
-        return svg.seconds(self.story.when(end) - self.story.when(start))
+        return svg.seconds(self.chart.when(end) - self.chart.when(start))
 
     def body(self) -> str:
         """Draw the band from back to front. Labels come last, once all obstacles are known."""
@@ -95,7 +95,7 @@ class BandDrawing:
         ]
         lines = [part for stretch in self.stretches for part in self._stretch(stretch)]
         marks = [
-            part for each, x in zip(self.story.marks, self.spots, strict=True) for part in self._mark(each, x)
+            part for each, x in zip(self.chart.marks, self.spots, strict=True) for part in self._mark(each, x)
         ]
         if self.phases:
             # Draw node lines behind the state bars to keep their text legible; messages go on top.
@@ -105,9 +105,9 @@ class BandDrawing:
         within = (self.side - 4, 0.0, self.right + 4, self.height)
         found = placed(self.labels, within, self.boxes, self.arrows)
         words = [put.svg(look) for put, look in zip(found, self.looks, strict=True) if put]
-        return "".join([*behind, *names, *hops, *lines, *self.said, *marks, *words])
+        return "".join([*behind, *names, *hops, *lines, *self.text, *marks, *words])
 
-    def _say(self, label: Label, look: str) -> None:
+    def _add_label(self, label: Label, look: str) -> None:
         self.labels.append(label)
         self.looks.append(look)
 
@@ -128,30 +128,30 @@ class BandDrawing:
             )
             middle = (x + piece.wide / 2, self.bottom + 11, "middle")
             edges = [(x, self.bottom + 11, ""), (x + piece.wide, self.bottom + 11, "end")]
-            self._say(Label(length, [middle, *edges], 0, SMALL), "m")
+            self._add_label(Label(length, [middle, *edges], 0, SMALL), "m")
         return parts
 
     def _numbers(self) -> list[str]:
         """Draw the event numbers, and the time wherever it advances."""
         parts: list[str] = []
         for number in range(math.ceil(self.band.start), math.floor(self.band.end) + 1):
-            x, when = self.x(number), self.story.when(number)
+            x, when = self.x(number), self.chart.when(number)
             parts.append(svg.line(x, self.top, x, self.bottom, "grid dot"))
-            self._say(Label(str(number), [(x, self.top - 5, "middle")], 0, SMALL), "m")
-            if number > 1 and when != self.story.when(number - 1):
+            self._add_label(Label(str(number), [(x, self.top - 5, "middle")], 0, SMALL), "m")
+            if number > 1 and when != self.chart.when(number - 1):
                 self._head(x - 2, f"{when:.4g} s", "m")
         return parts
 
     def _ticks(self) -> list[str]:
         """Draw ticks at round times, outside the compressed intervals."""
-        if self.story.clock:
+        if self.chart.clock:
             return self._numbers()
         parts: list[str] = []
         for tick in self.band.ticks():
             x, y = self.side + tick.x, self.top - 5
             parts.append(svg.line(x, self.top, x, self.bottom, "grid dot"))
             places = [(x, y, "middle"), (max(x, self.side), y, ""), (min(x, self.right), y, "end")]
-            self._say(Label(tick.label, places, 0, SMALL), "m")
+            self._add_label(Label(tick.label, places, 0, SMALL), "m")
         return parts
 
     def _vacancies(self) -> list[str]:
@@ -160,7 +160,7 @@ class BandDrawing:
         for begin, end in self.vacant:
             x1, x2 = self.x(begin), self.x(end)
             # The player's window may end before the next election does.
-            is_open = self.steady and end >= self.story.end
+            is_open = self.steady and end >= self.chart.end
             words = "no leader" if is_open else f"no leader for {self._long(begin, end)}"
             parts.append(svg.hint(words, svg.rect(x1, self.top - 1.5, x2 - x1, 3, "bad", 1.5)))
             if begin >= self.band.start or x2 - x1 > 60:
@@ -172,7 +172,7 @@ class BandDrawing:
     def _cuts(self) -> list[str]:
         parts = []
         for cut in self.cuts:
-            end = self.story.end if cut.end is None else cut.end
+            end = self.chart.end if cut.end is None else cut.end
             x1, x2 = self.x(cut.start), self.x(end)
             length = "" if cut.end is None else f" for {self._long(cut.start, end)}"
             for node in cut.apart:
@@ -181,18 +181,18 @@ class BandDrawing:
                     edge = f"M{n(x1)} {n(y - 17)}H{n(x2)}M{n(x1)} {n(y + 17)}H{n(x2)}"
                     zone = svg.rect(x1, y - 17, x2 - x1, 34, "zone")
                     parts.append(
-                        svg.hint(f"{cut.said}{length}", zone, svg.path(edge, "badline none dash", 1))
+                        svg.hint(f"{cut.text}{length}", zone, svg.path(edge, "badline none dash", 1))
                     )
             if self.band.holds(cut.start):
-                parts.append(self._wall(cut.start, f"{_who(cut)}{length}", "bad"))
+                parts.append(self._vertical_line(cut.start, f"{_partition_label(cut)}{length}", "bad"))
             elif x2 - x1 > 60:
                 self._head(self.side, "still partitioned", "bad")
             if cut.end is not None and self.band.holds(end):
-                follows = any(other.start == end for other in self.story.cuts)
-                parts.append(self._wall(end, "" if follows else "healed", "good"))
+                follows = any(other.start == end for other in self.chart.cuts)
+                parts.append(self._vertical_line(end, "" if follows else "healed", "good"))
         return parts
 
-    def _wall(self, time: float, words: str, cls: str, line: str = "badline none dash") -> str:
+    def _vertical_line(self, time: float, words: str, cls: str, line: str = "badline none dash") -> str:
         """Draw a vertical line through all rows, with a label above it."""
         x = self.x(time)
         if words:
@@ -204,7 +204,7 @@ class BandDrawing:
         # Place short labels first: they have few positions, and long ones can be truncated.
         weight = 0.5 + len(words) / 1000
         places = [(x + 2, y, ""), (x - 2, y, "end")]
-        self._say(Label(words, places, weight, 10, 400, least=110), cls)
+        self._add_label(Label(words, places, weight, 10, 400, least=110), cls)
 
     def _rows(self, y: float) -> tuple[float, float]:
         """Return the base lines of labels above and below a node's line, clear of the bars of its values."""
@@ -212,24 +212,26 @@ class BandDrawing:
 
     def _near(self, node: str) -> list[float]:
         """Return the x positions of a node's marks."""
-        return [x for each, x in zip(self.story.marks, self.spots, strict=True) if each.node == node]
+        return [x for each, x in zip(self.chart.marks, self.spots, strict=True) if each.node == node]
 
     def _mark(self, each: Incident, x: float) -> list[str]:
         if not self.band.holds(each.time) or (each.node and each.node not in self.at):
             return []
         if not each.node:
-            return [self._wall(each.time, each.said, TONES.get(each.kind, "warn"), "wire none dot")]
+            return [self._vertical_line(each.time, each.text, TONES.get(each.kind, "warn"), "wire none dot")]
         y = self.at[each.node]
         self.boxes.append((x - 5, y - 6, x + 5, y + 6))
         rows = self._rows(y)
         places = [place for at in rows for place in ((x - 4, at, ""), (x + 4, at, "end"), (x + 12, at, ""))]
         places += [(x + 8, y + 3.5, ""), (x - 8, y + 3.5, "end")]
         if each.kind == "violation":
-            self._say(Label(each.said, places, 0.1, 10, 320, crossings=20, least=60), "bad b halo")
+            self._add_label(Label(each.text, places, 0.1, 10, 320, crossings=20, least=60), "bad b halo")
         else:
-            self._say(Label(each.said, places, 1, 10, crossings=4), f"{TONES.get(each.kind, 'warn')} halo")
-        when = self.story.when(each.time)
-        return [svg.hint(f"{each.node}: {each.said} at {when:.3f} s", mark(each.kind, x, y))]
+            self._add_label(
+                Label(each.text, places, 1, 10, crossings=4), f"{TONES.get(each.kind, 'warn')} halo"
+            )
+        when = self.chart.when(each.time)
+        return [svg.hint(f"{each.node}: {each.text} at {when:.3f} s", mark(each.kind, x, y))]
 
     # --- nodes ------------------------------------------------------------------------------------------
 
@@ -251,12 +253,12 @@ class BandDrawing:
             shape = self._bar(stretch, x1, x2, y, lined)
         else:
             shape = svg.path(f"M{n(x1)} {n(y)}H{n(x2)}", f"a{colour}" if stretch.term else "wire", 3.2)
-            if stretch.term and self.band.holds(stretch.start) and stretch.start > self.story.start:
+            if stretch.term and self.band.holds(stretch.start) and stretch.start > self.chart.start:
                 places = [(x1 + 2, y + 14, ""), (x1 + 2, y - 7, "")]
-                self._say(Label(f"term {stretch.term}", places, 9, SMALL, crossings=0), "m halo")
-        said = stretch.state if stretch.state != "up" else _role(stretch)
-        when, long = self.story.when(stretch.start), self._long(stretch.start, stretch.end)
-        return [svg.hint(f"{stretch.node}: {said} from {when:.3f} s for {long}", shape)]
+                self._add_label(Label(f"term {stretch.term}", places, 9, SMALL, crossings=0), "m halo")
+        text = stretch.state if stretch.state != "up" else _role(stretch)
+        when, long = self.chart.when(stretch.start), self._long(stretch.start, stretch.end)
+        return [svg.hint(f"{stretch.node}: {text} from {when:.3f} s for {long}", shape)]
 
     def _phase(self, phase: Phase) -> str:
         """Draw a node's selected state as a labelled bar, with one colour for each value."""
@@ -270,14 +272,14 @@ class BandDrawing:
         mine = self._near(phase.node)
         left = max([x1 + 5, *(x + 10 for x in mine if abs(x - x1) < 30)])
         right = min([x2 - 4, *(x - 9 for x in mine if x > left)])
-        wide = svg.measure(phase.said, 10)
+        wide = svg.measure(phase.text, 10)
         # Truncate long values inside their bar; beside it, they would seem to belong to another bar.
         if wide <= right - left or (wide > BESIDE_PX and right - left > 30):
-            self.said.append(svg.text(left, y + 3.5, phase.said, "t", 10, width=right - left))
+            self.text.append(svg.text(left, y + 3.5, phase.text, "t", 10, width=right - left))
         elif self.band.holds(phase.start):
             places = [(x, at, a) for at in self._rows(y) for x, a in ((x1, ""), (x2, "end"))]
-            self._say(Label(phase.said, places, 0.9, 10, BESIDE_PX, crossings=8), "t halo")
-        return svg.hint(f"{phase.node}: {phase.said} from {self.story.when(phase.start):.3f} s", shape)
+            self._add_label(Label(phase.text, places, 0.9, 10, BESIDE_PX, crossings=8), "t halo")
+        return svg.hint(f"{phase.node}: {phase.text} from {self.chart.when(phase.start):.3f} s", shape)
 
     def _bar(self, stretch: Stretch, x1: float, x2: float, y: float, lined: str) -> str:
         """Draw a leader's or candidate's bar, with its label inside if it fits."""
@@ -288,16 +290,16 @@ class BandDrawing:
             shape = svg.rect(x1, y - BAR, x2 - x1, 2 * BAR, "bg", 2) + svg.rect(
                 x1, y - BAR, x2 - x1, 2 * BAR, f"{lined} none dash", 2, " stroke-width='1.4'"
             )
-        wordings = _wordings(stretch)
+        candidates = _bar_labels(stretch)
         mine = self._near(stretch.node)
         left = 11 if any(abs(x - x1) < 10 for x in mine) else 5
         room = x2 - x1 - left - (12 if any(abs(x - x2) < 10 for x in mine) else 4)
-        words = next((each for each in wordings if svg.measure(each, 10) <= room), "")
+        words = next((each for each in candidates if svg.measure(each, 10) <= room), "")
         if words:
             return shape + svg.text(x1 + left, y + 3.5, words, f"k{colour} b" if leads else "t", 10)
         if self.band.holds(stretch.start) or leads:
             places = [(x, at, a) for at in self._rows(y) for x, a in ((x1, ""), (x2, "end"))]
-            self._say(Label(wordings[0], places, 2 if leads else 3, 10, crossings=3), "t halo")
+            self._add_label(Label(candidates[0], places, 2 if leads else 3, 10, crossings=3), "t halo")
         return shape
 
     # --- messages ---------------------------------------------------------------------------------------
@@ -305,24 +307,24 @@ class BandDrawing:
     def _hops(self) -> list[str]:
         """Draw the arrows. A broadcast is labelled once, beside any of its arrows."""
         parts = []
-        said: dict[tuple[str, float, str], list[Box]] = {}
+        text: dict[tuple[str, float, str], list[Box]] = {}
         weights: dict[tuple[str, float, str], float] = {}
-        for hop in self.story.hops:
+        for hop in self.chart.hops:
             way = self._way(hop)
             if way is None:
                 continue
             arrow, whole = way
-            parts.append(_arrow(hop, arrow, self.story.when(hop.sent), self.story.when(hop.ended or 0.0)))
+            parts.append(_arrow(hop, arrow, self.chart.when(hop.sent), self.chart.when(hop.ended or 0.0)))
             over = 2 * TURN if hop.source == hop.destination else 0.0
             self.arrows.append((arrow[0], arrow[1] - over, arrow[2], arrow[3] - over))
-            if hop.saying.label and (whole or (self.story.clock and self.band.holds(hop.sent))):
-                key = (hop.source, hop.sent, hop.saying.label)
-                said.setdefault(key, []).append(arrow)
-                weights[key] = 4 + hop.saying.weight * 0.5 + (1.5 if hop.saying.trial else 0)
-        for key, arrows in said.items():
+            if hop.message_label.label and (whole or (self.chart.clock and self.band.holds(hop.sent))):
+                key = (hop.source, hop.sent, hop.message_label.label)
+                text.setdefault(key, []).append(arrow)
+                weights[key] = 4 + hop.message_label.weight * 0.5 + (1.5 if hop.message_label.trial else 0)
+        for key, arrows in text.items():
             places = [place for arrow in arrows[:4] for place in beside(*arrow, SMALL)]
             look = "bad halo" if key[2] == "no" else "m halo"
-            self._say(Label(key[2], places, weights[key], SMALL, crossings=1), look)
+            self._add_label(Label(key[2], places, weights[key], SMALL, crossings=1), look)
         return parts
 
     def _way(self, hop: Hop) -> tuple[Box, bool] | None:
@@ -337,7 +339,7 @@ class BandDrawing:
         )
         down = (y2 > y1) - (y2 < y1)
         y1 += down * self._edge(hop.source, sent)
-        y2 -= down * self._edge(hop.destination, self.story.end if ended is None else ended)
+        y2 -= down * self._edge(hop.destination, self.chart.end if ended is None else ended)
         if not down:
             y1 = y2 = y1 - self._edge(hop.source, sent)
         if hop.lost or ended is None:
@@ -374,25 +376,25 @@ def _role(stretch: Stretch) -> str:
     return f"{stretch.role} in term {stretch.term}" if stretch.role else "up"
 
 
-def _wordings(stretch: Stretch) -> tuple[str, ...]:
+def _bar_labels(stretch: Stretch) -> tuple[str, ...]:
     """Return the possible labels of a bar, longest first."""
     if stretch.role == "pre-candidate":
         return "pre-candidate", "pre"
     return f"{stretch.role}, term {stretch.term}", f"term {stretch.term}", f"{stretch.term}"
 
 
-def _who(cut: Cut) -> str:
+def _partition_label(cut: Cut) -> str:
     """Return the label of a partition; the tooltip has the full description."""
-    return f"cut off: {', '.join(cut.apart)}" if cut.apart else cut.said
+    return f"cut off: {', '.join(cut.apart)}" if cut.apart else cut.text
 
 
 def _arrow(hop: Hop, arrow: Box, sent: float, ended: float) -> str:
     """Draw a message, with its content and timing in the tooltip."""
     x1, y1, x2, y2 = arrow
-    saying = hop.saying
+    message_label = hop.message_label
     lined, filled = _look(hop)
-    thin = 0.9 if saying.weight >= 5 or saying.answer else 1.4
-    dashed = " dash" if hop.lost else " dot" if saying.trial or hop.ended is None else ""
+    thin = 0.9 if message_label.weight >= 5 or message_label.answer else 1.4
+    dashed = " dash" if hop.lost else " dot" if message_label.trial or hop.ended is None else ""
     if hop.source == hop.destination:
         shape = _loop(x1, x2, y1) if x2 - x1 > 2 * TURN else f"M{n(x1)} {n(y1)}c-8 -14 8 -14 4 0"
         shape = svg.path(shape, f"{lined} none", thin)
@@ -401,10 +403,10 @@ def _arrow(hop: Hop, arrow: Box, sent: float, ended: float) -> str:
         if hop.lost:
             shape += svg.cross(x2, y2, 3.4)
         elif hop.ended is not None:
-            shape += tip(x1, y1, x2, y2, saying.answer, saying.family, lined, filled)
+            shape += tip(x1, y1, x2, y2, message_label.answer, message_label.family, lined, filled)
     took = "" if hop.ended is None else f", {svg.seconds(ended - sent)}"
     fate = f", lost ({hop.lost})" if hop.lost else took if took else ", in flight"
-    words = f"{hop.source} → {hop.destination} at {sent:.4f} s{fate}: {message_name(hop.type)}, {saying.said}"
+    words = f"{hop.source} → {hop.destination} at {sent:.4f} s{fate}: {message_name(hop.type)}, {message_label.text}"
     return svg.hint(words, shape)
 
 
@@ -416,9 +418,9 @@ def _loop(x1: float, x2: float, y: float) -> str:
 
 def _look(hop: Hop) -> tuple[str, str]:
     """Return the CSS classes of an arrow's line and head, by its term or else its family."""
-    family = hop.saying.family
-    if family in ("election", "append") and hop.saying.term:
-        colour = term_class(hop.saying.term)
+    family = hop.message_label.family
+    if family in ("election", "append") and hop.message_label.term:
+        colour = term_class(hop.message_label.term)
         return f"a{colour}", f"h{colour}"
     return _LINED.get(family, "ink"), _FILLED.get(family, "inkfill")
 
@@ -435,7 +437,7 @@ _Event: TypeAlias = tuple[int, bool, str, Point]
 """(sequence number, whether it is a mark, node, point)."""
 
 
-def shifts(story: SpaceTime, band: Band) -> dict[Point, float]:
+def shifts(chart: SpaceTime, band: Band) -> dict[Point, float]:
     """Spread simultaneous events along their nodes' lines so that their marks do not overlap.
 
     Return the rightward offset in pixels of each point that moves. Order is preserved: a message leaves
@@ -452,10 +454,10 @@ def shifts(story: SpaceTime, band: Band) -> dict[Point, float]:
     """
     events: dict[float, list[_Event]] = defaultdict(list)
     limits: dict[str, list[float]] = defaultdict(list)
-    for index, each in enumerate(story.marks):
+    for index, each in enumerate(chart.marks):
         events[each.time].append((each.seq, True, each.node, ("mark", index)))
         limits[each.node].append(each.time)
-    for hop in story.hops:
+    for hop in chart.hops:
         events[hop.sent].append((hop.sent_seq, False, hop.source, ("sent", hop.number)))
         limits[hop.source].append(hop.sent)
         if hop.ended is not None and not hop.lost:
@@ -525,10 +527,10 @@ _MARKS: Final = {
 }
 
 
-def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
+def legend(chart: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
     """Draw the legend for the symbols that occur in a diagram, and return it with its height."""
-    roles = {s.role for s in story.stretches}
-    states = {s.state for s in story.stretches}
+    roles = {s.role for s in chart.stretches}
+    states = {s.state for s in chart.stretches}
     keys: list[tuple[str, str]] = []
     if "leader" in roles:
         keys.append((svg.rect(0, -8, 22, 9, "t0", 2), "leader"))
@@ -540,28 +542,28 @@ def legend(story: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
         keys.append((svg.path("M0 -4H22", "down dot", 1.4), "down"))
     if "paused" in states:
         keys.append((svg.path("M0 -6H22M0 -2H22", "wire", 1.2), "paused"))
-    if any(not hop.saying.answer for hop in story.hops):
+    if any(not hop.message_label.answer for hop in chart.hops):
         keys.append(
             (
                 svg.path("M0 -4H16", "ink", 1.2) + tip(0, -4, 22, -4, False, "", "ink", "inkfill"),
                 "message",
             )
         )
-    if any(hop.saying.answer for hop in story.hops):
+    if any(hop.message_label.answer for hop in chart.hops):
         keys.append(
             (svg.path("M0 -4H17", "ink", 0.9) + tip(0, -4, 23, -4, True, "", "ink", "inkfill"), "reply")
         )
-    if any(hop.saying.trial for hop in story.hops):
+    if any(hop.message_label.trial for hop in chart.hops):
         keys.append((svg.path("M0 -4H22", "ink dot", 1.4), "pre-vote"))
-    if story.lost:
+    if chart.lost:
         keys.append((svg.path("M0 -4H18", "ink dash", 1.2) + svg.cross(20, -4, 3.4), "lost"))
-    said = {each.kind for each in story.marks}
+    text = {each.kind for each in chart.marks}
     keys += [
         (mark(kind, 14, 1 if kind in ("ask", "answer") else -4), words)
         for kind, words in _MARKS.items()
-        if kind in said
+        if kind in text
     ]
-    if story.cuts:
+    if chart.cuts:
         keys.append(
             (svg.rect(0, -9, 22, 10, "zone") + svg.path("M0 -9H22M0 1H22", "badline none dash", 1), "cut off")
         )

@@ -92,14 +92,14 @@ def n(value: float) -> str:
 def text(
     x: float,
     y: float,
-    said: object,
+    content: object,
     cls: str = "t",
     size: float = 12,
     anchor: str = "",
     width: float = math.inf,
 ) -> str:
     """Draw a line of text, truncated to `width`."""
-    shown = fit(str(said), width, size) if width < math.inf else clean(said)
+    shown = fit(str(content), width, size) if width < math.inf else clean(content)
     at = f" text-anchor='{anchor}'" if anchor else ""
     return f"<text x='{n(x)}' y='{n(y)}' class='{cls}' font-size='{n(size)}'{at}>{escape(shown)}</text>"
 
@@ -148,9 +148,9 @@ def group(x: float, y: float, *parts: str) -> str:
     return f"<g transform='translate({n(x)} {n(y)})'>{''.join(parts)}</g>"
 
 
-def hint(said: object, *parts: str) -> str:
+def hint(content: object, *parts: str) -> str:
     """Add a tooltip to parts. Screen readers also read it."""
-    return f"<g><title>{escape(said)}</title>{''.join(parts)}</g>"
+    return f"<g><title>{escape(content)}</title>{''.join(parts)}</g>"
 
 
 def caption(x: float, y: float, title: str, sub: str = "", width: float = math.inf) -> str:

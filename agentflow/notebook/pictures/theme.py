@@ -31,7 +31,7 @@ TERM_LINES: Final = (
 )
 """The terms' colours for thin lines and arrowheads, which need more contrast: (light theme, dark theme)."""
 
-BOTH: Final = "#6f7a86"
+NEUTRAL_INK: Final = "#6f7a86"
 """A text colour that is legible on both light and dark backgrounds."""
 
 STATES: Final = (

@@ -20,13 +20,13 @@ from agentflow.notebook.pictures import svg
 QUIET_PX: Final = (66.0, 44.0, 30.0, 18.0)
 """The candidate maximum widths of an idle interval. The first that leaves messages enough width is used."""
 
-WORTH: Final = 1.6
+BREAK_THRESHOLD: Final = 1.6
 """An idle interval is compressed only if it would otherwise exceed this multiple of the maximum width."""
 
 BREAK_SHARE: Final = 0.6
 """The fraction of that maximum width used by the break itself. The rest is drawn to scale on both sides."""
 
-WISHED_PX: Final = 18.0
+MIN_MESSAGE_PX: Final = 18.0
 """The minimum width of a typical message, if it can be reached within the limit on bands."""
 
 LONGEST_SHARE: Final = 0.25
@@ -35,7 +35,7 @@ LONGEST_SHARE: Final = 0.25
 LONG: Final = 8.0
 """A message that takes this many times the typical latency may span a break."""
 
-BANDS_AT_MOST: Final = 5
+MAX_BANDS: Final = 5
 
 GAP_PX: Final = 40.0
 """The width of a break in the player's strip."""
@@ -131,7 +131,7 @@ def axis(
     end: float,
     happenings: Iterable[tuple[float, float]],
     room: float,
-    bands: int = BANDS_AT_MOST,
+    bands: int = MAX_BANDS,
 ) -> list[Band]:
     """Lay out the time from `start` to `end` on bands of equal width.
 
@@ -162,7 +162,7 @@ def axis(
     usual = _usual(known, end - start)
     spans = _joined(known, usual * LONG)
     count = 1
-    while count < bands and _scale(spans, start, end, count * room, usual)[0] * usual < WISHED_PX:
+    while count < bands and _scale(spans, start, end, count * room, usual)[0] * usual < MIN_MESSAGE_PX:
         count += 1
     edges = [start, *_cuts(_pieces(spans, start, end, count * room, usual), room, count), end]
     return [Band(_pieces(spans, a, b, room, usual), b == end) for a, b in itertools.pairwise(edges)]
@@ -280,10 +280,10 @@ def _scale(
         for i in range(len(gaps) + 1):
             left = len(gaps) - i
             scale = (room - left * most) / true if true > 0 else math.inf
-            if not left or gaps[i] * scale >= most * WORTH:
+            if not left or gaps[i] * scale >= most * BREAK_THRESHOLD:
                 break
             true += gaps[i]
-        if scale * usual >= WISHED_PX:
+        if scale * usual >= MIN_MESSAGE_PX:
             break
     return scale, most
 
@@ -296,7 +296,7 @@ def _pieces(
     if gaps == [(start, end)]:
         return (Piece(start, end, 0.0, float(room)),)
     scale, most = _scale(spans, start, end, room, usual)
-    narrow, longest = most * BREAK_SHARE, most * WORTH
+    narrow, longest = most * BREAK_SHARE, most * BREAK_THRESHOLD
     highest = max(LONGEST_SHARE * room / usual, room / (end - start))
     if scale > highest:
         # Messages do not need all the width, so the idle intervals get the rest.
@@ -363,13 +363,13 @@ def _cuts(pieces: Sequence[Piece], room: float, count: int) -> list[float]:
     right = pieces[-1].x + pieces[-1].wide
     at = 0.0
     for left in range(count, 1, -1):
-        wished = at + (right - at) / left
-        ends = [piece for piece in pieces if piece.quiet and abs(piece.x + piece.wide - wished) < room * 0.2]
+        desired = at + (right - at) / left
+        ends = [piece for piece in pieces if piece.quiet and abs(piece.x + piece.wide - desired) < room * 0.2]
         if ends:
-            best = min(ends, key=lambda piece: abs(piece.x + piece.wide - wished))
+            best = min(ends, key=lambda piece: abs(piece.x + piece.wide - desired))
             at = best.x + best.wide
             found.append(best.end)
         else:
-            at = wished
+            at = desired
             found.append(Band(tuple(pieces)).time(at))
     return found

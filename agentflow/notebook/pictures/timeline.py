@@ -13,8 +13,8 @@ from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import Candidacy, ClusterStatus, Reign
 from agentflow.observe.status.milestones import WORDS
 
-REIGNS_AT_MOST: Final = 10
-CANDIDATES_AT_MOST: Final = 12
+MAX_TERMS: Final = 10
+MAX_CANDIDATES: Final = 12
 GAP_PX: Final = 40.0
 """The width of an interval without a leader, regardless of its duration."""
 
@@ -29,16 +29,16 @@ def elections(status: ClusterStatus, width: float) -> tuple[str, float]:
 
     Bars are as long as the terms where there is room, and never too short for the leader's name.
     """
-    lost = sum(1 for stand in status.stands if stand.outcome == "lost")
-    said = f"{len(status.reigns)} won" + (f", {lost} lost" if lost else "")
-    parts = [svg.caption(0, 11, "elections", said, width)]
+    lost = sum(1 for stand in status.candidacies if stand.outcome == "lost")
+    text = f"{len(status.reigns)} won" + (f", {lost} lost" if lost else "")
+    parts = [svg.caption(0, 11, "elections", text, width)]
     if not status.reigns:
         return "".join([*parts, svg.text(0, 40, "no leader yet", "m", 12)]), 78
     gaps = status.vacant
     vacant = bool(gaps) and gaps[-1][1] >= status.now and status.reigns[-1].ended is not None
     widest = min(120.0, max(svg.measure(reign.leader, 11) for reign in status.reigns) + 2 * MARK_PX)
     fits = int((width - GAP_PX * vacant + GAP_PX) // (widest + GAP_PX))
-    reigns = status.reigns[-min(REIGNS_AT_MOST, max(1, fits)) :]
+    reigns = status.reigns[-min(MAX_TERMS, max(1, fits)) :]
     left = len(status.reigns) - len(reigns)
     room = width - GAP_PX * (len(reigns) - 1 + vacant)
     least = min(widest, room / len(reigns))
@@ -76,20 +76,23 @@ def _reign(reign: Reign, x: float, wide: float, now: float) -> str:
 def _gap(x: float, room: float, length: float, still: bool) -> str:
     """Draw a bracket under a leaderless interval, labelled with its duration."""
     bracket = svg.path(f"M{n(x + 2)} 67v4h{n(room - 4)}v-4", "badline none", 1)
-    said = svg.text(
+    text = svg.text(
         x + room / 2, 83, svg.seconds(length), "bad b" if still else "bad", 10, "middle", room + 30
     )
-    return svg.hint(f"no leader for {svg.seconds(length)}", bracket, said)
+    return svg.hint(f"no leader for {svg.seconds(length)}", bracket, text)
 
 
 def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
     """Draw a row for each master, to scale: leaderships, lost candidacies, downtime and leaderless intervals."""
     names = [master.id for master in status.masters]
-    for who in (*(reign.leader for reign in status.reigns), *(stand.candidate for stand in status.stands)):
+    for who in (
+        *(reign.leader for reign in status.reigns),
+        *(stand.candidate for stand in status.candidacies),
+    ):
         if who not in names:
             names.append(who)
-    hidden = max(0, len(names) - CANDIDATES_AT_MOST)
-    names = names[:CANDIDATES_AT_MOST]
+    hidden = max(0, len(names) - MAX_CANDIDATES)
+    names = names[:MAX_CANDIDATES]
     row = {name: TOP + 4 + 30 * i for i, name in enumerate(names)}
     side = min(110.0, max([svg.measure(name, 11.5) + 14 for name in names], default=60.0))
     end = max(status.now, 1e-3)
@@ -115,7 +118,7 @@ def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:
     parts += [_timeline_reign(each, row, side, scale, status.now) for each in status.reigns[-2000:]]
     parts += [
         _stand(each, row[each.candidate], side, scale, status.now)
-        for each in status.stands[-2000:]
+        for each in status.candidacies[-2000:]
         if each.candidate in row and each.outcome != "won"
     ]
     parts += [
@@ -149,10 +152,10 @@ def _down(status: ClusterStatus, node: str) -> list[tuple[float, float]]:
 def _stand(stand: Candidacy, y: float, side: float, scale: float, now: float) -> str:
     """Draw a candidacy that was not won."""
     wide = max(6.0, ((stand.decided or now) - stand.started) * scale)
-    said = f"{stand.candidate} campaigned for term {stand.term}: {stand.outcome}, {stand.votes} of {stand.voters} votes ({stand.cause})"
+    text = f"{stand.candidate} campaigned for term {stand.term}: {stand.outcome}, {stand.votes} of {stand.voters} votes ({stand.cause})"
     look = f"a{term_class(stand.term)} none dash"
     return svg.hint(
-        said, svg.rect(side + stand.started * scale, y + 1.5, wide, 15, look, 3, " stroke-width='1.4'")
+        text, svg.rect(side + stand.started * scale, y + 1.5, wide, 15, look, 3, " stroke-width='1.4'")
     )
 
 

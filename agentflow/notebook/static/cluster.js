@@ -3,7 +3,7 @@
 import { h, patch, button, caption, count, fit, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { line } from "./line.js";
-import { broken, promises, verdicts } from "./verdicts.js";
+import { violations, propertyList, verdicts } from "./verdicts.js";
 import { alerts, elections, fly, controls, header, logs, ring, runs } from "./nodes.js";
 
 const SPEEDS = [0, 0.01, 0.05, 0.2, 1];
@@ -37,10 +37,10 @@ function queue(data) {
     return high > low ? `M${x(t)} ${y(low)}V${y(high)}H${x(i + 1 < points.length ? points[i + 1][0] : data.now)}V${y(low)}Z` : "";
   }).join("");
   const waits = depth(data.waiting);
-  const said = `${count(waits)} waiting${data.oldest ? `, oldest ${seconds(data.oldest)}` : ""}`;
-  return h("div", { key: "queue", class: "af-part" }, caption("queue", said),
+  const text = `${count(waits)} waiting${data.oldest ? `, oldest ${seconds(data.oldest)}` : ""}`;
+  return h("div", { key: "queue", class: "af-part" }, caption("queue", text),
     top ? [
-      h("svg", { key: "curve", viewBox: `0 0 ${width} ${height}`, class: "af-queue", preserveAspectRatio: "none", role: "img", "aria-label": `queue depth over the last ${seconds(span)}, at most ${count(top)}: ${said}` },
+      h("svg", { key: "curve", viewBox: `0 0 ${width} ${height}`, class: "af-queue", preserveAspectRatio: "none", role: "img", "aria-label": `queue depth over the last ${seconds(span)}, at most ${count(top)}: ${text}` },
         h("line", { x1: 0, y1: height, x2: width, y2: height, class: "af-axis" }),
         vacancies(data).filter(([, until]) => until > from).map(([since, until]) => h("rect", { key: `gap${since}`, x: x(Math.max(since, from)), y: 0, width: Math.max(1.5, x(until) - x(Math.max(since, from))), height, class: "af-vacant" }, h("title", null, `no leader for ${seconds(until - since)}`))),
         LAYERS.map((name, layer) => h("path", { key: name, d: steps(layer), style: `fill:var(--af-p${layer + 1})` }))),
@@ -61,7 +61,7 @@ function workers(state, ui, act) {
     const groups = [...new Set(all.map((each) => each.group))].map((group) => {
       const mine = all.filter((each) => each.group === group);
       const there = mine.filter((each) => !each.gone);
-      return { key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: sum(there, "room"), said: `, ${there.length} of ${mine.length} up` };
+      return { key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: sum(there, "room"), text: `, ${there.length} of ${mine.length} up` };
     });
     rows = [...groups, ...all.filter((each) => each.status in REVIVE).slice(0, ABSENT)];
   }
@@ -79,7 +79,7 @@ function workerRow(each, ui, act) {
   return h("div", { key: each.key, class: "af-worker" },
     h("span", { title: each.name }, fit(each.name, 22)),
     h("span", { class: `af-meter af-${kind}`, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
-    h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : `${each.busy}/${each.room}${each.said || ` ${word}`}`),
+    h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : `${each.busy}/${each.room}${each.text || ` ${word}`}`),
     each.node && ui.act && does ? button(does, { key: "b", class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }) : null);
 }
 
@@ -106,15 +106,15 @@ function draw(state) {
       : button("‖ stop time", { key: "stop", onClick: () => { ui.before = data.speed; act("speed", { value: 0 }); } }),
     button("kill leader", { key: "kill", disabled: !data.leader, onClick: () => act("kill", { node: data.leader }) }),
     button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") }),
-    button("check", { key: "check", disabled: ui.judging, onClick: () => { ui.judging = true; act("check"); } }, "check the history so far for violations"),
+    button("check", { key: "check", disabled: ui.checking, onClick: () => { ui.checking = true; act("check"); } }, "check the history so far for violations"),
   ] : null;
   patch(root, [
     header(state, [h("span", { key: "rate" }, "tasks/s ", h("b", null, count(data.rate))),
       quick ? h("div", { key: "quick", class: "af-row" }, quick) : null,
       data.line ? button("▴ line", { key: "less", class: "af-mini", "aria-expanded": "true", onClick: () => { ui.open = false; state.paint(); } }) : null]),
-    ui.verdicts ? h("div", { key: "judged", class: "af-part af-pad" }, verdicts(ui.verdicts, ui, state.paint, `until ${seconds(ui.judged)}`)) : null,
-    broken(ui.verdicts, () => null),
-    promises(ui.verdicts, ui),
+    ui.verdicts ? h("div", { key: "judged", class: "af-part af-pad" }, verdicts(ui.verdicts, ui, state.paint, `until ${seconds(ui.checkedAt)}`)) : null,
+    violations(ui.verdicts, () => null),
+    propertyList(ui.verdicts, ui),
     h("div", { key: "body", class: "af-body" },
       h("div", { key: "left", class: "af-left" }, ring(state, ui, act), free ? controls(state, ui, act) : null,
         free ? h("div", { key: "knobs", class: "af-knobs" },
@@ -140,9 +140,9 @@ export default {
       draw: (state) => {
         state.ui = ui;
         state.hint = state.page.readonly || state.data.closed ? "" : "each click shows the equivalent line of Python";
-        state.answered = (said) => {
-          ui.judging = false;
-          if (said.verdicts) Object.assign(ui, { verdicts: said.verdicts, judged: state.data.now });
+        state.answered = (reply) => {
+          ui.checking = false;
+          if (reply.verdicts) Object.assign(ui, { verdicts: reply.verdicts, checkedAt: state.data.now });
         };
         draw(state);
       },

@@ -5,18 +5,18 @@ const SVG_TAGS = new Set(
   "svg g path line rect circle text tspan title polyline polygon defs clipPath pattern".split(" "),
 );
 
-function there(kid) {
+function isPresent(kid) {
   return kid !== null && kid !== undefined && typeof kid !== "boolean";
 }
 
 /** Describe an element. Text children are never parsed as HTML. */
 export function h(tag, props, ...kids) {
-  return { tag, props: props || {}, kids: kids.flat(Infinity).filter(there) };
+  return { tag, props: props || {}, kids: kids.flat(Infinity).filter(isPresent) };
 }
 
 /** Update an element's children in place, so that focus and a pressed button survive the update. */
 export function patch(parent, children) {
-  const kids = children.flat(Infinity).filter(there);
+  const kids = children.flat(Infinity).filter(isPresent);
   const keyed = new Map();
   const loose = [];
   for (const node of parent.childNodes) {
@@ -27,10 +27,10 @@ export function patch(parent, children) {
   const wanted = kids.map((kid) => {
     let node;
     if (typeof kid !== "object") {
-      const said = String(kid);
+      const text = String(kid);
       node = loose.find((each) => each.nodeType === 3 && !used.has(each));
-      if (!node) node = document.createTextNode(said);
-      else if (node.data !== said) node.data = said;
+      if (!node) node = document.createTextNode(text);
+      else if (node.data !== text) node.data = text;
     } else {
       const { tag, props } = kid;
       if (props.key !== undefined) {
@@ -47,7 +47,7 @@ export function patch(parent, children) {
         node.afProps = {};
         if (props.key !== undefined) node.afKey = props.key;
       }
-      dress(node, props);
+      setProps(node, props);
       if (!props.own) patch(node, kid.kids);
     }
     used.add(node);
@@ -61,7 +61,7 @@ export function patch(parent, children) {
   });
 }
 
-function dress(node, props) {
+function setProps(node, props) {
   const before = node.afProps;
   for (const [name, value] of Object.entries(props)) {
     if (name === "key" || name === "own") continue;
@@ -124,13 +124,13 @@ export function ticks(end, most) {
   return Array.from({ length: Math.floor(end / step + 1e-9) + 1 }, (_, i) => [i * step, label(i * step)]);
 }
 
-export function fit(text, most) {
-  const said = String(text);
-  if (said.length <= most) return said;
+export function fit(value, most) {
+  const text = String(value);
+  if (text.length <= most) return text;
   // A truncated number would be misread, so omit it entirely.
   const end = Math.max(1, most - 1);
-  const split = [...said.slice(0, end + 32).matchAll(/\d+(?:[.,]\d+)*/g)].find((each) => each.index < end && end < each.index + each[0].length && each[0].length <= 15);
-  return `${said.slice(0, split ? split.index : end)}…`;
+  const split = [...text.slice(0, end + 32).matchAll(/\d+(?:[.,]\d+)*/g)].find((each) => each.index < end && end < each.index + each[0].length && each[0].length <= 15);
+  return `${text.slice(0, split ? split.index : end)}…`;
 }
 
 export function term(number) {
@@ -156,9 +156,9 @@ export function button(label, props, title) {
 /** Draw task counts by state as a bar and as text. */
 export function bar(counts, extra) {
   const total = counts.reduce((a, b) => a + b, 0);
-  const said = BAR_ORDER.filter((state) => counts[state]).map((state) => `${count(counts[state])} ${WORDS[state]}`);
+  const text = BAR_ORDER.filter((state) => counts[state]).map((state) => `${count(counts[state])} ${WORDS[state]}`);
   return [
-    h("div", { class: "af-bar", role: "img", "aria-label": said.join(", ") || "no tasks" },
+    h("div", { class: "af-bar", role: "img", "aria-label": text.join(", ") || "no tasks" },
       BAR_ORDER.filter((state) => counts[state]).map((state) =>
         h("i", { key: state, class: `af-s-${state}`, style: `flex:${counts[state] / total}` }))),
     h("div", { class: "af-said" },
@@ -169,7 +169,7 @@ export function bar(counts, extra) {
 }
 
 /** Clear a canvas, size it for the device's pixel ratio, and return its 2D context. */
-export function emptied(canvas, width, height) {
+export function clearCanvas(canvas, width, height) {
   const ratio = window.devicePixelRatio || 1;
   if (canvas.width !== Math.round(width * ratio) || canvas.height !== Math.round(height * ratio)) {
     canvas.width = Math.round(width * ratio);
@@ -177,8 +177,8 @@ export function emptied(canvas, width, height) {
     canvas.style.width = `${width}px`;
     canvas.style.height = `${height}px`;
   }
-  const pen = canvas.getContext("2d");
-  pen.setTransform(ratio, 0, 0, ratio, 0, 0);
-  pen.clearRect(0, 0, width, height);
-  return pen;
+  const context = canvas.getContext("2d");
+  context.setTransform(ratio, 0, 0, ratio, 0, 0);
+  context.clearRect(0, 0, width, height);
+  return context;
 }

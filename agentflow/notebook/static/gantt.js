@@ -1,6 +1,6 @@
 // The Gantt chart: a row for each worker, a lane for each concurrent attempt, and marks for cluster events.
 
-import { h, caption, colour, count, emptied, fit, many, seconds, ticks } from "./dom.js";
+import { h, caption, colour, count, clearCanvas, fit, many, seconds, ticks } from "./dom.js";
 import { ATTEMPT, BAD, pickTask } from "./task.js";
 
 const SIDE = 96;
@@ -17,12 +17,12 @@ export function ganttPart(state) {
   const retried = ui.rows.reduce((n, row) => n + (row[5] > 1 ? 1 : 0), 0);
   const lost = ui.rows.reduce((n, row) => n + (row[4] === 4 ? 1 : 0), 0);
   const missing = data.done && data.attempts > ui.rows.length ? `, the first ${count(ui.rows.length)} shown` : "";
-  const said = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
+  const text = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
   const happened = data.marks.filter(([, kind]) => kind !== "elected").map((each) => each[2]);
-  return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", said),
+  return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", text),
     h("canvas", {
       key: "canvas", class: "af-gantt", role: "img", "data-testid": "af-gantt",
-      "aria-label": `attempts by worker over ${seconds(data.now)}: ${[said, ...happened.slice(-5)].join("; ")}`,
+      "aria-label": `attempts by worker over ${seconds(data.now)}: ${[text, ...happened.slice(-5)].join("; ")}`,
       ref: (canvas) => paintGantt(state, canvas),
       onClick: (event) => {
         const hit = under(state, event);
@@ -81,30 +81,30 @@ function paintGantt(state, canvas) {
     y += tall(worker) + (named ? 4 : 1);
   }
   const height = Math.max(46, y + 2);
-  const pen = emptied(canvas, width, height);
+  const context = clearCanvas(canvas, width, height);
   const [ink, soft, grid, warn] = ["t", "m", "grid", "warn"].map((name) => colour(state.root, name));
   const fills = ATTEMPT.map((name) => colour(state.root, name === "postponed" ? "s-ready" : `s-${name}`));
   const end = Math.max(data.now * 1000, 1e-3);
   const scale = (width - SIDE - 6) / end;
   const middle = (worker) => tops[worker] + tall(worker) / 2;
-  pen.font = "11px system-ui, sans-serif";
-  pen.textBaseline = "middle";
-  const over = happened(state, pen, { scale, end, top, height, middle });
+  context.font = "11px system-ui, sans-serif";
+  context.textBaseline = "middle";
+  const over = happened(state, context, { scale, end, top, height, middle });
   for (const [at, label] of ticks(end / 1000, (width - SIDE) / 80)) {
     const x = SIDE + at * 1000 * scale;
-    pen.fillStyle = grid;
-    pen.fillRect(Math.round(x), top - 4, 1, height - top);
-    pen.fillStyle = soft;
-    pen.textAlign = x + pen.measureText(label).width / 2 > width ? "right" : "center";
-    pen.fillText(label, pen.textAlign === "right" ? width : x, 8);
+    context.fillStyle = grid;
+    context.fillRect(Math.round(x), top - 4, 1, height - top);
+    context.fillStyle = soft;
+    context.textAlign = x + context.measureText(label).width / 2 > width ? "right" : "center";
+    context.fillText(label, context.textAlign === "right" ? width : x, 8);
   }
-  pen.textAlign = "right";
-  pen.fillStyle = ink;
+  context.textAlign = "right";
+  context.fillStyle = ink;
   let written = -Infinity;
   for (const [name, worker] of order) {
     if (middle(worker) - written < 12) continue;
     written = middle(worker);
-    pen.fillText(fit(name, 13), SIDE - 8, written);
+    context.fillText(fit(name, 13), SIDE - 8, written);
   }
   const onPath = new Set(data.critical);
   ui.bars = bars.map(([[task, worker, start, length, kind, number], at]) => {
@@ -112,25 +112,25 @@ function paintGantt(state, canvas) {
     const long = Math.max(BAD.has(kind) ? 3 : 1, length * scale - 0.7);
     const high = Math.max(1, lane - (lane > 4 ? 1 : 0.4));
     const up = tops[worker] + at * lane;
-    pen.fillStyle = fills[kind];
-    pen.fillRect(x, up, long, high);
+    context.fillStyle = fills[kind];
+    context.fillRect(x, up, long, high);
     if (BAD.has(kind) && long > 5) {
-      pen.strokeStyle = ink;
-      pen.beginPath();
-      pen.moveTo(x + 1, up + high);
-      pen.lineTo(x + Math.min(long, high) - 1, up);
-      pen.stroke();
+      context.strokeStyle = ink;
+      context.beginPath();
+      context.moveTo(x + 1, up + high);
+      context.lineTo(x + Math.min(long, high) - 1, up);
+      context.stroke();
     } else if (number > 1) {
-      pen.fillStyle = warn;
-      pen.fillRect(x, up, Math.min(3, long), high);
+      context.fillStyle = warn;
+      context.fillRect(x, up, Math.min(3, long), high);
     }
     if (onPath.has(task) && high > 4) {
-      pen.fillStyle = ink;
-      pen.fillRect(x, up + high - 2, long, 2);
+      context.fillStyle = ink;
+      context.fillRect(x, up + high - 2, long, 2);
     }
     if (task === ui.task) {
-      pen.strokeStyle = ink;
-      pen.strokeRect(x - 1.5, up - 1.5, long + 3, high + 3);
+      context.strokeStyle = ink;
+      context.strokeRect(x - 1.5, up - 1.5, long + 3, high + 3);
     }
     return [x, up, long, high, task, () => `${state.fixed.ids[task]}, attempt ${number} on ${data.workers[worker]}: ${ATTEMPT[kind].replace("_", " ")}${kind ? `, took ${seconds(length / 1000)}` : ""}`];
   });
@@ -138,50 +138,50 @@ function paintGantt(state, canvas) {
 }
 
 /** Paint the leaderless intervals behind the bars. Return a function that paints the other marks on top. */
-function happened(state, pen, { scale, end, top, height, middle }) {
+function happened(state, context, { scale, end, top, height, middle }) {
   const [bad, badline, good, soft, zone, back] = ["bad", "badline", "l-completed", "m", "zone", "bg"].map((name) => colour(state.root, name));
   const labels = [];
   const shapes = [];
-  for (const [at, kind, said, worker, until] of state.data.marks) {
+  for (const [at, kind, text, worker, until] of state.data.marks) {
     const x = SIDE + Math.max(0, at) * scale;
     if (kind === "leaderless") {
       const wide = Math.max(1.5, SIDE + Math.min(end, until === null ? end : until) * scale - x);
-      pen.fillStyle = zone;
-      pen.fillRect(x, top - 4, wide, height - top);
-      pen.fillStyle = bad;
-      pen.fillRect(x, top - 5, wide, 2.5);
-      labels.unshift([x + wide / 2, said, bad]);
+      context.fillStyle = zone;
+      context.fillRect(x, top - 4, wide, height - top);
+      context.fillStyle = bad;
+      context.fillRect(x, top - 5, wide, 2.5);
+      labels.unshift([x + wide / 2, text, bad]);
     } else {
       if (kind !== "elected") shapes.push([kind, x, worker < 0 ? top - 4 : middle(worker)]);
-      if (worker < 0) labels.push([x, said, kind === "elected" ? soft : bad]);
+      if (worker < 0) labels.push([x, text, kind === "elected" ? soft : bad]);
     }
   }
   return () => {
     for (const [kind, x, y] of shapes) {
       const backAgain = kind === "restart" || kind === "resume";
-      pen.beginPath();
-      pen.arc(x, y, 7, 0, 2 * Math.PI);
-      pen.fillStyle = back;
-      pen.fill();
-      pen.beginPath();
-      if (backAgain) pen.arc(x, y, 4.5, 0, 2 * Math.PI);
-      else if (kind === "pause") for (const dx of [-2.5, 2.5]) { pen.moveTo(x + dx, y - 5); pen.lineTo(x + dx, y + 5); }
-      else for (const d of [-4, 4]) { pen.moveTo(x - d, y - 4); pen.lineTo(x + d, y + 4); }
-      pen.strokeStyle = backAgain ? good : badline;
-      pen.lineWidth = 2;
-      pen.stroke();
-      pen.lineWidth = 1;
+      context.beginPath();
+      context.arc(x, y, 7, 0, 2 * Math.PI);
+      context.fillStyle = back;
+      context.fill();
+      context.beginPath();
+      if (backAgain) context.arc(x, y, 4.5, 0, 2 * Math.PI);
+      else if (kind === "pause") for (const dx of [-2.5, 2.5]) { context.moveTo(x + dx, y - 5); context.lineTo(x + dx, y + 5); }
+      else for (const d of [-4, 4]) { context.moveTo(x - d, y - 4); context.lineTo(x + d, y + 4); }
+      context.strokeStyle = backAgain ? good : badline;
+      context.lineWidth = 2;
+      context.stroke();
+      context.lineWidth = 1;
     }
     // Labels that do not fit are omitted; those of leaderless intervals take precedence.
     const taken = [];
-    for (const [x, said, ink] of labels) {
-      const wide = pen.measureText(said).width;
+    for (const [x, text, ink] of labels) {
+      const wide = context.measureText(text).width;
       const left = Math.max(0, Math.min(x - wide / 2, SIDE + end * scale - wide));
       if (taken.some(([from, to]) => left < to + 8 && left + wide > from - 8)) continue;
       taken.push([left, left + wide]);
-      pen.textAlign = "left";
-      pen.fillStyle = ink;
-      pen.fillText(said, left, top - 13);
+      context.textAlign = "left";
+      context.fillStyle = ink;
+      context.fillText(text, left, top - 13);
     }
   };
 }

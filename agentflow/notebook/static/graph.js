@@ -21,13 +21,13 @@ function members(spans) {
 /** Store the kernel's layout, and index the box of each task. */
 export function keepGraph(ui, graph) {
   ui.boxes = graph ? graph.boxes.map((box) => ({ ...box, members: members(box.tasks) })) : [];
-  ui.home = [];
-  ui.boxes.forEach((box, i) => box.members.forEach((task) => { ui.home[task] = i; }));
+  ui.boxOf = [];
+  ui.boxes.forEach((box, i) => box.members.forEach((task) => { ui.boxOf[task] = i; }));
   if (graph && (!ui.graph || ui.graph.width !== graph.width)) ui.zoom = { k: 1, x: 0, y: 0 };
   ui.graph = graph;
 }
 
-function joint(counts) {
+function groupState(counts) {
   for (const state of [4, 2, 5, 1]) if (counts[state]) return state;
   if (counts[0]) return counts[3] ? 2 : 0;
   return [3, 6, 7].reduce((best, state) => (counts[state] > counts[best] ? state : best), 3);
@@ -62,8 +62,8 @@ export function graphPart(state, states) {
   const { ui, data } = state;
   const { graph, zoom } = ui;
   if (!graph || !ui.boxes.length) {
-    const said = state.fixed.ids.length ? "computing the layout…" : data.done ? "none" : "none yet";
-    return h("div", { key: "graph", class: "af-part af-pad" }, caption("tasks", said));
+    const text = state.fixed.ids.length ? "computing the layout…" : data.done ? "none" : "none yet";
+    return h("div", { key: "graph", class: "af-part af-pad" }, caption("tasks", text));
   }
   const loose = !graph.edges.length;
   const last = data.critical[data.critical.length - 1];
@@ -71,8 +71,8 @@ export function graphPart(state, states) {
     : loose || data.critical.length === 1 ? `longest: ${state.fixed.ids[last]}, ${seconds(data.critical_s)}`
       : `thick line: the critical path, ${many(data.critical.length, "task")}, ${seconds(data.critical_s)}`;
   const heavy = new Set();
-  const onPath = new Set(loose ? [] : data.critical.map((task) => ui.home[task]));
-  for (let i = 1; i < data.critical.length; i += 1) heavy.add(`${ui.home[data.critical[i - 1]]}-${ui.home[data.critical[i]]}`);
+  const onPath = new Set(loose ? [] : data.critical.map((task) => ui.boxOf[task]));
+  for (let i = 1; i < data.critical.length; i += 1) heavy.add(`${ui.boxOf[data.critical[i - 1]]}-${ui.boxOf[data.critical[i]]}`);
   const room = { width: Math.max(280, ui.width || 900), height: 0 };
   const size = loose ? { width: room.width - 6, height: flow(ui, room.width - 6) } : graph;
   const factor = Math.min(1, room.width / (size.width + 16));
@@ -170,9 +170,9 @@ function groupBox(state, box, i, states, onPath) {
   const size = box.members.length;
   const counts = new Array(8).fill(0);
   for (const task of box.members) counts[states[task]] += 1;
-  const now = joint(counts);
-  const said = counts.map((n, s) => (n ? `${count(n)} ${WORDS[s]}` : "")).filter(Boolean).join(", ");
-  const label = `${box.label}: ${many(size, "task")}, ${said}`;
+  const now = groupState(counts);
+  const text = counts.map((n, s) => (n ? `${count(n)} ${WORDS[s]}` : "")).filter(Boolean).join(", ");
+  const label = `${box.label}: ${many(size, "task")}, ${text}`;
   const open = () => {
     ui.box = ui.box === i ? null : i;
     pickTask(state, null);

@@ -114,10 +114,10 @@ export function view(model, el, { name, draw, keep, history }) {
   function gone(asked) {
     if ((frozen && asked !== true) || state.dead) return;
     state.dead = true;
-    settle();
+    updateStale();
   }
   // Update the message that explains why the view is stale.
-  function settle() {
+  function updateStale() {
     const now = performance.now();
     const before = state.stale;
     const failed = model.get("failed");
@@ -132,7 +132,7 @@ export function view(model, el, { name, draw, keep, history }) {
   function failure() {
     state.answeredAt = performance.now();
     if (!model.get("failed")) state.updatedAt = state.answeredAt;
-    settle();
+    updateStale();
   }
 
   // The extension in `labextension` puts it into the saved notebook.
@@ -151,55 +151,55 @@ export function view(model, el, { name, draw, keep, history }) {
     const now = entries[entries.length - 1].isIntersecting;
     if (now !== visible) {
       visible = now;
-      tell();
+      sendHeartbeat();
     }
   });
   observer.observe(root);
   function seen() {
     return visible !== false && document.visibilityState === "visible" && root.isConnected;
   }
-  function tell() {
+  function sendHeartbeat() {
     if (model.comm_live === false) {
       if (!frozen) gone();
       return;
     }
     if (seen()) send({ what: "seen", kept: root.closest(".af-kept") !== null });
   }
-  document.addEventListener("visibilitychange", tell);
+  document.addEventListener("visibilitychange", sendHeartbeat);
   const beat = setInterval(() => {
     // On the web page, keep polling a finished run: another client may retry it.
     if (!seen() || (frozen && !model.page)) return;
-    tell();
-    if (model.comm_live !== false && !frozen) settle();
+    sendHeartbeat();
+    if (model.comm_live !== false && !frozen) updateStale();
   }, BEAT_MS);
 
   // Redraw when the width or theme changes, because a finished run sends no further snapshots.
-  const look = () => `${root.clientWidth} ${colour(root, "bg")}`;
-  let drawn = look();
-  const dressed = () => {
-    const now = look();
+  const appearance = () => `${root.clientWidth} ${colour(root, "bg")}`;
+  let drawn = appearance();
+  const onRestyle = () => {
+    const now = appearance();
     if (now !== drawn) paint();
     drawn = now;
   };
-  const size = new ResizeObserver(dressed);
+  const size = new ResizeObserver(onRestyle);
   size.observe(root);
-  const theme = new MutationObserver(dressed);
+  const theme = new MutationObserver(onRestyle);
   theme.observe(document.body, { attributeFilter: ["data-jp-theme-light", "class"] });
   const scheme = window.matchMedia("(prefers-color-scheme: dark)");
-  scheme.addEventListener("change", dressed);
+  scheme.addEventListener("change", onRestyle);
 
   picture();
   fixed();
   snapshot();
   failure();
-  tell();
+  sendHeartbeat();
   return () => {
     clearInterval(beat);
     observer.disconnect();
     size.disconnect();
     theme.disconnect();
-    scheme.removeEventListener("change", dressed);
-    document.removeEventListener("visibilitychange", tell);
+    scheme.removeEventListener("change", onRestyle);
+    document.removeEventListener("visibilitychange", sendHeartbeat);
     model.off("change:picture", picture);
     model.off("change:fixed", fixed);
     model.off("change:snapshot", snapshot);

@@ -41,14 +41,14 @@ function nameOf(master, [x, y], size, middle) {
   const away = middle ? Math.hypot(x - middle[0], y - middle[1]) : 0;
   if (!away) return h("text", { key: "id", x, y: y + size + 20, class: "af-name" }, fit(master.id, 20));
   const label = outside(master, [x, y], size, middle);
-  return h("text", { key: "id", x: label.x, y: label.y, class: "af-name", style: `text-anchor:${label.anchor};font-size:11px` }, label.said);
+  return h("text", { key: "id", x: label.x, y: label.y, class: "af-name", style: `text-anchor:${label.anchor};font-size:11px` }, label.text);
 }
 
 function outside(master, [x, y], size, middle) {
   const away = Math.hypot(x - middle[0], y - middle[1]) || 1;
   const [ux, uy] = [(x - middle[0]) / away, (y - middle[1]) / away];
   const anchor = ux > 0.35 ? "start" : ux < -0.35 ? "end" : "middle";
-  return { x: x + ux * (size + 8), y: y + uy * (size + 13) + 4, anchor, said: fit(master.id, 11) };
+  return { x: x + ux * (size + 8), y: y + uy * (size + 13) + 4, anchor, text: fit(master.id, 11) };
 }
 
 /** Return the masters whose names fit around the ring, preferring leaders, selected and unavailable masters. */
@@ -56,8 +56,8 @@ function named(data, at, size, middle, picked) {
   const rank = (each) => (roleWord(each) === "leader" ? 0 : picked.has(each.id) ? 1 : each.state !== "up" ? 2 : 3);
   const taken = [];
   return new Set([...data.masters].sort((a, b) => rank(a) - rank(b)).filter((each) => {
-    const { x, y, anchor, said } = outside(each, at[each.id], size, middle);
-    const wide = said.length * 7;
+    const { x, y, anchor, text } = outside(each, at[each.id], size, middle);
+    const wide = text.length * 7;
     const left = x - { start: 0, middle: wide / 2, end: wide }[anchor];
     if (taken.some(([from, to, line]) => left < to && left + wide > from && Math.abs(line - y) < 14)) return false;
     taken.push([left, left + wide, y]);
@@ -94,7 +94,7 @@ function disc(master, at, picked, size, pick, middle, isNamed) {
       style: dim || !master.term ? "" : `stroke:var(--af-a${colour});${leads ? `fill:var(--af-t${colour})` : ""}`,
     }),
     leads ? h("circle", { key: "ring", cx: x, cy: y, r: size + 4.5, class: "af-ring2", style: `stroke:var(--af-a${colour})` }) : null,
-    !leads && !dim && master.fuse > 0.01 ? h("path", { key: "fuse", d: arc(x, y, size + 5, master.fuse), class: "af-fuse" }) : null,
+    !leads && !dim && master.timeout_share > 0.01 ? h("path", { key: "fuse", d: arc(x, y, size + 5, master.timeout_share), class: "af-fuse" }) : null,
     word === "crashed" ? h("path", { key: "x", d: `M${x - arm} ${y - arm}L${x + arm} ${y + arm}M${x - arm} ${y + arm}L${x + arm} ${y - arm}`, class: "af-cross" }) : null,
     word === "paused" ? h("path", { key: "p", d: `M${x - 4} ${y - 8}V${y + 8}M${x + 4} ${y - 8}V${y + 8}`, class: "af-cross" }) : null,
     !dim && word && master.role && size > 10 ? h("text", { key: "t", x, y: y + 5, class: "af-term", style: leads ? `fill:var(--af-k${colour})` : "" }, master.term) : null,
@@ -172,7 +172,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
   },
     h("rect", { key: "back", x: 0, y: 0, width, height, class: "af-back" }),
     h("g", { key: "links" }, links),
-    h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.sky = node; } }),
+    h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.flightLayer = node; } }),
     data.masters.map((each) => disc(each, at[each.id], ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
     data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
@@ -182,12 +182,12 @@ export function ring(state, ui, act, height = 330, extra = null) {
 
 /** Animate the messages of a snapshot. With reduced motion, draw them without animation. */
 export function fly(state, ui) {
-  const sky = ui.sky;
-  if (!sky || !sky.isConnected) return;
+  const flightLayer = ui.flightLayer;
+  if (!flightLayer || !flightLayer.isConnected) return;
   ui.flown = ui.flown || new Map();
   const data = state.data;
-  const calm = still();
-  if (calm) sky.replaceChildren();
+  const reducedMotion = still();
+  if (reducedMotion) flightLayer.replaceChildren();
   const speed = data.live ? Math.max(0.001, data.speed) : 1;
   for (const [number, source, destination, kind, t, sent, due, lost, flying] of data.flights) {
     const from = ui.at[source];
@@ -195,7 +195,7 @@ export function fly(state, ui) {
     if (!from || !to) continue;
     const shown = ui.flown.get(number);
     if (shown && !(lost && shown !== "lost")) continue;
-    if (sky.childNodes.length > 90) break;
+    if (flightLayer.childNodes.length > 90) break;
     ui.flown.set(number, lost ? "lost" : "sent");
     const mark = document.createElementNS(NS, kind === "append" ? "path" : "circle");
     const angle = (Math.atan2(to[1] - from[1], to[0] - from[0]) * 180) / Math.PI;
@@ -207,10 +207,10 @@ export function fly(state, ui) {
     mark.setAttribute("class", `af-m af-m-${kind}${lost ? " af-m-lost" : ""}`);
     if (kind !== "beat" && kind !== "work" && t > 0) mark.style.setProperty("--af-mine", `var(--af-a${term(t)})`);
     const way = (share) => `translate(${from[0] + (to[0] - from[0]) * share}px, ${from[1] + (to[1] - from[1]) * share}px) rotate(${angle}deg)`;
-    sky.appendChild(mark);
+    flightLayer.appendChild(mark);
     const length = due !== null && due !== undefined ? ((due - sent) / speed) * 1000 : 450;
     const end = lost ? 0.55 : 0.92;
-    if (calm) {
+    if (reducedMotion) {
       mark.style.transform = way(0.6);
       continue;
     }
@@ -222,7 +222,7 @@ export function fly(state, ui) {
         cross.setAttribute("d", "M-5 -5L5 5M-5 5L5 -5");
         cross.setAttribute("class", "af-cutmark");
         cross.style.transform = way(end).split(" rotate")[0];
-        sky.appendChild(cross);
+        flightLayer.appendChild(cross);
         setTimeout(() => cross.remove(), 700);
       }
       mark.remove();

@@ -14,17 +14,17 @@ function node(each, free, act) {
 }
 
 /** Draw the nodes' attributes, highlighting those that the last event changed. */
-export function holdings(data, free, act) {
+export function nodeStates(data, free, act) {
   return h("div", { key: "own", class: "af-part" }, caption("nodes", "highlighted: changed by this event"),
     h("div", { class: "af-ownrows", role: "table", tabindex: 0, "aria-label": "state of the nodes" }, data.nodes.map((each) => node(each, free, act))),
     data.more_own ? h("div", { key: "more", class: "af-soft" }, `and ${data.more_own} more`) : null);
 }
 
 /** Draw the input that sends a user request to a node. */
-export function telling(name, ui, act) {
-  const say = () => act("tell", { node: name, value: ui.said || "" });
+export function requestInput(name, ui, act) {
+  const send = () => act("tell", { node: name, value: ui.text || "" });
   return h("span", { key: "tell", class: "af-row" },
     h("input", { key: "said", class: "af-input", placeholder: `request to ${fit(name, 12)} …`, "aria-label": `request to ${name}`, "data-testid": "af-said",
-      onInput: (event) => { ui.said = event.target.value; }, onKeydown: (event) => { event.stopPropagation(); if (event.key === "Enter") say(); } }),
-    button("send", { key: "say", "data-testid": "af-tell", onClick: say }, "pass this to the node's on_local; input that is not a Python literal is sent as a string"));
+      onInput: (event) => { ui.text = event.target.value; }, onKeydown: (event) => { event.stopPropagation(); if (event.key === "Enter") send(); } }),
+    button("send", { key: "say", "data-testid": "af-tell", onClick: send }, "pass this to the node's on_local; input that is not a Python literal is sent as a string"));
 }

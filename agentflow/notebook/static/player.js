@@ -4,9 +4,9 @@ import { h, patch, button, caption, count, fit, many } from "./dom.js";
 import { listen } from "./keys.js";
 import { foot, view } from "./kernel.js";
 import { alerts, elections, controls, logs, messageMark, ring, runs } from "./nodes.js";
-import { holdings, telling } from "./own.js";
+import { nodeStates, requestInput } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
-import { broken, promises, verdicts } from "./verdicts.js";
+import { violations, propertyList, verdicts } from "./verdicts.js";
 
 const PACES = [0.001, 0.01, 0.1, 0.5, 1, 2, 10];
 const KEYS = { p: "af-play", ",": "af-back", ".": "af-step", n: "af-next", w: "af-write", s: "af-kill" };
@@ -30,7 +30,7 @@ function clients(data, at) {
   });
 }
 
-function inTheAir(state, ui) {
+function messagesInFlight(state, ui) {
   const { data } = state;
   const held = {};
   return (at, size) => [...clients(data, at), ...data.pending.map(([number, source, destination, type, kind, t, sent, arrives]) => {
@@ -93,19 +93,19 @@ function pendingPart(state, ui, act) {
 // --- the whole view -----------------------------------------------------------------------------------------------------
 
 function story(data, act) {
-  const told = data.story;
-  if (!told) return null;
-  const last = told.step === told.steps;
+  const step = data.story;
+  if (!step) return null;
+  const last = step.step === step.steps;
   return h("div", { key: "story", class: "af-story", "data-testid": "af-story" },
-    h("div", { class: "af-told", "aria-live": "polite" }, h("small", null, `step ${told.step} of ${told.steps}`), h("p", null, h("b", null, told.happened)), h("p", null, told.matters),
-      told.coming ? h("p", { key: "coming", class: "af-soft" }, `Next: ${told.coming}`) : null),
+    h("div", { class: "af-narration", "aria-live": "polite" }, h("small", null, `step ${step.step} of ${step.steps}`), h("p", null, h("b", null, step.happened)), h("p", null, step.matters),
+      step.coming ? h("p", { key: "coming", class: "af-soft" }, `Next: ${step.coming}`) : null),
     button(last ? "end of the story" : "next ▶", { "data-testid": "af-next", disabled: last, onClick: () => act("next") }, "the next step of the story (key N)"));
 }
 
 /** Draw faults, recoveries and violations below the slider. A click seeks to one. */
 function marks(data, act) {
-  return (data.marks || []).map(([share, tone, said, at]) => h("button", {
-    key: `m${at}`, type: "button", class: `af-tick af-tick-${tone}`, style: `left:calc(8px + (100% - 16px) * ${share})`, title: said, "aria-label": `go to: ${said}`, "data-testid": "af-tick",
+  return (data.marks || []).map(([share, tone, text, at]) => h("button", {
+    key: `m${at}`, type: "button", class: `af-tick af-tick-${tone}`, style: `left:calc(8px + (100% - 16px) * ${share})`, title: text, "aria-label": `go to: ${text}`, "data-testid": "af-tick",
     onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }),
   }, { violation: "✗", good: "△" }[tone] || "▲"));
 }
@@ -133,7 +133,7 @@ function deck(state, act) {
 }
 
 function happened({ event, number }) {
-  return event ? h("div", { key: "event", class: "af-event" }, h("span", { class: "af-soft" }, `event ${count(number ?? event.seq)}`), h("b", { "data-testid": "af-event" }, event.said), event.fields.length ? facts(event.fields) : null,
+  return event ? h("div", { key: "event", class: "af-event" }, h("span", { class: "af-soft" }, `event ${count(number ?? event.seq)}`), h("b", { "data-testid": "af-event" }, event.text), event.fields.length ? facts(event.fields) : null,
     event.cause ? h("span", { key: "cause", class: "af-soft" }, `because ${event.cause}`) : null) : null;
 }
 
@@ -167,20 +167,20 @@ function draw(state) {
       h("span", null, "at ", h("b", { "data-testid": "af-now" }, instant(data.now))),
       masters ? h("span", { key: "leader" }, "leader ", h("b", { "data-testid": "af-leader" }, data.leader || "none")) : null,
       h("span", { class: "af-push" }), verdicts(data.verdicts, ui, state.paint)),
-    broken(data.verdicts, (at) => free && typeof at === "number" ? button("go there", { class: "af-mini", onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }) }, "go to the first event that violated it") : null),
-    promises(data.verdicts, ui),
+    violations(data.verdicts, (at) => free && typeof at === "number" ? button("go there", { class: "af-mini", onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }) }, "go to the first event that violated it") : null),
+    propertyList(data.verdicts, ui),
     free ? story(data, act) : null,
     free ? deck(state, act) : null,
     spacetime(state, ui, act),
     happened(data),
     h("div", { key: "body", class: "af-body" },
-      h("div", { key: "left", class: "af-left" }, shown.data.masters.length ? ring(shown, ui, act, 300, inTheAir(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
+      h("div", { key: "left", class: "af-left" }, shown.data.masters.length ? ring(shown, ui, act, 300, messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
         data.more_own ? h("div", { key: "others", class: "af-none af-soft" }, `and ${many(data.more_own, "more node")}`) : null,
         free ? controls(shown, ui, act) : null,
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),
-          data.nodes ? [...ui.picked].slice(0, 1).map((node) => telling(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
+          data.nodes ? [...ui.picked].slice(0, 1).map((node) => requestInput(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
           button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
-      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? runs(state) : null, data.nodes ? holdings(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
+      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? runs(state) : null, data.nodes ? nodeStates(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),
@@ -194,7 +194,7 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { picked: new Set(), drag: null, at: {}, message: null, fields: null, script: "", promises: false };
+    const ui = { picked: new Set(), drag: null, at: {}, message: null, fields: null, script: "", propertyList: false };
     return view(model, el, {
       name: "player",
       draw: (state) => {
@@ -202,11 +202,11 @@ export default {
         state.ui = ui;
         state.hint = state.data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
           : `Keys: [P] play, [,] step back, [.] step forward${state.data.masters.length ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
-        state.answered = (said) => {
+        state.answered = (reply) => {
           // An action without a line of Python restores the hint.
-          if (!said.line && !said.error) state.last = null;
-          if (said.script) { ui.script = said.script; ui.copied = false; }
-          if (said.fields && said.message === ui.message) ui.fields = said.fields;
+          if (!reply.line && !reply.error) state.last = null;
+          if (reply.script) { ui.script = reply.script; ui.copied = false; }
+          if (reply.fields && reply.message === ui.message) ui.fields = reply.fields;
         };
         draw(state);
       },

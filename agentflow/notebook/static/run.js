@@ -2,7 +2,7 @@
 
 import { h, patch, bar, button, caption, count, fit, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
-import { cells, detail, finder, follow, hear, pickTask } from "./task.js";
+import { cells, detail, finder, follow, onExplanation, pickTask } from "./task.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
 
@@ -87,14 +87,14 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { rows: [], boxes: [], home: [], graph: null, zoom: { k: 1, x: 0, y: 0 }, box: null, task: null, answer: null };
+    const ui = { rows: [], boxes: [], boxOf: [], graph: null, zoom: { k: 1, x: 0, y: 0 }, box: null, task: null, answer: null };
     return view(model, el, {
       name: "run",
       draw,
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (said) => hear(ui, said);
+        state.answered = (reply) => onExplanation(ui, reply);
         keep(state);
       },
       history: (state, data) => {

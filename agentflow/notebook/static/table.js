@@ -15,7 +15,7 @@ function draw(state) {
   root.setAttribute("aria-label", state.fixed.title);
   root.classList.toggle("af-stale", Boolean(state.stale));
   patch(root, [
-    h("div", { key: "head", class: "af-head" }, caption(state.fixed.title, data.said), h("span", { class: "af-push" }),
+    h("div", { key: "head", class: "af-head" }, caption(state.fixed.title, data.text), h("span", { class: "af-push" }),
       data.rows.length > 5 || wanted ? h("input", {
         key: "filter", class: "af-input", type: "search", placeholder: "filter…", "aria-label": `filter the ${state.fixed.title}`, "data-testid": "af-filter", value: ui.filter,
         onInput: (event) => { ui.filter = event.target.value; state.paint(); },

@@ -1,6 +1,6 @@
 // The details of one task, and the task list of a box that is too small to draw its tasks.
 
-import { h, button, caption, colour, count, emptied, fit, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
+import { h, button, caption, colour, count, clearCanvas, fit, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
 
 // In the order of the kernel's AttemptState.
 export const ATTEMPT = ["running", "completed", "failed", "cancelled", "lost", "timed_out", "postponed", "skipped"];
@@ -22,18 +22,18 @@ export function follow(state, states) {
   const { ui, data } = state;
   const now = states[ui.task];
   if (ui.task === null || ui.waits || state.stale) return;
-  if (ui.about === now && performance.now() - ui.heard < AGAIN_MS) return;
+  if (ui.about === now && performance.now() - ui.answeredAt < AGAIN_MS) return;
   const say = ui.about === null && !data.frozen ? state.do : state.ask;
   ui.about = now;
   ui.waits = true;
   say("explain", { task: ui.task });
 }
 
-export function hear(ui, said) {
-  if (said.task !== ui.task && !said.error) return;
+export function onExplanation(ui, reply) {
+  if (reply.task !== ui.task && !reply.error) return;
   ui.waits = false;
-  ui.heard = performance.now();
-  if (!said.error) ui.answer = said;
+  ui.answeredAt = performance.now();
+  if (!reply.error) ui.answer = reply;
 }
 
 const CELL = 11;
@@ -73,7 +73,7 @@ export function cells(state, states) {
 function paintCells(state, canvas, box, across, down, states) {
   const width = across * CELL;
   const height = down * CELL;
-  const pen = emptied(canvas, width, height);
+  const context = clearCanvas(canvas, width, height);
   const fills = STATES.map((name) => colour(state.root, `s-${name.toLowerCase()}`));
   const edge = colour(state.root, "down");
   const ink = colour(state.root, "t");
@@ -82,29 +82,29 @@ function paintCells(state, canvas, box, across, down, states) {
     const x = (i % across) * CELL;
     const y = Math.floor(i / across) * CELL;
     const s = states[task];
-    pen.fillStyle = fills[s];
-    pen.fillRect(x, y, size, size);
+    context.fillStyle = fills[s];
+    context.fillRect(x, y, size, size);
     if (s === 0) {
-      pen.strokeStyle = edge;
-      pen.strokeRect(x + 0.5, y + 0.5, size - 1, size - 1);
+      context.strokeStyle = edge;
+      context.strokeRect(x + 0.5, y + 0.5, size - 1, size - 1);
     }
     if (s === 4 || s === 6 || s === 7) {
       // State is never shown by colour alone: failed tasks are crossed out, tasks that never ran struck through.
-      pen.strokeStyle = ink;
-      pen.beginPath();
-      pen.moveTo(x + 1.5, y + size - 1.5);
-      pen.lineTo(x + size - 1.5, y + 1.5);
+      context.strokeStyle = ink;
+      context.beginPath();
+      context.moveTo(x + 1.5, y + size - 1.5);
+      context.lineTo(x + size - 1.5, y + 1.5);
       if (s === 4) {
-        pen.moveTo(x + 1.5, y + 1.5);
-        pen.lineTo(x + size - 1.5, y + size - 1.5);
+        context.moveTo(x + 1.5, y + 1.5);
+        context.lineTo(x + size - 1.5, y + size - 1.5);
       }
-      pen.stroke();
+      context.stroke();
     }
     if (task === state.ui.task) {
-      pen.strokeStyle = ink;
-      pen.lineWidth = 2;
-      pen.strokeRect(x - 0.5, y - 0.5, size + 1, size + 1);
-      pen.lineWidth = 1;
+      context.strokeStyle = ink;
+      context.lineWidth = 2;
+      context.strokeRect(x - 0.5, y - 0.5, size + 1, size + 1);
+      context.lineWidth = 1;
     }
   });
 }
@@ -134,7 +134,7 @@ export function detail(state, states) {
   return h("div", { key: "detail", class: "af-part af-pad af-detail", "data-testid": "af-detail" },
     h("div", { class: "af-row" }, h("b", null, `${MARKS[now]} ${name}`), h("span", { class: now === 4 ? "af-bad" : "af-soft" }, WORDS[now]), h("span", { class: "af-push" }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { pickTask(state, null); state.paint(); } })),
-    answer ? h("p", { key: "said" }, answer.said) : null,
+    answer ? h("p", { key: "said" }, answer.text) : null,
     answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, `after ${answer.after.join(", ")}${answer.more_after ? ` and ${count(answer.more_after)} more` : ""}`) : null,
     mine.length ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
       h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,

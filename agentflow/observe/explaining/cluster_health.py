@@ -12,10 +12,16 @@ from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import StateCode
 from agentflow.ids import NodeId, in_order
 from agentflow.observe.explaining.findings import Explanation, Finding, listed
-from agentflow.observe.explaining.masters import changing, heirs, missed, trouble, wires
+from agentflow.observe.explaining.masters import (
+    commit_problems,
+    membership_changes,
+    network_faults,
+    possible_successors,
+    unavailable_masters,
+)
 from agentflow.observe.explaining.messages import dead_letters
-from agentflow.observe.explaining.nested_runs import keepers, slots_kept
-from agentflow.observe.explaining.node_problems import excluded, no_answer, silent_nodes
+from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
+from agentflow.observe.explaining.node_problems import excluded, unresponsive, unresponsive_nodes
 from agentflow.observe.explaining.ready_tasks import why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
@@ -33,20 +39,20 @@ LONG_WAIT_SECS: Final = 5.0
 
 def diagnose(snapshot: ClusterSnapshot) -> Explanation:
     """Return the cluster's problems, or a single finding that it is healthy."""
-    return Explanation(trouble(snapshot) if snapshot.closed else _findings(snapshot), "\n")
+    return Explanation(commit_problems(snapshot) if snapshot.closed else _findings(snapshot), "\n")
 
 
 def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     leader = snapshot.deployment.leader()
     found = excluded(snapshot.objections)
     # Excluded masters are up, but they are the real reason that elections fail.
-    found += [each for each in trouble(snapshot) if not found or each.cause != "no_winner"]
+    found += [each for each in commit_problems(snapshot) if not found or each.cause != "no_winner"]
     if not any(each.cause == "lost_quorum" for each in found):  # that finding already lists them
-        found += missed(snapshot, leader)
+        found += unavailable_masters(snapshot, leader)
     if leader is not None:
-        found += wires(snapshot)
-    found += changing(snapshot)
-    found += silent_nodes(snapshot)
+        found += network_faults(snapshot)
+    found += membership_changes(snapshot)
+    found += unresponsive_nodes(snapshot)
     # With all masters down, the list of registered workers is unknown.
     known = any(snapshot.deployment.master(master) is not None for master in snapshot.deployment.master_ids)
     for worker_id in snapshot.deployment.worker_specs:
@@ -56,15 +62,20 @@ def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     found += _stalled(snapshot)
     found += dead_letters(snapshot, RECENT_SECS)
     for worker_id, why in snapshot.troubles.items():
-        said = f"{worker_id} cannot run tasks: {why}. cluster.add_worker(executor=...) adds a worker with another executor."
-        found.append(Finding("executor", said, {"worker": worker_id}))
+        text = f"{worker_id} cannot run tasks: {why}. cluster.add_worker(executor=...) adds a worker with another executor."
+        found.append(Finding("executor", text, {"worker": worker_id}))
     if snapshot.expiring:
         found.append(_expiring(snapshot.expiring))
     if snapshot.overdue:
         left = tuple(snapshot.overdue.values())
-        said = f"Abandoned, but still running in threads that cannot be stopped: {', '.join(left)}."
-        found.append(Finding("leaked", said, {"leaked": tuple(sorted(snapshot.overdue))}))
-    return found or [_with_scope(snapshot, _healthy_without_masters(snapshot) if leader is None else _healthy_with_leader(snapshot, leader))]
+        text = f"Abandoned, but still running in threads that cannot be stopped: {', '.join(left)}."
+        found.append(Finding("leaked", text, {"leaked": tuple(sorted(snapshot.overdue))}))
+    return found or [
+        _with_scope(
+            snapshot,
+            _healthy_without_masters(snapshot) if leader is None else _healthy_with_leader(snapshot, leader),
+        )
+    ]
 
 
 def _healthy_with_leader(snapshot: ClusterSnapshot, leader: NodeId) -> Finding:
@@ -88,12 +99,12 @@ def _with_scope(snapshot: ClusterSnapshot, healthy: Finding) -> Finding:
         for each in snapshot.machines.unreached
     )
     checked, unchecked = snapshot.checked, (*unreached, *snapshot.unchecked)
-    said = healthy.said
+    text = healthy.said
     if checked:
-        said += f" Also checked: {listed(checked)}."
+        text += f" Also checked: {listed(checked)}."
     if unchecked:
-        said += f" Not checked: {listed(unchecked)}."
-    return Finding(healthy.cause, said, {**healthy.facts, "checked": checked, "unchecked": unchecked})
+        text += f" Not checked: {listed(unchecked)}."
+    return Finding(healthy.cause, text, {**healthy.facts, "checked": checked, "unchecked": unchecked})
 
 
 def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
@@ -104,11 +115,11 @@ def _expiring(expiring: Mapping[NodeId, float]) -> Finding:
     whose = (
         f"certificate of {nodes[0]} expires" if len(nodes) == 1 else f"certificates of {listed(nodes)} expire"
     )
-    said = (
+    text = (
         f"The {whose} {'' if len(nodes) == 1 else 'soon, the first '}on {day}. Run the same `agentflow certs` again, and "
         "copy each node's folder to its machine."
     )
-    return Finding("certificate", said, {"nodes": nodes, "expires": expiring[first]})
+    return Finding("certificate", text, {"nodes": nodes, "expires": expiring[first]})
 
 
 def _healthy_without_masters(snapshot: ClusterSnapshot) -> Finding:
@@ -118,14 +129,14 @@ def _healthy_without_masters(snapshot: ClusterSnapshot) -> Finding:
     count = len(host.nodes)
     up = sum(host.state(node_id) == "up" for node_id in host.nodes)
     if up < count:
-        said = (
+        text = (
             f"All is well: {plural(count - up, 'node starts', 'nodes start')} as soon as the clock advances."
         )
     else:
-        said = f"All is well: {count} of {count} nodes are up."
+        text = f"All is well: {count} of {count} nodes are up."
         if deployment.trace.next == count > 0:
-            said += " Nothing has happened since they started: no node has sent a message or set a timer."
-    return Finding("well", said, {"up": up})
+            text += " Nothing has happened since they started: no node has sent a message or set a timer."
+    return Finding("well", text, {"up": up})
 
 
 def _other_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
@@ -141,9 +152,9 @@ def _other_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
         raised = host.raised(node_id)
         why = f" because it raised {raised.rstrip('.')}" if raised else ""
         back = "resume" if state == "paused" else "restart"
-        said = f"{node_id} is {state}{why}. {back}({node_id!r}) brings it back."
+        text = f"{node_id} is {state}{why}. {back}({node_id!r}) brings it back."
         found.append(
-            Finding(f"node_{state}", said, {"node": node_id, "state": state, "error": raised or None})
+            Finding(f"node_{state}", text, {"node": node_id, "state": state, "error": raised or None})
         )
     return found
 
@@ -153,35 +164,37 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
     state, worker = snapshot.state(worker_id), snapshot.plane.workers.get(worker_id)
     facts = {"worker": worker_id, "state": state}
     if worker_id in snapshot.machines.unanswered:
-        return []  # reported by `silent_nodes`
+        return []  # reported by `unresponsive_nodes`
     if _is_unreachable(snapshot, worker_id, worker):
-        return [no_answer(snapshot, worker_id)]
+        return [unresponsive(snapshot, worker_id)]
     if state != "up":
         paused = state == "paused"
-        fix = f"cluster.resume({worker_id!r})" if paused else snapshot.way_back(worker_id)
-        said = f"{worker_id} is {state}{'' if state == 'starting' else f'; {fix} brings it back'}."
+        fix = f"cluster.resume({worker_id!r})" if paused else snapshot.restart_command(worker_id)
+        text = f"{worker_id} is {state}{'' if state == 'starting' else f'; {fix} brings it back'}."
         if state == "down" and not snapshot.deployment.starts_nodes and _went_silent(worker):
-            said += (
+            text += (
                 " It stopped responding with its connection open, so its process may still be running. If a task is "
                 "holding the interpreter lock (GIL), the worker recovers by itself; `--executor processes` prevents this."
             )
-        return [Finding("worker_paused" if paused else "worker_down", said, facts)]
+        return [Finding("worker_paused" if paused else "worker_down", text, facts)]
     cut = leader is not None and snapshot.is_cut(worker_id, leader)
     advice = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
     if worker is None or not worker.alive:
         return [_unregistered(snapshot, worker_id, worker, advice, leader)]
     if cut:
-        if leader is not None and heirs(snapshot, leader):
+        if leader is not None and possible_successors(snapshot, leader):
             return []  # the leader is the isolated node; workers will follow its successor
         silence = snapshot.silence(worker_id)
         limit = snapshot.deployment.health.offline_after_secs
         heard = "" if silence is None else f" for {silence:.1f} s"
-        said = f"{worker_id} has sent no heartbeat{heard} and will be declared dead after {limit:g} s: {advice}"
-        return [Finding("worker_cut", said, {**facts, "silence_s": silence, "leader": leader})]
+        text = (
+            f"{worker_id} has sent no heartbeat{heard} and will be declared dead after {limit:g} s: {advice}"
+        )
+        return [Finding("worker_cut", text, {**facts, "silence_s": silence, "leader": leader})]
     if worker.draining:
         running = len(worker.running)
-        said = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
-        return [Finding("worker_draining", said, {**facts, "running": running})]
+        text = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
+        return [Finding("worker_draining", text, {**facts, "running": running})]
     return []
 
 
@@ -236,9 +249,9 @@ def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
 
 def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     """Explain the oldest queued task, if it has waited too long or no worker is alive."""
-    kept = keepers(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
+    kept = slot_holders(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
     if kept:
-        return [slots_kept(snapshot, kept)]
+        return [slot_deadlock(snapshot, kept)]
     eldest = snapshot.plane.queue.eldest()
     if eldest is None:
         return []

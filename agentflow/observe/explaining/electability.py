@@ -20,7 +20,7 @@ from agentflow.ids import Index, NodeId, Term
 
 __all__ = ["Remedy", "Voter", "can_lead", "missing_half", "remedy", "voter_of"]
 
-Hears = Callable[[NodeId, NodeId], bool]
+CanReach = Callable[[NodeId, NodeId], bool]
 
 
 class Voter(msgspec.Struct, frozen=True):
@@ -54,10 +54,10 @@ def voter_of(raft: RaftMachine) -> Voter:
     return Voter(raft.id, raft.conf, raft.conf_history[-1][0], coming, (raft.last_term, raft.last_index))
 
 
-def can_lead(there: Collection[Voter], hears: Hears) -> NodeId | None:
+def can_lead(available: Collection[Voter], can_reach: CanReach) -> NodeId | None:
     """Return a master that could win an election and then commit entries, or None."""
-    for candidate in there:
-        near = [each for each in there if each is candidate or hears(each.id, candidate.id)]
+    for candidate in available:
+        near = [each for each in available if each is candidate or can_reach(each.id, candidate.id)]
         conf = max(near, key=lambda each: each.since).conf
         if candidate.id not in (*conf.voters, *conf.voters_outgoing):
             continue
@@ -71,10 +71,10 @@ def _wins(conf: ConfState, votes: Mapping[NodeId, bool]) -> bool:
     return joint_vote_result(conf.voters, conf.voters_outgoing, votes) is WON
 
 
-def missing_half(conf: ConfState, there: Collection[NodeId]) -> tuple[NodeId, ...]:
+def missing_half(conf: ConfState, available: Collection[NodeId]) -> tuple[NodeId, ...]:
     """Return the voters that must form a majority; in a joint configuration, the half that lacks one."""
     outgoing = conf.voters_outgoing
-    has_incoming = vote_result(conf.voters, dict.fromkeys(there, True)) is WON
+    has_incoming = vote_result(conf.voters, dict.fromkeys(available, True)) is WON
     return outgoing if outgoing and has_incoming else conf.voters
 
 
@@ -85,7 +85,9 @@ class Remedy(msgspec.Struct, frozen=True):
     heal: bool = False
 
 
-def remedy(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> Remedy | None:
+def remedy(
+    available: Collection[Voter], unavailable: Collection[Voter], can_reach: CanReach
+) -> Remedy | None:
     """Return the smallest repair that allows an election, or None if repairing everything is not enough.
 
     Parameters
@@ -98,18 +100,21 @@ def remedy(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> R
     found = [
         Remedy(back, heal)
         for heal in (False, True)
-        if (back := _least(there, away, (lambda a, b: True) if heal else hears)) is not None
+        if (back := _minimal_restarts(available, unavailable, (lambda a, b: True) if heal else can_reach))
+        is not None
     ]
     return min(found, key=lambda each: (len(each.back), each.heal), default=None)
 
 
-def _least(there: Collection[Voter], away: Collection[Voter], hears: Hears) -> tuple[NodeId, ...] | None:
+def _minimal_restarts(
+    available: Collection[Voter], unavailable: Collection[Voter], can_reach: CanReach
+) -> tuple[NodeId, ...] | None:
     """Return a minimal set of masters to bring back: start with all, and drop each one that is not needed."""
-    back = list(away)
-    if can_lead([*there, *back], hears) is None:
+    back = list(unavailable)
+    if can_lead([*available, *back], can_reach) is None:
         return None
-    for each in away:
+    for each in unavailable:
         rest = [other for other in back if other is not each]
-        if can_lead([*there, *rest], hears) is not None:
+        if can_lead([*available, *rest], can_reach) is not None:
             back = rest
     return tuple(each.id for each in back)

@@ -13,9 +13,9 @@ import msgspec
 from agentflow._util.text import shorten, visible
 from agentflow.core.control.commands import ErrorReport
 
-__all__ = ["CAUSES", "Explanation", "Finding", "error_words", "listed", "some", "stopped"]
+__all__ = ["CAUSES", "Explanation", "Finding", "format_error", "listed", "some", "with_full_stop"]
 
-LETTERS_AT_MOST: Final = 400
+MAX_ERROR_CHARS: Final = 400
 """Longer error messages are truncated; the tables keep the full text."""
 
 CAUSES: Final[dict[str, str]] = {
@@ -215,27 +215,27 @@ def listed(names: Iterable[str]) -> str:
     return f"{', '.join(most)} and {last}" if most else last
 
 
-def error_words(error: ErrorReport | None) -> str:
+def format_error(error: ErrorReport | None) -> str:
     r"""Format an error as one line, without a final full stop.
 
     Examples
     --------
-    >>> error_words(ErrorReport("ValueError", "no such thing.\nsecond line"))
+    >>> format_error(ErrorReport("ValueError", "no such thing.\nsecond line"))
     'ValueError: no such thing'
     """
     if error is None:
         return "no error was reported"
     lines = error.message.strip().splitlines()
-    first = shorten(lines[0], LETTERS_AT_MOST) if lines else ""
+    first = shorten(lines[0], MAX_ERROR_CHARS) if lines else ""
     return f"{error.type}: {first}".rstrip(".: ")
 
 
-def stopped(words: str) -> str:
+def with_full_stop(words: str) -> str:
     """Add a full stop, unless the text ends with `!` or `?`.
 
     Examples
     --------
-    >>> stopped("ValueError: smoke"), stopped("ValueError: smoke!")
+    >>> with_full_stop("ValueError: smoke"), with_full_stop("ValueError: smoke!")
     ('ValueError: smoke.', 'ValueError: smoke!')
     """
     return words if words.endswith(("!", "?")) else f"{words}."

@@ -17,30 +17,36 @@ from agentflow.observe.explaining.node_problems import last_errors, shortages
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.runtime.virtual import VirtualDriver
 
-__all__ = ["changing", "heirs", "missed", "trouble", "wires"]
+__all__ = [
+    "commit_problems",
+    "membership_changes",
+    "network_faults",
+    "possible_successors",
+    "unavailable_masters",
+]
 
-STANDING: Final = (Role.CANDIDATE, Role.PRE_CANDIDATE)
+CANDIDATE_ROLES: Final = (Role.CANDIDATE, Role.PRE_CANDIDATE)
 ROUNDS: Final = 5
 """An election that takes more rounds than this is reported as failing."""
 
-NO_ROOM: Final = ("no space left", "disk is full")
+DISK_FULL_ERRORS: Final = ("no space left", "disk is full")
 """How the system and SQLite report a full disk."""
 
 
-def trouble(snapshot: ClusterSnapshot) -> list[Finding]:
+def commit_problems(snapshot: ClusterSnapshot) -> list[Finding]:
     """Explain why commands commit slowly or not at all. Return no findings if the leader is working normally."""
     if snapshot.closed:
         return [Finding("closed", snapshot.closed)]
-    found = [*_pace(snapshot), *shortages(snapshot), *last_errors(snapshot)]
+    found = [*_clock_speed(snapshot), *shortages(snapshot), *last_errors(snapshot)]
     if snapshot.deployment.master_ids and snapshot.deployment.leader() is None:
-        found += [_leaderless(snapshot), *wires(snapshot)]
+        found += [_leaderless(snapshot), *network_faults(snapshot)]
     return found
 
 
-def _pace(snapshot: ClusterSnapshot) -> list[Finding]:
+def _clock_speed(snapshot: ClusterSnapshot) -> list[Finding]:
     if snapshot.speed == 0:
-        said = "The cluster's clock is stopped, so nothing happens: set cluster.speed above 0."
-        return [Finding("stopped", said, {"speed": 0.0})]
+        text = "The cluster's clock is stopped, so nothing happens: set cluster.speed above 0."
+        return [Finding("stopped", text, {"speed": 0.0})]
     if snapshot.speed < 1:
         return [
             Finding(
@@ -55,12 +61,16 @@ def _pace(snapshot: ClusterSnapshot) -> list[Finding]:
 
 def _leaderless(snapshot: ClusterSnapshot) -> Finding:
     """Report the missing masters and the smallest repair, or that an election is in progress."""
-    there, away = _muster(snapshot)
-    needed = remedy(there, away, lambda one, other: not snapshot.is_cut(one, other))
+    available, unavailable = _voters(snapshot)
+    needed = remedy(available, unavailable, lambda one, other: not snapshot.is_cut(one, other))
     founding = ConfState(voters=snapshot.deployment.voters)
-    conf = max(there or away, key=lambda each: each.since).conf if there or away else founding
-    half = missing_half(conf, [each.id for each in there])
-    up = tuple(each.id for each in there if each.id in half)
+    conf = (
+        max(available or unavailable, key=lambda each: each.since).conf
+        if available or unavailable
+        else founding
+    )
+    half = missing_half(conf, [each.id for each in available])
+    up = tuple(each.id for each in available if each.id in half)
     need = majority(half)
     facts = {"up": up, "need": need, "masters": len(half)}
     if needed is not None and not needed.back:
@@ -73,7 +83,7 @@ def _leaderless(snapshot: ClusterSnapshot) -> Finding:
             {**facts, "reach": reach},
         )
     down = tuple(node_id for node_id in half if node_id not in up)
-    ways = [_way_back(snapshot, node_id) for node_id in (down if needed is None else needed.back)]
+    ways = [_recovery_step(snapshot, node_id) for node_id in (down if needed is None else needed.back)]
     if needed is not None and needed.heal:
         ways.append("cluster.heal()")
     return Finding(
@@ -100,29 +110,29 @@ def _missing(snapshot: ClusterSnapshot, masters: tuple[NodeId, ...]) -> str:
     )
 
 
-def _muster(snapshot: ClusterSnapshot) -> tuple[list[Voter], list[Voter]]:
+def _voters(snapshot: ClusterSnapshot) -> tuple[list[Voter], list[Voter]]:
     """Return the election state of the available masters and of the unavailable ones."""
     deployment = snapshot.deployment
-    there, away = list[Voter](), list[Voter]()
+    available, unavailable = list[Voter](), list[Voter]()
     for node_id in deployment.master_ids:
         raft = deployment.raft_of(node_id)
         if raft is not None:
             takes_part = deployment.is_up(node_id) or snapshot.state(node_id) == "starting"
-            (there if takes_part else away).append(voter_of(raft))
-    return there, away
+            (available if takes_part else unavailable).append(voter_of(raft))
+    return available, unavailable
 
 
-def _way_back(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
+def _recovery_step(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
     """Return the call or step that brings a master back."""
     failure = _disk_failure(snapshot, node_id)
     if snapshot.state(node_id) == "paused" and not failure:
         return f"cluster.resume({node_id!r})"
-    is_full = any(words in failure for words in NO_ROOM)
+    is_full = any(words in failure for words in DISK_FULL_ERRORS)
     if failure and not snapshot.deployment.holds_nodes:  # a master process reopens its disk every few seconds
         repair = "" if is_full else ", or repairing it"
         return f"freeing space on the disk of {node_id}{repair} (it retries automatically)"
     room = " (once its disk has free space)" if is_full else ""
-    return f"{snapshot.way_back(node_id)}{room}"
+    return f"{snapshot.restart_command(node_id)}{room}"
 
 
 def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
@@ -135,20 +145,20 @@ def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
     without_s = snapshot.leaderless()
     won = next((each for each in machines if (each.raft.role, each.raft.term) == (Role.LEADER, term)), None)
     if won is not None and without_s <= ROUNDS * round_s:
-        said = f"{won.id} has won term {term}, and starts serving as soon as a majority of the masters has its first entry."
-        return Finding("election", said, facts)
+        text = f"{won.id} has won term {term}, and starts serving as soon as a majority of the masters has its first entry."
+        return Finding("election", text, facts)
     if without_s <= ROUNDS * round_s:
         return Finding(
             "election", f"There is no leader yet: {_next_election(snapshot, machines, round_s)}", facts
         )
-    patience_ms = 1000 * deployment.raft.shortest_election_timeout
-    wires_ms = deployment.host.network.describe()
-    answer_ms = 2 * (max(wires_ms.get("latency_ms", (0.0,))) + sum(wires_ms.get("slow", {}).values()))
-    answer_ms += sum(ms for *_, ms in wires_ms.get("slow_links", ()))
+    timeout_ms = 1000 * deployment.raft.shortest_election_timeout
+    settings = deployment.host.network.describe()
+    round_trip_ms = 2 * (max(settings.get("latency_ms", (0.0,))) + sum(settings.get("slow", {}).values()))
+    round_trip_ms += sum(ms for *_, ms in settings.get("slow_links", ()))
     why = (
-        f"A round trip takes up to {answer_ms:g} ms, but the election timeout is {patience_ms:g} ms: reduce the "
+        f"A round trip takes up to {round_trip_ms:g} ms, but the election timeout is {timeout_ms:g} ms: reduce the "
         "network's latency, or increase election_timeout_ms."
-        if answer_ms >= patience_ms
+        if round_trip_ms >= timeout_ms
         else "cluster.frames.elections() shows the outcome of each."
     )
     return Finding(
@@ -162,7 +172,7 @@ def _electing(snapshot: ClusterSnapshot, facts: dict[str, Any]) -> Finding:
 def _next_election(snapshot: ClusterSnapshot, masters: list[Master], round_s: float) -> str:
     """Describe the election in progress, or when the next one starts."""
     rafts = [each.raft for each in masters]
-    terms = [each.term + (each.role is Role.PRE_CANDIDATE) for each in rafts if each.role in STANDING]
+    terms = [each.term + (each.role is Role.PRE_CANDIDATE) for each in rafts if each.role in CANDIDATE_ROLES]
     if terms:
         return f"an election for term {max(terms)} is in progress. A round takes up to {round_s:g} s."
     due = min((each.election_base + each.election_timeout for each in rafts), default=math.inf) - snapshot.now
@@ -178,13 +188,13 @@ def _disk_failure(snapshot: ClusterSnapshot, node_id: NodeId) -> str:
     return failure.rpartition("; ")[0] or failure  # without the error's general advice
 
 
-def wires(snapshot: ClusterSnapshot) -> list[Finding]:
+def network_faults(snapshot: ClusterSnapshot) -> list[Finding]:
     """Report network faults: message loss, slow links and held messages."""
     facts = snapshot.deployment.host.network.describe()
     found = []
     if loss := facts.get("loss"):
-        said = f"The network drops {loss:.0%} of all messages; cluster.network.loss = 0 stops this."
-        found.append(Finding("lossy", said, {"loss": loss}))
+        text = f"The network drops {loss:.0%} of all messages; cluster.network.loss = 0 stops this."
+        found.append(Finding("lossy", text, {"loss": loss}))
     for node_id, ms in facts.get("slow", {}).items():
         found.append(
             Finding(
@@ -208,60 +218,66 @@ def wires(snapshot: ClusterSnapshot) -> list[Finding]:
     )
     if held:
         senders = tuple(sorted({sent.source for sent in held}))
-        said = f"sim.hold() is holding {plural(len(held), 'message')} from {some(senders)}; sim.release() releases them."
-        found.append(Finding("wires_held", said, {"held": len(held), "senders": senders}))
+        text = f"sim.hold() is holding {plural(len(held), 'message')} from {some(senders)}; sim.release() releases them."
+        found.append(Finding("wires_held", text, {"held": len(held), "senders": senders}))
     return found
 
 
-def missed(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
+def unavailable_masters(snapshot: ClusterSnapshot, leader: NodeId | None) -> list[Finding]:
     """Report the unavailable masters and, if there is a leader, how many more failures the cluster tolerates."""
     deployment = snapshot.deployment
     masters = deployment.voters
     cut = {each for each in masters if leader not in (None, each) and snapshot.is_cut(each, leader)}
-    there = {node_id for node_id in masters if deployment.is_up(node_id) and node_id not in cut}
+    available = {node_id for node_id in masters if deployment.is_up(node_id) and node_id not in cut}
     conf = deployment.membership() or ConfState(voters=masters)
     halves = [half for half in (conf.voters, conf.voters_outgoing) if half]
-    spare = min((len(there.intersection(half)) - majority(half) for half in halves), default=0)
-    if leader is not None and (others := heirs(snapshot, leader)):
-        said = (
+    spare = min((len(available.intersection(half)) - majority(half) for half in halves), default=0)
+    if leader is not None and (others := possible_successors(snapshot, leader)):
+        text = (
             f"The leader {leader} is cut off from {listed(others)}, so nothing is committed until they elect "
             "a new leader. cluster.heal() reconnects them."
         )
-        facts = {"master": leader, "there": len(there), "masters": len(masters), "spare": 0}
-        return [Finding("master_cut", said, facts)]
-    left = _left(spare)
+        facts = {"master": leader, "there": len(available), "masters": len(masters), "spare": 0}
+        return [Finding("master_cut", text, facts)]
+    left = _tolerance(spare)
     found = list[Finding]()
     for node_id in masters:
-        if node_id in there:
+        if node_id in available:
             continue
         state, reason = snapshot.state(node_id), _disk_failure(snapshot, node_id)
-        facts = {"master": node_id, "there": len(there), "masters": len(masters), "spare": max(0, spare)}
+        facts = {"master": node_id, "there": len(available), "masters": len(masters), "spare": max(0, spare)}
         # The count is the same for every master, so only the first finding states it.
-        connected = f"{len(there)} of {len(masters)} masters {'is' if len(there) == 1 else 'are'} connected"
+        connected = (
+            f"{len(available)} of {len(masters)} masters {'is' if len(available) == 1 else 'are'} connected"
+        )
         count = "" if found or leader is None else f"; {connected}, {left}"
-        back = f"{_way_back(snapshot, node_id)} brings it back"
+        back = f"{_recovery_step(snapshot, node_id)} brings it back"
         if state != "up":
             cause = "master_paused" if state == "paused" else "master_down"
-            mend = "" if state == "starting" else f" {back}."
-            found.append(Finding(cause, f"{node_id} is {state}{count}.{mend}", facts))
+            advice = "" if state == "starting" else f" {back}."
+            found.append(Finding(cause, f"{node_id} is {state}{count}.{advice}", facts))
         elif reason:
-            said = f"{node_id} is not responding because its disk failed ({reason}){count}. {back if deployment.holds_nodes else back[0].upper() + back[1:]}."
-            found.append(Finding("master_disk", said, {**facts, "reason": reason}))
+            text = f"{node_id} is not responding because its disk failed ({reason}){count}. {back if deployment.holds_nodes else back[0].upper() + back[1:]}."
+            found.append(Finding("master_disk", text, {**facts, "reason": reason}))
         else:
-            said = f"{node_id} is cut off from the leader {leader}{count}. cluster.heal() reconnects it."
-            found.append(Finding("master_cut", said, facts))
+            text = f"{node_id} is cut off from the leader {leader}{count}. cluster.heal() reconnects it."
+            found.append(Finding("master_cut", text, facts))
     return found
 
 
-def heirs(snapshot: ClusterSnapshot, leader: NodeId) -> list[NodeId]:
+def possible_successors(snapshot: ClusterSnapshot, leader: NodeId) -> list[NodeId]:
     """Return the masters that are partitioned from the leader, if they can elect a new one; otherwise an empty list."""
     deployment = snapshot.deployment
-    away = [each for each in deployment.voters if deployment.is_up(each) and snapshot.is_cut(each, leader)]
-    near = max((sum(not snapshot.is_cut(one, other) for other in away) for one in away), default=0)
-    return away if near >= majority(deployment.voters) else []
+    unavailable = [
+        each for each in deployment.voters if deployment.is_up(each) and snapshot.is_cut(each, leader)
+    ]
+    near = max(
+        (sum(not snapshot.is_cut(one, other) for other in unavailable) for one in unavailable), default=0
+    )
+    return unavailable if near >= majority(deployment.voters) else []
 
 
-def _left(spare: int) -> str:
+def _tolerance(spare: int) -> str:
     """Describe how many more masters may fail."""
     if spare > 0:
         return f"and {spare} more may fail"
@@ -270,32 +286,34 @@ def _left(spare: int) -> str:
     return "too few for a majority, so nothing is committed"
 
 
-def changing(snapshot: ClusterSnapshot) -> list[Finding]:
+def membership_changes(snapshot: ClusterSnapshot) -> list[Finding]:
     """Report the masters that are joining or leaving, and what each is waiting for."""
     deployment = snapshot.deployment
     changes, conf = deployment.changes, deployment.membership()
     found = []
     for node_id in changes.joining:
         if not deployment.is_up(node_id):
-            waits = f"it is {snapshot.state(node_id)}, and {_way_back(snapshot, node_id)} lets it continue"
+            waits = (
+                f"it is {snapshot.state(node_id)}, and {_recovery_step(snapshot, node_id)} lets it continue"
+            )
         elif conf is None:
             waits = "it needs a leader to add it"
         elif node_id in conf.learners:
             waits = "it is still copying the log"
         else:
             waits = "the membership change is not committed yet"
-        said = f"{node_id} is joining and does not vote yet: {waits}. cluster.remove_master({node_id!r}) cancels this."
-        found.append(Finding("master_joining", said, {"joining": node_id}))
+        text = f"{node_id} is joining and does not vote yet: {waits}. cluster.remove_master({node_id!r}) cancels this."
+        found.append(Finding("master_joining", text, {"joining": node_id}))
     for node_id in changes.leaving:
-        if changes.has_majority() and (missed := changes.missed_without(node_id)):
-            waits = f"without it the others would lack a majority until {some(missed)} can be reached"
+        if changes.has_majority() and (unavailable_masters := changes.missed_without(node_id)):
+            waits = f"without it the others would lack a majority until {some(unavailable_masters)} can be reached"
         else:
             waits = "this requires a leader" if conf is None else "the membership change is not committed yet"
         found.append(Finding("master_leaving", f"{node_id} is leaving: {waits}.", {"leaving": node_id}))
     for node_id in deployment.outsiders():
-        said = (
+        text = (
             f"{node_id} is up and does not vote. Unless another client is adding or removing it, cluster.add_master() "
             f"admits it, and cluster.remove_master({node_id!r}) stops it."
         )
-        found.append(Finding("master_outside", said, {"master": node_id}))
+        found.append(Finding("master_outside", text, {"master": node_id}))
     return found

@@ -104,11 +104,11 @@ def explain_message(
     sent = next((row for row in rows if row.event == "sent"), None)
     last = _decisive(rows)
     if last is None:
-        said = (
+        text = (
             f"The trace has no message {message_id!r}: it was refused, has not left its sender yet, or is older than "
             "the events that the trace keeps (trace_limit=)."
         )
-        return Explanation([Finding("never_sent", said, {"message": message_id})])
+        return Explanation([Finding("never_sent", text, {"message": message_id})])
     letter = (sent or last).message
     facts: dict[str, Any] = {"message": message_id, "at": last.time, "reason": last.reason or None}
     who = f"Message {message_id!r}"
@@ -157,20 +157,20 @@ def _answer(last: AuditRow, answers: list[AuditRow], timeout: _Timeout | None) -
     late = next((row for row in answers if row.event == "dead" and row.reason == Reason.LATE_REPLY), None)
     lost = next((row for row in answers if row.event == "lost"), None)
     if timeout is not None:
-        said = f"The request timed out at t={timeout.at:.3f} s, after {timeout.secs:g} s."
+        text = f"The request timed out at t={timeout.at:.3f} s, after {timeout.secs:g} s."
         if not (late or lost or last.event in ("lost", "dead")):
-            said += " Its reply has not arrived, and will be dropped if it does. Use a longer timeout_ms."
-        yield Finding("request_timed_out", said, {"timed_out_at": timeout.at, "timeout_s": timeout.secs})
+            text += " Its reply has not arrived, and will be dropped if it does. Use a longer timeout_ms."
+        yield Finding("request_timed_out", text, {"timed_out_at": timeout.at, "timeout_s": timeout.secs})
     if lost is not None:
         why = _LOST_ANSWER.get(lost.reason, lost.reason)
-        said = f"Its reply was lost at t={lost.time:.3f} s: {why}. Repeat the request if it is safe to handle twice."
-        yield Finding("answer_lost", said, {"answer_lost_at": lost.time})
+        text = f"Its reply was lost at t={lost.time:.3f} s: {why}. Repeat the request if it is safe to handle twice."
+        yield Finding("answer_lost", text, {"answer_lost_at": lost.time})
     elif late is not None and timeout is not None:
-        said = (
+        text = (
             f"Its reply arrived late, at t={late.time:.3f} s, {late.time - timeout.at:.3f} s after the timeout, and is among "
             f"the dead_letters of {late.agent!r}. Use a longer timeout_ms."
         )
-        yield Finding("answer_late", said, {"answered_at": late.time, "late_s": late.time - timeout.at})
+        yield Finding("answer_late", text, {"answered_at": late.time, "late_s": late.time - timeout.at})
 
 
 def arrivals(pending: Iterable[tuple[float, Record]]) -> dict[str, float]:
@@ -199,8 +199,8 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
                 facts,
             )
         case "delivered":
-            said = f"{who} arrived {at} and is waiting in the mailbox of {last.agent!r}: its handler is busy, or it has none."
-            return Finding("waits_in_mailbox", said, facts)
+            text = f"{who} arrived {at} and is waiting in the mailbox of {last.agent!r}: its handler is busy, or it has none."
+            return Finding("waits_in_mailbox", text, facts)
         case "lost":
             cause, why = _LOST.get(last.reason, ("undelivered", f"{last.reason}."))
             return Finding(cause, f"{who} was lost {at}: {why}", facts)
@@ -209,22 +209,22 @@ def _stage(last: AuditRow, who: str, facts: dict[str, Any], pending: Mapping[str
             return Finding(cause, f"{who} was not delivered {at}: {why}", facts)
     arrival = pending.get(facts["message"])
     if arrival == float("inf"):
-        said = f"{who} was sent {at} and is held by sim.hold(). sim.release() or sim.deliver() delivers it."
-        return Finding("held", said, facts)
+        text = f"{who} was sent {at} and is held by sim.hold(). sim.release() or sim.deliver() delivers it."
+        return Finding("held", text, facts)
     when = "" if arrival is None else f"; it will arrive at t={arrival:.3f} s"
     return Finding(
         "on_its_way", f"{who} was sent {at} and is in flight{when}.", {**facts, "arrives": arrival}
     )
 
 
-def dead_letters(snapshot: ClusterSnapshot, lately_secs: float) -> list[Finding]:
+def dead_letters(snapshot: ClusterSnapshot, recent_secs: float) -> list[Finding]:
     """Report the agents that have dropped messages recently."""
     host, found = snapshot.deployment.host, []
     for node_id in host.nodes:
         machine = host.machine(node_id)
         if not isinstance(machine, AgentMachine):
             continue
-        letters = [letter for letter in machine.letters.kept if letter.time >= snapshot.now - lately_secs]
+        letters = [letter for letter in machine.letters.kept if letter.time >= snapshot.now - recent_secs]
         if letters:
             reasons = tuple(sorted({str(letter.reason) for letter in letters}))
             found.append(

@@ -10,23 +10,23 @@ from agentflow.ids import AttemptId, RunId
 from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["first_of", "keepers", "slots_kept", "waits_inside"]
+__all__ = ["blocking_task", "slot_deadlock", "slot_holders", "waits_for_run"]
 
-MOVING = (StateCode.READY, StateCode.RETRYING, StateCode.RUNNING, StateCode.PENDING)
+BLOCKING_STATES = (StateCode.READY, StateCode.RETRYING, StateCode.RUNNING, StateCode.PENDING)
 """The states of tasks that can block a run. Tasks in later states wait for tasks in earlier ones."""
 
-WAY_OUT = (
+DEADLOCK_ADVICE = (
     "Let such a task return a Workflow instead of waiting for a run: the workflow's tasks then replace it, with "
     'any executor. Or use executor="threads", which frees the slot of a waiting task'
 )
 
 
-def first_of(run: RunState) -> int | None:
+def blocking_task(run: RunState) -> int | None:
     """Return the task that is blocking a run, or None if all tasks have finished."""
-    return next((run.state.index(state) for state in MOVING if run.counts[state]), None)
+    return next((run.state.index(state) for state in BLOCKING_STATES if run.counts[state]), None)
 
 
-def waits_inside(
+def waits_for_run(
     snapshot: ClusterSnapshot, attempt: AttemptId, say: Callable[[RunState, int], Finding]
 ) -> list[Finding]:
     """Report which run an attempt is waiting for, and what blocks that run. `say` explains one task."""
@@ -34,20 +34,20 @@ def waits_inside(
         return []
     run_id, lends = snapshot.waits[attempt]
     facts = {"waits_for": run_id, "lends": lends}
-    said = f"Its function is waiting for {run_id}, and other tasks can use its slot meanwhile."
+    text = f"Its function is waiting for {run_id}, and other tasks can use its slot meanwhile."
     if not lends:
-        said = f"Its function is waiting for {run_id} and holds its slot, which that run may need. {WAY_OUT}."
-    last, circle = _down(snapshot, attempt)
+        text = f"Its function is waiting for {run_id} and holds its slot, which that run may need. {DEADLOCK_ADVICE}."
+    last, circle = _follow_waits(snapshot, attempt)
     if circle:
-        said += f" But {last} is waiting for one of these tasks, so they are deadlocked: cancel one."
-    elif (run := snapshot.plane.runs.get(last)) is not None and (task := first_of(run)) is not None:
+        text += f" But {last} is waiting for one of these tasks, so they are deadlocked: cancel one."
+    elif (run := snapshot.plane.runs.get(last)) is not None and (task := blocking_task(run)) is not None:
         why = say(run, task)
-        said += f" In that run, {why.said}" if last == run_id else f" It is blocked by {last}: {why.said}"
+        text += f" In that run, {why.said}" if last == run_id else f" It is blocked by {last}: {why.said}"
         facts["comes_down_to"] = last
-    return [Finding("waits_for_run", said, facts)]
+    return [Finding("waits_for_run", text, facts)]
 
 
-def _down(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
+def _follow_waits(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
     """Follow a chain of tasks that wait for runs. Return the last run, and whether the chain is a cycle."""
     plane = snapshot.plane
     seen: set[AttemptId] = set()
@@ -62,7 +62,7 @@ def _down(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId, bool]:
         attempt = inside[0]
 
 
-def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[AttemptId, RunId]:
+def slot_holders(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[AttemptId, RunId]:
     """Return the attempts that hold every slot of these workers while waiting for runs.
 
     The result is empty if a slot is free or any other task is running there.
@@ -78,7 +78,7 @@ def keepers(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> dict[A
     return found
 
 
-def slots_kept(
+def slot_deadlock(
     snapshot: ClusterSnapshot, kept: dict[AttemptId, RunId], waited: str = "No task can proceed"
 ) -> Finding:
     """Report the deadlock in which every slot is held by a task that waits for another run."""
@@ -90,6 +90,6 @@ def slots_kept(
     return Finding(
         "slots_kept",
         f"{waited}: every running task holds its slot while waiting for another run, so those runs "
-        f"cannot get a slot ({names}{more}). {WAY_OUT}.",
+        f"cannot get a slot ({names}{more}). {DEADLOCK_ADVICE}.",
         {"keepers": tuple(sorted(kept))},
     )

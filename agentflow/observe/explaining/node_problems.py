@@ -8,12 +8,12 @@ from typing import Final
 
 from agentflow.core.nodes.standing import Objection
 from agentflow.ids import NodeId, in_order
-from agentflow.observe.explaining.findings import Finding, listed, stopped
+from agentflow.observe.explaining.findings import Finding, listed, with_full_stop
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["excluded", "explained", "last_errors", "no_answer", "shortages", "silent_nodes"]
+__all__ = ["excluded", "explained", "last_errors", "shortages", "unresponsive", "unresponsive_nodes"]
 
-LEAST_FREE_BYTES: Final = 256 << 10
+MIN_FREE_BYTES: Final = 256 << 10
 """A disk with less free space counts as full, because the next few writes would fail."""
 
 
@@ -21,29 +21,29 @@ def shortages(snapshot: ClusterSnapshot) -> list[Finding]:
     """Report full or unwritable disks, and processes that have run out of file descriptors."""
     machines = snapshot.machines
     found = [_unwritable(folder, error) for folder, error in machines.unwritable.items()]
-    full = tuple(node for node, free in machines.free_bytes.items() if free < LEAST_FREE_BYTES)
+    full = tuple(node for node, free in machines.free_bytes.items() if free < MIN_FREE_BYTES)
     if full and not any(each.cause == "disk_full" for each in found):
-        said = f"The disk of {listed(full)} is full. Free some space; the masters then recover automatically."
-        found.append(Finding("disk_full", said, {"nodes": full}))
+        text = f"The disk of {listed(full)} is full. Free some space; the masters then recover automatically."
+        found.append(Finding("disk_full", text, {"nodes": full}))
     if starved := tuple(machines.out_of_files):
-        said = (
+        text = (
             f"Too many open files in {listed(starved)}: no file or connection can be opened there until others are "
             "closed. Close unused files, or raise the limit (`ulimit -n`) before the process starts."
         )
-        found.append(Finding("out_of_files", said, {"nodes": starved}))
+        found.append(Finding("out_of_files", text, {"nodes": starved}))
     return found
 
 
 def _unwritable(folder: str, error: OSError) -> Finding:
     facts = {"folder": folder, "reason": error.strerror}
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        said = (
+        text = (
             f"The disk of {folder} is full ({error.strerror}). Free some space; running nodes then "
             "recover automatically."
         )
-        return Finding("disk_full", said, facts)
-    said = f"Cannot write to {folder} ({error.strerror}), so no result can be stored. Check that folder and its disk."
-    return Finding("unwritable", said, facts)
+        return Finding("disk_full", text, facts)
+    text = f"Cannot write to {folder} ({error.strerror}), so no result can be stored. Check that folder and its disk."
+    return Finding("unwritable", text, facts)
 
 
 def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
@@ -51,24 +51,24 @@ def last_errors(snapshot: ClusterSnapshot) -> list[Finding]:
     return [
         Finding(
             "node_failed",
-            f"{node} exited with an error: {stopped(error.rstrip('.'))}",
+            f"{node} exited with an error: {with_full_stop(error.rstrip('.'))}",
             {"node": node, "error": error},
         )
         for node, error in snapshot.machines.last_errors.items()
     ]
 
 
-def silent_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
+def unresponsive_nodes(snapshot: ClusterSnapshot) -> list[Finding]:
     """Report the nodes whose process exists but does not respond."""
-    return [no_answer(snapshot, node) for node in snapshot.machines.unanswered]
+    return [unresponsive(snapshot, node) for node in snapshot.machines.unanswered]
 
 
-def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
+def unresponsive(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
     """Report that a node is unresponsive rather than dead, with the likely causes."""
-    said = f"{node} is not responding, but is not known to have exited"
+    text = f"{node} is not responding, but is not known to have exited"
     if node not in snapshot.deployment.worker_specs:
         why = "its process is busy, stopped or unreachable, so its state could not be checked"
-        return Finding("no_answer", f"{said}: {why}.", {"node": node})
+        return Finding("no_answer", f"{text}: {why}.", {"node": node})
     worker, limit = snapshot.plane.workers.get(node), snapshot.deployment.health.offline_after_secs
     if worker is not None and not worker.alive:
         fate = "The masters have declared it dead, and it will register again when it responds"
@@ -83,7 +83,7 @@ def no_answer(snapshot: ClusterSnapshot, node: NodeId) -> Finding:
         remedy = "Start such a worker with `--executor processes`"
     return Finding(
         "no_answer",
-        f"{said}: a task may be holding the interpreter lock (GIL) in one long call, or its process is stopped or "
+        f"{text}: a task may be holding the interpreter lock (GIL) in one long call, or its process is stopped or "
         f"overloaded. {fate}. {remedy} if its tasks make such calls.",
         {"node": node, "offline_after_s": limit},
     )
@@ -96,7 +96,7 @@ _REJOIN: Final = (
     "cluster.add_master()"
 )
 
-_WAYS_BACK: Final = {
+_REMEDIES: Final = {
     "lost_disk": f"It does not vote or count towards a majority. Restore its original disk, or {_REJOIN}. If no majority is left, use "
     "`agentflow recover` or `agentflow restore`.",
     "other_history": f"Its messages are ignored. If it belongs to another cluster, correct the addresses. To readmit it, {_REJOIN}; "
@@ -109,7 +109,7 @@ _WAYS_BACK: Final = {
 
 def explained(name: NodeId, objection: Objection) -> str:
     """Return why a node is excluded from the cluster, and how to fix it."""
-    return f"{name} {objection.text}. {_WAYS_BACK[objection.cause].format(name=name)}"
+    return f"{name} {objection.text}. {_REMEDIES[objection.cause].format(name=name)}"
 
 
 def excluded(objections: Mapping[NodeId, Objection]) -> list[Finding]:

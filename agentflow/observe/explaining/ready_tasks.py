@@ -11,7 +11,7 @@ from agentflow.core.control.plane import RESERVE_AFTER_SECS
 from agentflow.core.control.runs import RunState
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.observe.explaining.findings import Finding, some
-from agentflow.observe.explaining.nested_runs import keepers, slots_kept
+from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["lock_held", "why_ready"]
@@ -28,15 +28,15 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     waited = f"{name!r} has waited {waited_s:.1f} s for a worker"
     workers = [worker for worker in plane.workers.values() if worker.alive]
     if not workers:
-        said = f"{waited}: none is registered and alive. {_adding(snapshot)} adds one."
-        return Finding("no_worker", said, facts)
+        text = f"{waited}: none is registered and alive. {_add_worker_call(snapshot)} adds one."
+        return Finding("no_worker", text, facts)
     in_group = [worker for worker in workers if options.group in (None, worker.group)]
     if not in_group:
         groups = tuple(sorted({worker.group for worker in workers}))
         return Finding(
             "no_group",
             f"{waited}: no worker of group {options.group!r} is alive (existing groups: {', '.join(groups)}). "
-            f"{_adding(snapshot, TaskOptions(group=options.group))} adds one.",
+            f"{_add_worker_call(snapshot, TaskOptions(group=options.group))} adds one.",
             {**facts, "group": options.group, "groups": groups},
         )
     fitting = [worker for worker in in_group if worker.meets(demand_of(options))]
@@ -46,7 +46,7 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
         names = tuple(sorted(worker.id for worker in fitting))
         return Finding(
             "draining",
-            f"{waited}: every worker that could run it is draining ({some(names)}). {_adding(snapshot)} adds one.",
+            f"{waited}: every worker that could run it is draining ({some(names)}). {_add_worker_call(snapshot)} adds one.",
             {**facts, "workers": names},
         )
     return _occupied(
@@ -79,8 +79,8 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     held = plane.gate.held_up.get(locks)
     if held is None:
         return Finding("lock_asked", f"{waits}: its worker is acquiring it.", facts)
-    said = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
-    return Finding("lock", said, {**facts, "reason": held.reason})
+    text = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
+    return Finding("lock", text, {**facts, "reason": held.reason})
 
 
 _PLAIN = TaskOptions()
@@ -115,17 +115,17 @@ def _lacking(
             )
             missing[attribute] = value
     closest = min(workers, key=lambda worker: (*_distance(worker, options), worker.id))
-    lacks = _short_of(closest, options)
+    lacks = _unmet(closest, options)
     what = ", ".join(wants) or "no single worker has all of them"
     near = f" {closest.id} comes closest but lacks {' and '.join(lacks)}." if len(lacks) != len(wants) else ""
     return Finding(
         "lacking",
-        f"{waited}: no worker meets its requirements: {what}.{near} {_adding(snapshot, options)} adds one that fits.",
+        f"{waited}: no worker meets its requirements: {what}.{near} {_add_worker_call(snapshot, options)} adds one that fits.",
         {**facts, "missing": missing, "closest": closest.id, "closest_lacks": lacks},
     )
 
 
-def _short_of(worker: WorkerState, options: TaskOptions) -> tuple[str, ...]:
+def _unmet(worker: WorkerState, options: TaskOptions) -> tuple[str, ...]:
     """Return the task's requirements that a worker does not meet."""
     short = [
         f"{name}={amount:g}" for name, amount in options.resources if worker.total.get(name, 0.0) < amount
@@ -141,10 +141,10 @@ def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
     shares = (
         max(0.0, 1 - worker.total.get(name, 0.0) / amount) for name, amount in options.resources if amount
     )
-    return len(_short_of(worker, options)), sum(shares)
+    return len(_unmet(worker, options)), sum(shares)
 
 
-def _adding(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
+def _add_worker_call(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
     """Return the call, or for separate machines the command, that adds a worker able to run the task."""
     if not snapshot.deployment.starts_nodes:
         group = "" if options.group is None else f" --group {options.group}"
@@ -191,14 +191,14 @@ def _occupied(
         return Finding(
             "kept",
             f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is being retried alone because workers died while "
-            f"running it{place}. {_adding(snapshot)} adds slots.",
+            f"running it{place}. {_add_worker_call(snapshot)} adds slots.",
             {**facts, "kept_for": suspect},
         )
     with_slot = [worker for worker in with_slot if worker is not reserved]
     if not with_slot:
-        kept = keepers(snapshot, able)
+        kept = slot_holders(snapshot, able)
         if kept:
-            return slots_kept(snapshot, kept, waited)
+            return slot_deadlock(snapshot, kept, waited)
         # The masters count a dead worker until its heartbeat times out; the user can see that it is down.
         able = [worker for worker in able if snapshot.state(worker.id) == "up"] or able
         slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
@@ -213,7 +213,7 @@ def _occupied(
         first = " Tasks with a higher priority= go first." if facts.get("place", 1) > 1 else ""
         return Finding(
             "full",
-            f"{waited}: {busy}{waits}{place}. {_adding(snapshot)} adds slots.{first}",
+            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot)} adds slots.{first}",
             {**facts, "slots": slots},
         )
     if not any(worker.has_room(demand) for worker in with_slot):

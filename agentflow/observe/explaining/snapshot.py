@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterSnapshot", "Machines"]
 
-_STIRS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
+_DISRUPTIONS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
 """Changes to nodes or the network. Each restarts the count of time without a leader."""
 
 LOOK_BACK = 20_000
@@ -113,7 +113,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         host = self.deployment.host
         return host.state(node_id) if node_id in host.nodes else "removed"
 
-    def way_back(self, node_id: NodeId) -> str:
+    def restart_command(self, node_id: NodeId) -> str:
         """Return the call or command that restarts a node."""
         if self.deployment.starts_nodes:
             return f"cluster.restart({node_id!r})"
@@ -130,7 +130,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         trace, ended, oldest = self.deployment.trace, dict[NodeId, float](), self.now
         for record in reversed(trace.since(max(0, trace.next - LOOK_BACK))):
             oldest, fact = record.time, record.payload
-            if record.kind in _STIRS:
+            if record.kind in _DISRUPTIONS:
                 return self.now - oldest
             if fact.__class__ is RoleChanged and fact.role is Role.LEADER:
                 return self.now - ended.get(record.node, self.now)

@@ -15,16 +15,16 @@ from agentflow.core.control.poison import POISON_DEATHS, STILL_CONNECTED, SUSPEC
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.core.control.tables import Live
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
-from agentflow.observe.explaining.findings import Explanation, Finding, error_words, some, stopped
-from agentflow.observe.explaining.masters import trouble
-from agentflow.observe.explaining.nested_runs import first_of, waits_inside
-from agentflow.observe.explaining.node_problems import no_answer, silent_nodes
+from agentflow.observe.explaining.findings import Explanation, Finding, format_error, some, with_full_stop
+from agentflow.observe.explaining.masters import commit_problems
+from agentflow.observe.explaining.nested_runs import blocking_task, waits_for_run
+from agentflow.observe.explaining.node_problems import unresponsive, unresponsive_nodes
 from agentflow.observe.explaining.ready_tasks import lock_held, why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["explain_task", "first_left", "locks_of"]
 
-NOW: Final = {
+STATE_TEXT: Final = {
     StateCode.PENDING: "is also waiting",
     StateCode.READY: "is ready and waiting for a worker",
     StateCode.RUNNING: "is running",
@@ -36,7 +36,7 @@ NOW: Final = {
 def first_left(snapshot: ClusterSnapshot, run_id: RunId) -> TaskId | None:
     """Return the task that is blocking a run, or None if all tasks have finished."""
     run = snapshot.plane.runs.get(run_id)
-    task = None if run is None else first_of(run)
+    task = None if run is None else blocking_task(run)
     return None if run is None or task is None else run.ids[task]
 
 
@@ -55,12 +55,12 @@ def explain_task(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> E
     found = _findings(snapshot, run_id, task_id)
     if run is not None and task_id in run.ids and run.state[run.ids.index(task_id)] in SETTLED:
         return Explanation(found)
-    wrong, knows = trouble(snapshot), snapshot.follower()
-    if knows is None:
-        return Explanation([*found, *wrong])
+    problems, follower = commit_problems(snapshot), snapshot.follower()
+    if follower is None:
+        return Explanation([*found, *problems])
     # A follower's state may be stale. The missing leader matters more, so it is reported first.
-    first = msgspec.structs.replace(found[0], said=f"According to {knows}: {found[0].said}")
-    return Explanation([*wrong, first, *found[1:]])
+    first = msgspec.structs.replace(found[0], said=f"According to {follower}: {found[0].said}")
+    return Explanation([*problems, first, *found[1:]])
 
 
 def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list[Finding]:
@@ -80,7 +80,7 @@ def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list
     first = _finding(snapshot, run, task)
     more = beside(snapshot, run, task, _finding) if first.cause == "running" else []
     if first.cause in ("no_worker", "no_group", "suspect", "alone"):
-        more = silent_nodes(snapshot)
+        more = unresponsive_nodes(snapshot)
     return [first, *more, *leaked(snapshot, run, task)]
 
 
@@ -130,7 +130,11 @@ def _pending(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 
 def _doing(run: RunState, task: int) -> str:
-    return "is waiting to be called again" if _is_postponed(run, task) else NOW[StateCode(run.state[task])]
+    return (
+        "is waiting to be called again"
+        if _is_postponed(run, task)
+        else STATE_TEXT[StateCode(run.state[task])]
+    )
 
 
 def _is_postponed(run: RunState, task: int) -> bool:
@@ -161,7 +165,7 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     source = snapshot.plane.runs.get(source_id)
     doing = ""
     if source is not None:
-        doing = f": it {NOW.get(StateCode(source.state[source.ids.index(name)]), 'has just finished')}"
+        doing = f": it {STATE_TEXT.get(StateCode(source.state[source.ids.index(name)]), 'has just finished')}"
     return Finding(
         "other_run",
         f"{run.ids[task]!r} needs the result of {name!r} in {source_id}, which has not finished{doing}. "
@@ -182,7 +186,7 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         return _suspected(snapshot, run, task, deaths)
     error = None if last is None else last.error
     if last is not None and _is_postponed(run, task):
-        why = f": {stopped(error.message)}" if error is not None and error.message else "."
+        why = f": {with_full_stop(error.message)}" if error is not None and error.message else "."
         is_outage = error is not None and error.type == "StoreUnavailable"
         fact = "is waiting for the object store" if is_outage else "is postponed"
         return Finding(
@@ -191,11 +195,11 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             f"at t={due:.1f} s; so far it has been called {plural(last.number, 'time')}.",
             {"task": name, "until": due, "calls": last.number},
         )
-    said = f" with {error_words(error)}" if error is not None else ""
+    text = f" with {format_error(error)}" if error is not None else ""
     tries, most = run.failures.get(task, 1), run.option(task).retries + 1
     return Finding(
         "backoff",
-        f"{name!r} failed (attempt {tries} of {most}){said}; the next attempt is in {max(0.0, due - snapshot.now):.1f} s, "
+        f"{name!r} failed (attempt {tries} of {most}){text}; the next attempt is in {max(0.0, due - snapshot.now):.1f} s, "
         f"at t={due:.1f} s.",
         {
             "task": name,
@@ -222,13 +226,13 @@ def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int)
         )
     kept = plane.reserved_worker(probe)
     if kept is None:
-        said = "no worker can run it now"
+        text = "no worker can run it now"
     else:
-        said = f"{kept.id} is reserved for it and has {plural(len(kept.running), 'task')} to finish first"
+        text = f"{kept.id} is reserved for it and has {plural(len(kept.running), 'task')} to finish first"
         facts |= {"worker": kept.id, "ahead": len(kept.running)}
     return Finding(
         "alone",
-        f"{died}. It will be retried alone on a worker, to find out whether it is the cause: {said}.",
+        f"{died}. It will be retried alone on a worker, to find out whether it is the cause: {text}.",
         facts,
     )
 
@@ -268,8 +272,8 @@ def beside(
     name = run.ids[task]
     attempt, live = _attempt_of(snapshot.plane, run, task)
     silent = _silent(snapshot, name, live)
-    inside = waits_inside(snapshot, attempt, lambda run, task: explain(snapshot, run, task))
-    return (silent or inside or _crowded(snapshot, live)) + _taken_on(snapshot, name, live)
+    inside = waits_for_run(snapshot, attempt, lambda run, task: explain(snapshot, run, task))
+    return (silent or inside or _shared_core(snapshot, live)) + _previous_leader(snapshot, name, live)
 
 
 def _is_silent(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
@@ -282,27 +286,27 @@ def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding
     """Report that the task's worker is unreachable but has not been declared dead yet."""
     worker = live.worker.id
     if worker in snapshot.machines.unanswered:
-        return [no_answer(snapshot, worker)]
+        return [unresponsive(snapshot, worker)]
     if not _is_silent(snapshot, worker):
         return []
     state, offline = snapshot.state(worker), snapshot.deployment.health.offline_after_secs
     silence = snapshot.silence(worker)
     how = "cut off from the leader" if state == "up" else state
-    mend = {"up": "cluster.heal()", "paused": f"cluster.resume({worker!r})"}.get(
-        state, snapshot.way_back(worker)
+    fix = {"up": "cluster.heal()", "paused": f"cluster.resume({worker!r})"}.get(
+        state, snapshot.restart_command(worker)
     )
     unheard = "" if silence is None else f" and sent its last heartbeat {silence:.1f} s ago"
     return [
         Finding(
             "silent_worker",
             f"{worker} is {how}{unheard}. After {offline:g} s without a heartbeat it is declared dead, and {name!r} "
-            f"can start on another worker; {mend} brings it back before that.",
+            f"can start on another worker; {fix} brings it back before that.",
             {"worker": worker, "state": how, "silence_s": silence, "offline_after_s": offline},
         )
     ]
 
 
-def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
+def _shared_core(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
     """Report that tasks in threads of one process compete for the GIL."""
     has_lock = getattr(sys, "_is_gil_enabled", lambda: True)
     if live.worker.id not in snapshot.threads or not has_lock():
@@ -322,7 +326,7 @@ def _crowded(snapshot: ClusterSnapshot, live: Live) -> list[Finding]:
     ]
 
 
-def _taken_on(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
+def _previous_leader(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
     """Report that the task was started under a previous leader."""
     change = snapshot.change_of_leader()
     if change is None:
@@ -386,9 +390,9 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     """Explain why a task failed permanently, and what may help."""
     name, error, last = run.ids[task], run.errors.get(task), last_attempt(run, task)
     tries = sum(row.task == task and row.state is not AttemptState.CANCELLED for row in run.history)
-    said = error_words(error)
+    text = format_error(error)
     errors = tuple(
-        error_words(row.error) for row in run.history if row.task == task and row.error is not None
+        format_error(row.error) for row in run.history if row.task == task and row.error is not None
     )
     facts = {
         "task": name,
@@ -399,37 +403,37 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     if task in run.borrowed:
         source_id, source_task = run.borrowed[task]
         source = snapshot.plane.runs.get(source_id)
-        was_let_go = source is not None and source.ids.index(source_task) in source.released
-        which = f"tasks=[{source_task!r}]" if was_let_go else ""
+        was_released = source is not None and source.ids.index(source_task) in source.released
+        which = f"tasks=[{source_task!r}]" if was_released else ""
         return Finding(
             "source_failed",
-            f"{name!r} needs a result that another run does not have: {stopped(error_words(error))} "
+            f"{name!r} needs a result that another run does not have: {with_full_stop(format_error(error))} "
             f"cluster.attach({source_id!r}).retry({which}) computes it again; then run.retry() uses it.",
             {**facts, "source_run": source_id, "source_task": source_task},
         )
     deaths = run.deaths.get(task, 0)
     if deaths >= POISON_DEATHS or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
-        is_silent = STILL_CONNECTED in said  # in that case the error names the cause
+        is_silent = STILL_CONNECTED in text  # in that case the error names the cause
         ask = "" if is_silent else " Does it run out of memory, crash its process, or block it?"
-        why = error.message if error is not None and is_silent else said.removeprefix("TaskFailed: ")
+        why = error.message if error is not None and is_silent else text.removeprefix("TaskFailed: ")
         return Finding(
             "poison",
-            f"{name!r} failed: {stopped(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
+            f"{name!r} failed: {with_full_stop(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
             {**facts, "deaths": deaths, "is_silent": is_silent},
         )
     after = f" after {plural(tries, 'attempt')}" if tries else ""
     if last is not None and last.state is AttemptState.TIMED_OUT:
         return Finding(
             "timed_out",
-            f"{name!r} failed{after}: {stopped(said)} Give it a longer timeout=, or retries=.",
+            f"{name!r} failed{after}: {with_full_stop(text)} Give it a longer timeout=, or retries=.",
             {**facts, "timeout_s": run.option(task).timeout},
         )
-    earlier = [each for each in dict.fromkeys(errors) if each != said]
-    before = f" Earlier errors: {stopped('; '.join(earlier[:4]))}" if earlier else ""
+    earlier = [each for each in dict.fromkeys(errors) if each != text]
+    before = f" Earlier errors: {with_full_stop('; '.join(earlier[:4]))}" if earlier else ""
     return Finding(
         "failed",
-        f"{name!r} failed{after}: {stopped(said)}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
+        f"{name!r} failed{after}: {with_full_stop(text)}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
         facts,
     )
 
@@ -445,8 +449,8 @@ def skipped(run: RunState, task: int) -> Finding:
     """Explain why a task never ran."""
     name, root = run.ids[task], run.root.get(task)
     rule = run.option(task).when
-    if (told := run.errors.get(task)) is not None:
-        why = f": {stopped(told.message)}" if told.message else "."
+    if (error_report := run.errors.get(task)) is not None:
+        why = f": {with_full_stop(error_report.message)}" if error_report.message else "."
         return Finding(
             "nothing_to_do", f"{name!r} was skipped, because it had nothing to do{why}", {"task": name}
         )
@@ -468,10 +472,10 @@ def skipped(run: RunState, task: int) -> Finding:
             facts,
         )
     error = run.errors.get(root)
-    said = f" with {error_words(error)}" if error is not None else ""
+    text = f" with {format_error(error)}" if error is not None else ""
     return Finding(
         "upstream_failed",
-        f"{name!r} never ran, because {first!r} {stopped('failed' + said)} run.retry() tries again from there.",
+        f"{name!r} never ran, because {first!r} {with_full_stop('failed' + text)} run.retry() tries again from there.",
         {**facts, "error": None if error is None else error.type},
     )
 

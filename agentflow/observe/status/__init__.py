@@ -19,12 +19,12 @@ from agentflow.observe.status.clusters import (
 )
 from agentflow.observe.status.runs import critical_of, longest_chain, published_run, run_status
 from agentflow.observe.status.statuses import (
+    AttemptStatus,
     ClusterStatus,
     MasterStatus,
     QueuePoint,
-    RunBrief,
     RunStatus,
-    Try,
+    RunSummary,
     WorkerStatus,
     cut_off,
 )
@@ -33,14 +33,14 @@ from agentflow.observe.tables.elections import Candidacy, Reign, reigns_of
 __all__ = [
     "LOG_TAIL",
     "PATIENCE_SECS",
+    "AttemptStatus",
     "Candidacy",
     "ClusterStatus",
     "MasterStatus",
     "QueuePoint",
     "Reign",
-    "RunBrief",
     "RunStatus",
-    "Try",
+    "RunSummary",
     "WorkerStatus",
     "cluster_status",
     "critical_of",

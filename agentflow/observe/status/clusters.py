@@ -18,7 +18,7 @@ from agentflow.observe.status.statuses import (
     ClusterStatus,
     MasterStatus,
     QueuePoint,
-    RunBrief,
+    RunSummary,
     WorkerStatus,
 )
 from agentflow.observe.tables.elections import candidacies, reigns_of
@@ -46,7 +46,7 @@ def cluster_status(cluster: Facade) -> ClusterStatus:
         title=getattr(cluster, "name", None) or type(cluster).__name__,
         closed=cluster.closed,
         reigns=tuple(reigns_of(records)),
-        stands=tuple(candidacies(records)),
+        candidacies=tuple(candidacies(records)),
         queue=tuple(queue_of(records)),
         milestones=tuple(milestones(records, parts["now"], cluster.closed)),
         **parts,
@@ -119,7 +119,7 @@ def parts_of(cluster: Facade) -> dict[str, Any]:
     oldest = plane.queue.oldest()
     waiting = QueuePoint(now, low, medium, high, urgent, now - oldest if oldest <= now else None)
     runs = tuple(
-        RunBrief(run.id, run.name, tuple(run.counts), run.submitted_at, _end(run.finished_at), run.origin)
+        RunSummary(run.id, run.name, tuple(run.counts), run.submitted_at, _end(run.finished_at), run.origin)
         for run in plane.runs.values()
     )
     leading = [m for m in masters if m.role == "leader" and m.state == "up"]
@@ -159,7 +159,7 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
     tail = tuple((i, raft.log.term(i) or 0) for i in range(first, raft.last_index + 1))
     votes = tuple(voter for voter, granted in raft.tracker.votes.items() if granted)
     timeout = raft.election_timeout
-    fuse = (now - raft.election_base) / timeout if 0 < timeout < float("inf") else 0.0
+    timeout_share = (now - raft.election_base) / timeout if 0 < timeout < float("inf") else 0.0
     return MasterStatus(
         node_id,
         state,
@@ -171,7 +171,7 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
         raft.last_index,
         tail,
         votes if raft.role in (Role.CANDIDATE, Role.PRE_CANDIDATE) else (),
-        min(1.0, max(0.0, fuse)),
+        min(1.0, max(0.0, timeout_share)),
     )
 
 

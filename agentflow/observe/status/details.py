@@ -21,7 +21,7 @@ HISTORY: Final = 8
 """How many recent messages an agent's card lists."""
 
 
-class WaitingStatus(msgspec.Struct, frozen=True):
+class QueueStatus(msgspec.Struct, frozen=True):
     """A queue: its tasks as (priority, score, seconds waited), and the numbers of delayed and dead tasks."""
 
     title: str
@@ -71,7 +71,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
 # --- queues --------------------------------------------------------------------------------------------------
 
 
-def waiting_in_cluster(cluster: Any) -> WaitingStatus:
+def waiting_in_cluster(cluster: Any) -> QueueStatus:
     """Read the tasks that wait in the cluster's queue."""
 
     def look() -> tuple[float, list[tuple[int, int, float]]]:
@@ -81,14 +81,14 @@ def waiting_in_cluster(cluster: Any) -> WaitingStatus:
         return cluster.now, entries
 
     now, entries = cluster.read(look)
-    return WaitingStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(entries, now))
+    return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(entries, now))
 
 
-def waiting_in_queue(queue: TaskQueue) -> WaitingStatus:
+def waiting_in_queue(queue: TaskQueue) -> QueueStatus:
     """Read the tasks that wait in a standalone `TaskQueue`."""
     stats = queue.stats()  # first, because it moves delayed tasks that are due into the queue
     entries = [(int(e.priority), e.retries, e.at) for e in list(queue._entries.values())]
-    return WaitingStatus(
+    return QueueStatus(
         "queue",
         _scored(entries, queue._clock()),
         tuple(task.id for task in queue.tasks()[:10]),
@@ -130,7 +130,7 @@ def mail_status(agent: Any, *, is_up: bool, capacity: int, topics: tuple[str, ..
                 "to" if message.from_ == agent.id else "from",
                 message.type,
                 message.to if message.from_ == agent.id else message.from_,
-                _said(message),
+                _summary(message),
             )
             for message in agent.get_history(HISTORY)
         ),
@@ -145,7 +145,7 @@ def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
     return found
 
 
-def _said(message: AgentMessage) -> str:
+def _summary(message: AgentMessage) -> str:
     """Summarize a message's subject and content."""
     if message.subject and message.content is None:
         return message.subject
@@ -222,7 +222,7 @@ def member(node: Any) -> MasterStatus:
 __all__ = [
     "LeaseStatus",
     "MailStatus",
-    "WaitingStatus",
+    "QueueStatus",
     "held",
     "leases",
     "mail_status",

@@ -10,13 +10,13 @@ from typing import Any, Final
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["MISSING", "ChosenFact"]
+__all__ = ["MISSING", "FieldSelector"]
 
 MISSING: Final[Any] = object()
 """Returned for an item that lacks the selected value."""
 
 
-class ChosenFact:
+class FieldSelector:
     """Reads the selected value from each item.
 
     Parameters
@@ -34,7 +34,7 @@ class ChosenFact:
 
     Examples
     --------
-    >>> colour = ChosenFact("colour", "by", "name a key", dict.__getitem__, "fits nothing")
+    >>> colour = FieldSelector("colour", "by", "name a key", dict.__getitem__, "fits nothing")
     >>> colour({"colour": "red"}), colour({}) is MISSING
     ('red', True)
     """

@@ -85,20 +85,20 @@ _WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Greet, talk.Stran
 _PLAIN: Final = (str, int, float, bool, bytes, tuple, list, set, frozenset, type(None))
 _NUMBER: Final = re.compile(r"\d+(?:[.,]\d+)*")
 
-WORDS_AT_MOST: Final = 28
+MAX_LABEL_CHARS: Final = 28
 
 
-class Saying(msgspec.Struct, frozen=True):
+class MessageLabel(msgspec.Struct, frozen=True):
     """The description of one message.
 
-    `label` is drawn beside the arrow and may be empty; `said` is the longer text of the tooltip. `trial`
+    `label` is drawn beside the arrow and may be empty; `text` is the longer text of the tooltip. `trial`
     marks pre-votes.
     When a diagram runs out of space, messages with the highest `weight` are omitted first.
     """
 
     family: str
     label: str
-    said: str
+    text: str
     term: int = 0
     answer: bool = False
     trial: bool = False
@@ -145,16 +145,16 @@ def name_of(record: Record) -> str:
     'hello'
     """
     if record.type not in NAMES and isinstance(record.payload, _PLAIN):
-        return saying(record).label
+        return message_label(record).label
     return message_name(record.type)
 
 
-def saying(record: Record) -> Saying:
+def message_label(record: Record) -> MessageLabel:
     """Describe the message of a `send` record.
 
     Examples
     --------
-    >>> found = saying(Record(0, 0.0, "a", "send", type="ADD", payload={"type": "ADD", "n": 1}))
+    >>> found = message_label(Record(0, 0.0, "a", "send", type="ADD", payload={"type": "ADD", "n": 1}))
     >>> found.family, found.label
     ('other', 'ADD 1')
     """
@@ -168,101 +168,103 @@ def saying(record: Record) -> Saying:
     if isinstance(message, talk.Redirect):
         words = f"{message.leader} is the leader" if message.leader else "no leader"
         family, weight = ("client", 2) if message.number >= 0 else ("work", 6)
-        return Saying(
+        return MessageLabel(
             family, words if family == "client" else "", f"not the leader: {words}", 0, True, weight=weight
         )
     known = _work(message)
     return known if known is not None else _other(record.type, message)
 
 
-def _raft(message: Message) -> Saying:
+def _raft(message: Message) -> MessageLabel:
     family, term = _RAFT.get(message.type, "client"), message.term
-    label, said, weight = "", f"in term {term}", 0 if family == "election" else 5
+    label, text, weight = "", f"in term {term}", 0 if family == "election" else 5
     trial = message.type in (Raft.PRE_VOTE, Raft.PRE_VOTE_RESP)
     answer = message.type in _ANSWERS
     if message.type in (Raft.VOTE, Raft.PRE_VOTE):
-        label, said = message_name(message.type), f"for term {term}"
+        label, text = message_name(message.type), f"for term {term}"
     elif message.type in (Raft.VOTE_RESP, Raft.PRE_VOTE_RESP):
         label = "no" if message.reject else "yes"
-        said = f"{label}, in term {term}"
+        text = f"{label}, in term {term}"
     elif message.type is Raft.APP and message.entries:
         first, last = message.entries[0], message.entries[-1]
         label = f"{first.term}/{first.index}" + (f"…{last.index}" if last is not first else "")
-        said, weight = f"{label} (term/index), commit {message.commit}", 3
+        text, weight = f"{label} (term/index), commit {message.commit}", 3
     elif message.type is Raft.APP:
-        said = f"no entries, commit {message.commit}"
+        text = f"no entries, commit {message.commit}"
     elif message.type is Raft.APP_RESP:
         label = "no" if message.reject else ""
-        said = (
+        text = (
             f"no, log reaches {message.reject_hint}" if message.reject else f"matches up to {message.index}"
         )
     elif message.type is Raft.SNAP and message.snapshot is not None:
         at = f"{message.snapshot.term}/{message.snapshot.index}"
-        label, said, weight = f"snapshot {at}", f"up to {at} (term/index)", 1
+        label, text, weight = f"snapshot {at}", f"up to {at} (term/index)", 1
     elif message.type is Raft.TIMEOUT_NOW:
-        label, said = message_name(message.type), f"leadership transfer in term {term}"
-    return Saying(family, label, said, term, answer, trial, weight)
+        label, text = message_name(message.type), f"leadership transfer in term {term}"
+    return MessageLabel(family, label, text, term, answer, trial, weight)
 
 
-def _agent(message: AgentMessage) -> Saying:
+def _agent(message: AgentMessage) -> MessageLabel:
     word = message.type.replace("_", " ")
     family = "heartbeat" if message.type == "heartbeat" else "agent"
     label = brief(message.subject or word)
     answer = message.in_reply_to is not None or message.type.endswith("_response")
-    return Saying(family, label, brief(f"{word}: {short(message.content)}", 90), 0, answer, weight=1)
+    return MessageLabel(family, label, brief(f"{word}: {short(message.content)}", 90), 0, answer, weight=1)
 
 
-def _client(message: Any) -> Saying:
+def _client(message: Any) -> MessageLabel:
     if isinstance(message, talk.Ask):
         words = in_words(message.command)
-        return Saying("client", brief(words), f"request: {words}", weight=2)
+        return MessageLabel("client", brief(words), f"request: {words}", weight=2)
     if isinstance(message, talk.Tell):
         if message.denied is not None:
             words = f"denied: {message.denied.error}"
         else:
             words = "done" if message.result is None else f"reply: {short(message.result)}"
-        return Saying("client", brief(words), words, 0, True, weight=2)
+        return MessageLabel("client", brief(words), words, 0, True, weight=2)
     if isinstance(message, talk.Asks):
         words = f"{len(message.asks)} requests"
-        return Saying("client", words, words, weight=2)
+        return MessageLabel("client", words, words, weight=2)
     if isinstance(message, talk.Tells):
         words = f"{len(message.tells)} replies"
-        return Saying("client", words, words, 0, True, weight=2)
+        return MessageLabel("client", words, words, 0, True, weight=2)
     if isinstance(message, talk.Progress):
         words = "run done" if message.done else f"{len(message.tasks)} finished" if message.tasks else ""
-        return Saying("client", words, f"progress of {message.run}: {words or 'none'}", 0, True, weight=4)
+        return MessageLabel(
+            "client", words, f"progress of {message.run}: {words or 'none'}", 0, True, weight=4
+        )
     word = type(message).__name__.lower()
-    return Saying("client", "" if word in ("follow", "unfollow") else word, word, weight=4)
+    return MessageLabel("client", "" if word in ("follow", "unfollow") else word, word, weight=4)
 
 
-def _work(message: Any) -> Saying | None:
+def _work(message: Any) -> MessageLabel | None:
     if isinstance(message, talk.Orders):
         if message.start:
             first = message.start[0].id
             label = f"run {first}" if len(message.start) == 1 else f"run {len(message.start)} tasks"
-            return Saying("work", brief(label), f"start {', '.join(o.id for o in message.start[:8])}")
+            return MessageLabel("work", brief(label), f"start {', '.join(o.id for o in message.start[:8])}")
         if message.stop:
-            return Saying("work", "stop", f"stop {plural(len(message.stop), 'task')}")
+            return MessageLabel("work", "stop", f"stop {plural(len(message.stop), 'task')}")
         if message.acknowledge:
-            return Saying("work", "", "acknowledges reports", 0, True, weight=6)
-        return Saying("heartbeat", "", "reply to a heartbeat", 0, True)
+            return MessageLabel("work", "", "acknowledges reports", 0, True, weight=6)
+        return MessageLabel("heartbeat", "", "reply to a heartbeat", 0, True)
     if isinstance(message, talk.Pulse):
-        return Saying("heartbeat", "", "heartbeat of a worker")
+        return MessageLabel("heartbeat", "", "heartbeat of a worker")
     if isinstance(message, commands.Report):
         count = len(message.completions)
-        return Saying(
+        return MessageLabel(
             "work", "done" if count == 1 else f"{count} done", f"reports {count} finished", weight=4
         )
     if isinstance(message, talk.Enrol):
-        return Saying("work", "register", "requests registration", weight=6)
+        return MessageLabel("work", "register", "requests registration", weight=6)
     if isinstance(message, talk.Greet):
-        return Saying("work", "", f"leader of term {message.term}", message.term, weight=6)
+        return MessageLabel("work", "", f"leader of term {message.term}", message.term, weight=6)
     if isinstance(message, talk.Stranger):
-        return Saying("work", "unknown", "the worker is not registered", message.term, True, weight=4)
+        return MessageLabel("work", "unknown", "the worker is not registered", message.term, True, weight=4)
     return None
 
 
-def _other(name: str, message: Any) -> Saying:
+def _other(name: str, message: Any) -> MessageLabel:
     """Describe a user-defined message: a plain value by its content, an object by its type and short fields."""
     kind = type(message).__name__
     if isinstance(message, _PLAIN) or (isinstance(message, dict) and name == kind):
@@ -271,9 +273,9 @@ def _other(name: str, message: Any) -> Saying:
         fields = message if isinstance(message, dict) else getattr(message, "__dict__", {})
         values = ", ".join(short(value) for key, value in fields.items() if key != "type")
         whole = f"{name} {values}".rstrip()
-        label = whole if len(whole) <= WORDS_AT_MOST else name
+        label = whole if len(whole) <= MAX_LABEL_CHARS else name
     family = "heartbeat" if "heartbeat" in name.lower() else "other"
-    return Saying(family, brief(label), brief(f"{name} {short(message)}", 90))
+    return MessageLabel(family, brief(label), brief(f"{name} {short(message)}", 90))
 
 
 def short(value: Any) -> str:
@@ -285,7 +287,7 @@ def short(value: Any) -> str:
         return type(value).__name__
 
 
-def brief(words: str, most: int = WORDS_AT_MOST) -> str:
+def brief(words: str, most: int = MAX_LABEL_CHARS) -> str:
     """Truncate text to `most` characters without splitting a number.
 
     Examples

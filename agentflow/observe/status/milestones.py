@@ -36,14 +36,14 @@ _CRASHES: Final = {
 class Milestone(msgspec.Struct, frozen=True):
     """A key event. `kind` is a key of `WORDS`, `elected` or `leaderless`.
 
-    Only `leaderless` has a duration; its `ended` is None while it lasts. `said` is a label for a mark on
+    Only `leaderless` has a duration; its `ended` is None while it lasts. `text` is a label for a mark on
     the node's own
     line, and `sentence` also names the node.
     """
 
     time: float
     kind: str
-    said: str
+    text: str
     node: NodeId = ""
     term: Term = 0
     ended: float | None = None
@@ -51,7 +51,7 @@ class Milestone(msgspec.Struct, frozen=True):
     @property
     def sentence(self) -> str:
         """The label with the node's name, for a tooltip or a caption."""
-        return sentence(self.node, self.said)
+        return sentence(self.node, self.text)
 
 
 def milestones(records: Iterable[Record], now: float, closed: bool = False) -> list[Milestone]:
@@ -74,7 +74,7 @@ def milestones(records: Iterable[Record], now: float, closed: bool = False) -> l
     """
     kept = [record for record in records if record.kind in WORDS or record.kind == "role"]
     reigns = reigns_of(kept)
-    found = [Milestone(r.time, r.kind, went(r), r.node) for r in kept if r.kind in WORDS]
+    found = [Milestone(r.time, r.kind, event_label(r), r.node) for r in kept if r.kind in WORDS]
     found += [
         Milestone(reign.started, "elected", f"won term {reign.term}", reign.leader, reign.term)
         for reign in reigns
@@ -147,7 +147,7 @@ def leaderless(reigns: Sequence[Reign], now: float, closed: bool = False) -> lis
     return found
 
 
-def sentence(node: NodeId, said: str) -> str:
+def sentence(node: NodeId, text: str) -> str:
     """Combine a node's name and an event's label into a sentence.
 
     Examples
@@ -155,16 +155,16 @@ def sentence(node: NodeId, said: str) -> str:
     >>> sentence("master-1", "killed"), sentence("master-1", "restarted")
     ('master-1 was killed', 'master-1 restarted')
     """
-    passive = said.startswith(("killed", "removed", "paused"))
-    return " ".join(word for word in (node, "was" if node and passive else "", said) if word)
+    passive = text.startswith(("killed", "removed", "paused"))
+    return " ".join(word for word in (node, "was" if node and passive else "", text) if word)
 
 
-def went(record: Record) -> str:
+def event_label(record: Record) -> str:
     """Return the label for a record whose kind is a key of `WORDS`.
 
     Examples
     --------
-    >>> went(Record(0, 1.0, "a", "crash", type="kill")), went(Record(0, 1.0, "a", "crash", type="error"))
+    >>> event_label(Record(0, 1.0, "a", "crash", type="kill")), event_label(Record(0, 1.0, "a", "crash", type="error"))
     ('killed', 'crashed: error')
     """
     if record.kind == "crash":
@@ -177,9 +177,9 @@ __all__ = [
     "Milestone",
     "during",
     "end_of",
+    "event_label",
     "leaderless",
     "milestones",
     "sentence",
     "vacancies",
-    "went",
 ]

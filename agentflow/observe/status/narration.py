@@ -15,77 +15,77 @@ from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged, VoteCo
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term
 from agentflow.observe.explaining.findings import listed
-from agentflow.observe.status.message_labels import saying
-from agentflow.observe.status.milestones import WORDS, sentence, went
+from agentflow.observe.status.message_labels import message_label
+from agentflow.observe.status.milestones import WORDS, event_label, sentence
 from agentflow.observe.status.spacetime import Incident, SpaceTime, Stretch
 from agentflow.observe.status.statuses import MasterStatus
 
 
-def headline(story: SpaceTime) -> str:
+def headline(chart: SpaceTime) -> str:
     """Summarize the elections, faults and violations in time order. Return "" if there were none.
 
     Examples
     --------
-    >>> stood = Stretch("master-1", 1.0, 2.0, "up", "candidate", 3)
+    >>> candidates = Stretch("master-1", 1.0, 2.0, "up", "candidate", 3)
     >>> led = Stretch("master-1", 2.0, 9.0, "up", "leader", 3)
-    >>> headline(SpaceTime("", 0.0, 9.0, ("master-1",), (stood, led)))
+    >>> headline(SpaceTime("", 0.0, 9.0, ("master-1",), (candidates, led)))
     'master-1 wins term 3'
     """
-    told = [(at, said) for term in _terms(story) for at, said in _election(story, term)]
-    told += [
-        (mark.time, sentence(mark.node, mark.said))
-        for mark in story.marks
+    events = [(at, text) for term in _terms(chart) for at, text in _election(chart, term)]
+    events += [
+        (mark.time, sentence(mark.node, mark.text))
+        for mark in chart.marks
         if mark.kind in WORDS and mark.node
     ]
-    told += cuts_told(story)
-    told += [(mark.time, _violation(story, mark)) for mark in story.marks if mark.kind == "violation"]
-    return " · ".join(said for _, said in sorted(told, key=lambda each: each[0]))
+    events += partition_events(chart)
+    events += [(mark.time, _violation(chart, mark)) for mark in chart.marks if mark.kind == "violation"]
+    return " · ".join(text for _, text in sorted(events, key=lambda each: each[0]))
 
 
-def _violation(story: SpaceTime, mark: Incident) -> str:
-    when = f"event {mark.time:.0f}" if story.clock else f"{mark.time:.6g} s"
-    return f"{mark.said}, at {when}" + (f" on {mark.node}" if mark.node else "")
+def _violation(chart: SpaceTime, mark: Incident) -> str:
+    when = f"event {mark.time:.0f}" if chart.clock else f"{mark.time:.6g} s"
+    return f"{mark.text}, at {when}" + (f" on {mark.node}" if mark.node else "")
 
 
-def cuts_told(story: SpaceTime) -> list[tuple[float, str]]:
+def partition_events(chart: SpaceTime) -> list[tuple[float, str]]:
     """Return the time and description of each network partition and of its healing.
 
     Examples
     --------
     >>> from agentflow.observe.status.spacetime import Cut
-    >>> cuts_told(SpaceTime("", 0.0, 9.0, cuts=(Cut(1.0, 2.0, ("a",), "partition: a | b, c"),)))
+    >>> partition_events(SpaceTime("", 0.0, 9.0, cuts=(Cut(1.0, 2.0, ("a",), "partition: a | b, c"),)))
     [(1.0, 'a is cut off'), (2.0, 'the network is healed')]
     """
-    told = []
-    for cut in story.cuts:
+    events = []
+    for cut in chart.cuts:
         are = "is" if len(cut.apart) == 1 else "are"
-        told.append((cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart else cut.said))
-        if cut.end is not None and all(other.start != cut.end for other in story.cuts):
-            told.append((cut.end, "the network is healed"))
-    return told
+        events.append((cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart else cut.text))
+        if cut.end is not None and all(other.start != cut.end for other in chart.cuts):
+            events.append((cut.end, "the network is healed"))
+    return events
 
 
-def _terms(story: SpaceTime) -> list[int]:
-    return sorted({each.term for each in story.stretches if each.role in ("candidate", "leader")})
+def _terms(chart: SpaceTime) -> list[int]:
+    return sorted({each.term for each in chart.stretches if each.role in ("candidate", "leader")})
 
 
-def _election(story: SpaceTime, term: int) -> list[tuple[float, str]]:
-    mine = [each for each in story.stretches if each.term == term and each.state == "up"]
-    stood = [each for each in mine if each.role == "candidate" and each.end > story.start]
+def _election(chart: SpaceTime, term: int) -> list[tuple[float, str]]:
+    mine = [each for each in chart.stretches if each.term == term and each.state == "up"]
+    candidates = [each for each in mine if each.role == "candidate" and each.end > chart.start]
     led = next((each for each in mine if each.role == "leader"), None)
-    if led is not None and led.start <= story.start:
-        return [(story.start, f"{led.node} is the leader in term {term}")]
-    names = list(dict.fromkeys(each.node for each in stood))
+    if led is not None and led.start <= chart.start:
+        return [(chart.start, f"{led.node} is the leader in term {term}")]
+    names = list(dict.fromkeys(each.node for each in candidates))
     if led is not None:
         over = [name for name in names if name != led.node]
         return [(led.start, f"{led.node} wins term {term}{f' over {listed(over)}' if over else ''}")]
-    if not stood:
+    if not candidates:
         return []
-    return [(stood[0].start, _open(stood, names, term, story.end))]
+    return [(candidates[0].start, _open(candidates, names, term, chart.end))]
 
 
-def _open(stood: Sequence[Stretch], names: Sequence[NodeId], term: int, end: float) -> str:
-    if any(each.end >= end for each in stood):
+def _open(candidates: Sequence[Stretch], names: Sequence[NodeId], term: int, end: float) -> str:
+    if any(each.end >= end for each in candidates):
         return f"{listed(names)} {'campaigns' if len(names) == 1 else 'campaign'} for term {term}"
     return f"term {term} has no winner; {listed(names)} campaigned"
 
@@ -103,7 +103,7 @@ class MasterPhase(msgspec.Struct, frozen=True):
     master: MasterStatus
 
 
-class Held(msgspec.Struct, frozen=True):
+class EntrySpan(msgspec.Struct, frozen=True):
     """An interval during which a master stored a log entry, either committed or not."""
 
     start: float
@@ -114,15 +114,15 @@ class Held(msgspec.Struct, frozen=True):
     committed: bool
 
 
-class Course(msgspec.Struct, frozen=True):
+class FilmScript(msgspec.Struct, frozen=True):
     """The script of a film: the masters' states, their logs, and the captions as (time, text) in `lines`."""
 
     phases: tuple[MasterPhase, ...]
-    held: tuple[Held, ...]
+    held: tuple[EntrySpan, ...]
     lines: tuple[tuple[float, str], ...]
 
 
-def course(records: Iterable[Record], story: SpaceTime) -> Course:
+def course(records: Iterable[Record], chart: SpaceTime) -> FilmScript:
     """Build the script of a film for the interval of a diagram.
 
     Examples
@@ -130,12 +130,12 @@ def course(records: Iterable[Record], story: SpaceTime) -> Course:
     >>> course([Record(0, 1.0, "a", "crash", type="kill")], SpaceTime("", 0.0, 2.0)).lines
     ((1.0, 'a was killed'),)
     """
-    kept = [record for record in records if record.time <= story.end]
-    lines = [*_spoken(kept, story.start), *cuts_told(story)]
-    return Course(
-        phases=tuple(each for each in _phases(kept, story.end) if each.end > max(story.start, each.start)),
-        held=tuple(each for each in _held(kept, story.end) if each.end > max(story.start, each.start)),
-        lines=tuple(sorted((each for each in lines if each[0] >= story.start), key=lambda each: each[0])),
+    kept = [record for record in records if record.time <= chart.end]
+    lines = [*_captions(kept, chart.start), *partition_events(chart)]
+    return FilmScript(
+        phases=tuple(each for each in _phases(kept, chart.end) if each.end > max(chart.start, each.start)),
+        held=tuple(each for each in _held(kept, chart.end) if each.end > max(chart.start, each.start)),
+        lines=tuple(sorted((each for each in lines if each[0] >= chart.start), key=lambda each: each[0])),
     )
 
 
@@ -165,9 +165,9 @@ def _phases(records: Iterable[Record], end: float) -> list[MasterPhase]:
     return [*found, *(MasterPhase(since, end, status) for since, status in now.values() if since <= end)]
 
 
-def _held(records: Iterable[Record], end: float) -> list[Held]:
+def _held(records: Iterable[Record], end: float) -> list[EntrySpan]:
     view = RaftView()
-    found: list[Held] = []
+    found: list[EntrySpan] = []
     now: dict[NodeId, dict[Index, tuple[float, Term, bool]]] = {}
     known: dict[NodeId, tuple[Index, Index]] = {}
     """The last index and the commit index of each log when it was last read."""
@@ -189,44 +189,44 @@ def _held(records: Iterable[Record], end: float) -> list[Held]:
             before = mine.get(index)
             after = None if term is None else (term, index <= node.commit)
             if before is not None and before[1:] != after:
-                found.append(Held(before[0], record.time, record.node, index, *before[1:]))
+                found.append(EntrySpan(before[0], record.time, record.node, index, *before[1:]))
                 del mine[index]
             if after is not None and index not in mine:
                 mine[index] = (record.time, *after)
         known[record.node] = (node.log.last, node.commit)
     for name, entries in now.items():
-        found += [Held(since, end, name, i, term, done) for i, (since, term, done) in entries.items()]
+        found += [EntrySpan(since, end, name, i, term, done) for i, (since, term, done) in entries.items()]
     return found
 
 
-def _spoken(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
+def _captions(records: Iterable[Record], start: float) -> list[tuple[float, str]]:
     """Return the captions: what the nodes did, and when."""
     found: list[tuple[float, str]] = []
     votes: dict[NodeId, str] = {}
     roles: dict[NodeId, Role] = {}
     asked: set[str] = set()
     for record in records:
-        node, fact, said = record.node, record.payload, ""
+        node, fact, text = record.node, record.payload, ""
         if isinstance(fact, VoteCounted) and fact.granted:
             votes[node] = f"{fact.votes} of {fact.voters} votes"
         elif isinstance(fact, RoleChanged):
-            said = _role(node, fact, roles.get(node), votes.get(node, ""))
+            text = _role(node, fact, roles.get(node), votes.get(node, ""))
             roles[node] = fact.role
         elif record.kind in WORDS:
-            said = sentence(node, went(record))
+            text = sentence(node, event_label(record))
             if record.kind != "resume":
                 roles.pop(node, None)
         elif isinstance(fact, CommitAdvanced) and roles.get(node) is Role.LEADER:
-            said = f"entry {fact.index} is committed: a majority has it"
+            text = f"entry {fact.index} is committed: a majority has it"
         elif record.time < start:
             continue
-        elif record.kind == "send" and (words := saying(record)).family == "client" and words.label:
-            said = f"{record.source} {'replies to' if words.answer else 'asks'} {record.destination}: {words.label}"
-            if said in asked:
+        elif record.kind == "send" and (words := message_label(record)).family == "client" and words.label:
+            text = f"{record.source} {'replies to' if words.answer else 'asks'} {record.destination}: {words.label}"
+            if text in asked:
                 continue
-            asked.add(said)
-        if said and record.time >= start:
-            found.append((record.time, said))
+            asked.add(text)
+        if text and record.time >= start:
+            found.append((record.time, text))
     return found
 
 

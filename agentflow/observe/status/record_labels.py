@@ -12,10 +12,10 @@ from agentflow.core.control.commands import ClientCommand, in_words
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
-from agentflow.observe.status.message_labels import NAMES, brief, message_name, name_of, saying
+from agentflow.observe.status.message_labels import NAMES, brief, message_label, message_name, name_of
 
-FIELDS_AT_MOST: Final = 9
-VALUE_AT_MOST: Final = 60
+MAX_FIELDS: Final = 9
+MAX_VALUE_CHARS: Final = 60
 
 _INNER: Final = frozenset({"number", "floor", "sending", "epoch", "follow", "known", "have", "op", "process"})
 """Bookkeeping fields that match replies to requests. They mean nothing to the reader and are hidden."""
@@ -73,14 +73,14 @@ _RAFT_FIELDS: Final[dict[str, tuple[tuple[str, str], ...]]] = {
 }
 
 
-def in_few_words(record: Record) -> str:
+def describe_record(record: Record) -> str:
     """Describe a record in a short sentence. An unknown kind of record is described by its name.
 
     Examples
     --------
-    >>> in_few_words(Record(0, 0.0, "a", "send", source="a", destination="b", type="MsgVote"))
+    >>> describe_record(Record(0, 0.0, "a", "send", source="a", destination="b", type="MsgVote"))
     'a sends b a vote request'
-    >>> in_few_words(Record(1, 0.0, "a", "crash"))
+    >>> describe_record(Record(1, 0.0, "a", "crash"))
     'a crashes'
     """
     name = name_of(record) if record.kind in ("send", "deliver") else message_name(record.type)
@@ -115,17 +115,17 @@ def fields_of(record: Record) -> list[tuple[str, str]]:
     if isinstance(fact, Message):
         return _of_message(fact)
     if isinstance(fact, AgentMessage):
-        return [("says", saying(record).said)]
+        return [("says", message_label(record).text)]
     if isinstance(fact, msgspec.Struct):
         found = [(name, getattr(fact, name)) for name in fact.__struct_fields__]
     elif isinstance(fact, dict):
-        return [(str(name), _value(value) or repr(value)) for name, value in fact.items()][:FIELDS_AT_MOST]
+        return [(str(name), _value(value) or repr(value)) for name, value in fact.items()][:MAX_FIELDS]
     elif fact is None or record.kind == "drop":
         return []
     else:
         found = [("value", fact)]
-    told = [(name.replace("_", " "), _value(value)) for name, value in found if name not in _INNER]
-    return [(name, value) for name, value in told if value][:FIELDS_AT_MOST]
+    formatted = [(name.replace("_", " "), _value(value)) for name, value in found if name not in _INNER]
+    return [(name, value) for name, value in formatted if value][:MAX_FIELDS]
 
 
 def _of_message(message: Message) -> list[tuple[str, str]]:
@@ -161,19 +161,20 @@ def _value(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
     if isinstance(value, ClientCommand):
-        return brief(in_words(value), VALUE_AT_MOST)
+        return brief(in_words(value), MAX_VALUE_CHARS)
     if isinstance(value, msgspec.Struct):
         inner = [(name.replace("_", " "), getattr(value, name)) for name in value.__struct_fields__]
         value = [f"{name} {_value(each)}" for name, each in inner if _value(each)]
     if isinstance(value, list | tuple) and all(isinstance(each, str | int | float) for each in value):
         return brief(
-            ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in value), VALUE_AT_MOST
+            ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in value),
+            MAX_VALUE_CHARS,
         )
     if isinstance(value, list | tuple) and all(isinstance(each, list) for each in value):
-        return brief(" | ".join(map(_value, value)), VALUE_AT_MOST)  # the groups of a partition
+        return brief(" | ".join(map(_value, value)), MAX_VALUE_CHARS)  # the groups of a partition
     if isinstance(value, list | tuple):
         return str(len(value))
     try:
-        return brief(value if isinstance(value, str) else repr(value), VALUE_AT_MOST)
+        return brief(value if isinstance(value, str) else repr(value), MAX_VALUE_CHARS)
     except Exception:  # a user-defined repr may raise
         return type(value).__name__

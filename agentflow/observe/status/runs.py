@@ -10,7 +10,7 @@ import msgspec
 from agentflow.core.control.runs import RunState
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
-from agentflow.observe.status.statuses import RunStatus, Try
+from agentflow.observe.status.statuses import AttemptStatus, RunStatus
 
 if TYPE_CHECKING:
     from agentflow.cluster.run import Run
@@ -26,27 +26,27 @@ def run_status(run: Run) -> RunStatus:
         if task < len(run.tasks)
     )
     if parts is None:
-        parts = _own_parts(run)
+        parts = _client_parts(run)
     elif run.done and not parts["done"]:
         # The available masters are stale: the client already has the final states.
-        parts = {**parts, **_own_parts(run), "note": ""}
-    told = milestones(home.records(), now, getattr(home, "closed", False))
+        parts = {**parts, **_client_parts(run), "note": ""}
+    events = milestones(home.records(), now, getattr(home, "closed", False))
     if "tries" in parts:
-        parts["tries"] = tuple(_as_it_ended(each, told) for each in parts["tries"])
+        parts["tries"] = tuple(_with_true_end(each, events) for each in parts["tries"])
     status = RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
         status,
         critical=critical_of(status),
-        milestones=tuple(during(told, status.submitted, end)),
+        milestones=tuple(during(events, status.submitted, end)),
     )
 
 
-def _as_it_ended(each: Try, told: Sequence[Milestone]) -> Try:
+def _with_true_end(each: AttemptStatus, events: Sequence[Milestone]) -> AttemptStatus:
     """End a lost attempt when its worker went down, not when the masters noticed."""
     if each.state != "LOST" or each.finished is None:
         return each
-    return msgspec.structs.replace(each, finished=end_of(told, each.worker, each.started, each.finished))
+    return msgspec.structs.replace(each, finished=end_of(events, each.worker, each.started, each.finished))
 
 
 def published_run(run: Run, patience: float = PATIENCE_SECS) -> RunStatus:
@@ -57,7 +57,7 @@ def published_run(run: Run, patience: float = PATIENCE_SECS) -> RunStatus:
     status = within(patience, lambda: run_status(run))
     if status is not None:
         return status
-    own = {**_own_parts(run), "note": "the cluster is not responding"}
+    own = {**_client_parts(run), "note": "the cluster is not responding"}
     return RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=0.0, **own)
 
 
@@ -76,21 +76,23 @@ def _run_parts(plane: Any, run_id: str) -> dict[str, Any] | None:
     }
 
 
-def _tries(run: RunState) -> Iterable[Try]:
+def _tries(run: RunState) -> Iterable[AttemptStatus]:
     for row in run.history:
         error = f"{row.error.type}: {row.error.message}" if row.error else ""
-        yield Try(
+        yield AttemptStatus(
             row.task, row.number, row.worker, row.state.name, row.started, row.finished, row.assigned, error
         )
 
 
-def _live_tries(plane: Any, run: RunState) -> Iterable[Try]:
+def _live_tries(plane: Any, run: RunState) -> Iterable[AttemptStatus]:
     for live in plane.attempts_in_slots():
         if live.run is run:
-            yield Try(live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned)
+            yield AttemptStatus(
+                live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned
+            )
 
 
-def _own_parts(run: Run) -> dict[str, Any]:
+def _client_parts(run: Run) -> dict[str, Any]:
     """Read what the client knows without the masters: the tasks, and the states of those that have finished."""
     ids, needs, _ = run.flow.parts()
     position = {task: i for i, task in enumerate(run.tasks)}

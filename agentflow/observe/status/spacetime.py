@@ -18,8 +18,8 @@ from agentflow.core.raft.events import RoleChanged
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, NoSuchNode
 from agentflow.ids import NodeId
-from agentflow.observe.status.message_labels import FAMILIES, Saying, saying, short
-from agentflow.observe.status.milestones import leaderless, went
+from agentflow.observe.status.message_labels import FAMILIES, MessageLabel, message_label, short
+from agentflow.observe.status.milestones import event_label, leaderless
 from agentflow.observe.tables.elections import reigns_of
 
 __all__ = ["Change", "Cut", "Hop", "Incident", "Phase", "SpaceTime", "Stretch", "spacetime"]
@@ -38,7 +38,7 @@ class Hop(msgspec.Struct, frozen=True):
     ended: float | None
     lost: str
     type: str
-    saying: Saying
+    message_label: MessageLabel
     sent_seq: int = -1
     ended_seq: int = -1
 
@@ -60,7 +60,7 @@ class Incident(msgspec.Struct, frozen=True):
     node: NodeId
     time: float
     kind: str
-    said: str
+    text: str
     seq: int = -1
 
 
@@ -70,7 +70,7 @@ class Cut(msgspec.Struct, frozen=True):
     start: float
     end: float | None
     apart: tuple[NodeId, ...]
-    said: str
+    text: str
 
 
 class Phase(msgspec.Struct, frozen=True):
@@ -79,7 +79,7 @@ class Phase(msgspec.Struct, frozen=True):
     node: NodeId
     start: float
     end: float
-    said: str
+    text: str
     number: int = 0
 
 
@@ -88,7 +88,7 @@ class Change(msgspec.Struct, frozen=True):
 
     seq: int
     node: NodeId
-    said: str
+    text: str
 
 
 class SpaceTime(msgspec.Struct, frozen=True):
@@ -123,7 +123,7 @@ class SpaceTime(msgspec.Struct, frozen=True):
         return self.clock[min(max(round(place), 1), len(self.clock)) - 1]
 
     @property
-    def stands_still(self) -> bool:
+    def is_instantaneous(self) -> bool:
         """Whether there are events but no message takes time, so that a time axis would overlap them."""
         took = any(hop.ended is not None and hop.ended > hop.sent for hop in self.hops)
         return bool(self.hops or self.marks) and not took and not any(each.role for each in self.stretches)
@@ -136,10 +136,10 @@ class SpaceTime(msgspec.Struct, frozen=True):
 
 # --- building a diagram from the trace ----------------------------------------------------------------------
 
-HOPS_AT_MOST: Final = 400
+MAX_HOPS: Final = 400
 """The maximum number of messages in a diagram. The least important are omitted first, with a note."""
 
-HOPS_IN_ORDER: Final = 150
+MAX_ORDERED_HOPS: Final = 150
 """The same limit for a diagram laid out by events."""
 
 
@@ -152,7 +152,7 @@ def spacetime(
     nodes: Iterable[NodeId] | None = None,
     kinds: str | Iterable[str] | None = None,
     wires: Mapping[str, Any] | None = None,
-    most: int = HOPS_AT_MOST,
+    most: int = MAX_HOPS,
     *,
     by: str = "time",
     label: Callable[[Record], str | None] | None = None,
@@ -204,7 +204,7 @@ def spacetime(
         begin = next((record.time for record in kept if record.seq == first), -1.0)
         finish = float(len(order.clock))
     lines = NodeLines(finish, wires)
-    ways = _Ways(begin, label)
+    ways = _HopCollector(begin, label)
     for record in kept:
         lines.take(record)
         ways.take(record)
@@ -226,7 +226,7 @@ def spacetime(
         marks = sorted(marks, key=lambda mark: RANKS.get(mark.kind, 0))
         hidden["mark"] = len(marks) - most
         marks = sorted(marks[:most], key=lambda mark: mark.time)
-    story = SpaceTime(
+    chart = SpaceTime(
         title=title,
         start=begin,
         end=finish,
@@ -240,7 +240,7 @@ def spacetime(
         vacant=tuple(gap for gap in leaderless(reigns_of(kept), finish) if gap[1] > begin),
         phases=tuple(p for p in _phases(changes, kept, finish) if p.node in inside and p.end >= begin),
     )
-    return _ranked(story, order) if by == "events" else story
+    return _ranked(chart, order) if by == "events" else chart
 
 
 def _phases(changes: Iterable[Change], kept: Sequence[Record], finish: float) -> list[Phase]:
@@ -256,18 +256,18 @@ def _phases(changes: Iterable[Change], kept: Sequence[Record], finish: float) ->
         if change.node in last:
             before = found[last[change.node]]
             found[last[change.node]] = msgspec.structs.replace(before, end=at)
-        number = numbers.setdefault(change.said, len(numbers)) if change.said else -1
+        number = numbers.setdefault(change.text, len(numbers)) if change.text else -1
         last[change.node] = len(found)
-        found.append(Phase(change.node, at, finish, change.said, number))
-    return [phase for phase in found if phase.said and phase.end > phase.start]
+        found.append(Phase(change.node, at, finish, change.text, number))
+    return [phase for phase in found if phase.text and phase.end > phase.start]
 
 
-def _ranked(story: SpaceTime, order: EventOrder) -> SpaceTime:
+def _ranked(chart: SpaceTime, order: EventOrder) -> SpaceTime:
     """Renumber the visible events so that they are evenly spaced."""
-    begin = story.start
-    shown = [at for hop in story.hops for at in (hop.sent, hop.ended) if at is not None and at >= begin]
-    shown += [mark.time for mark in story.marks]
-    shown += [at for cut in story.cuts for at in (cut.start, cut.end) if at is not None and at >= begin]
+    begin = chart.start
+    shown = [at for hop in chart.hops for at in (hop.sent, hop.ended) if at is not None and at >= begin]
+    shown += [mark.time for mark in chart.marks]
+    shown += [at for cut in chart.cuts for at in (cut.start, cut.end) if at is not None and at >= begin]
     ranks = Ranks(shown, order)
     place, change = ranks.of, msgspec.structs.replace
 
@@ -275,21 +275,21 @@ def _ranked(story: SpaceTime, order: EventOrder) -> SpaceTime:
         return tuple(change(each, start=place(each.start), end=place(each.end)) for each in parts)
 
     return change(
-        story,
+        chart,
         start=0.5,
         end=len(ranks.clock) + 0.5,
-        stretches=moved(story.stretches),
-        phases=moved(story.phases),
+        stretches=moved(chart.stretches),
+        phases=moved(chart.phases),
         hops=tuple(
             change(hop, sent=place(hop.sent), ended=None if hop.ended is None else place(hop.ended))
-            for hop in story.hops
+            for hop in chart.hops
         ),
-        marks=tuple(change(mark, time=place(mark.time)) for mark in story.marks),
+        marks=tuple(change(mark, time=place(mark.time)) for mark in chart.marks),
         cuts=tuple(
             change(cut, start=place(cut.start), end=None if cut.end is None else place(cut.end))
-            for cut in story.cuts
+            for cut in chart.cuts
         ),
-        vacant=tuple((place(a), place(b)) for a, b in story.vacant),
+        vacant=tuple((place(a), place(b)) for a, b in chart.vacant),
         clock=ranks.clock,
         events=ranks.events,
     )
@@ -347,21 +347,21 @@ def _chosen(
     interval had
     to be shortened.
     """
-    shown = [hop for hop in hops if hop.saying.family in wanted or hop.type.lower() in wanted]
+    shown = [hop for hop in hops if hop.message_label.family in wanted or hop.type.lower() in wanted]
     hidden = collections.Counter(
-        hop.saying.family
+        hop.message_label.family
         for hop in hops
-        if hop.saying.family not in wanted and hop.type.lower() not in wanted
+        if hop.message_label.family not in wanted and hop.type.lower() not in wanted
     )
     thinned = is_cut = False
     while len(shown) > most:
         thinned = True
-        worst = max(hop.saying.weight for hop in shown)
-        rest = [hop for hop in shown if hop.saying.weight < worst]
+        worst = max(hop.message_label.weight for hop in shown)
+        rest = [hop for hop in shown if hop.message_label.weight < worst]
         if not rest:
             is_cut, rest = True, shown[-most:] if late else shown[:most]
         kept = {hop.number for hop in rest}
-        hidden.update(hop.saying.family for hop in shown if hop.number not in kept)
+        hidden.update(hop.message_label.family for hop in shown if hop.number not in kept)
         shown = rest
     return shown, dict(hidden), thinned, is_cut
 
@@ -370,9 +370,11 @@ def _rows(lines: NodeLines, hops: Sequence[Hop]) -> list[NodeId]:
     """Order the nodes: clients first, then masters, then the rest, each group in order of starting."""
     busy = {hop.source for hop in hops} | {hop.destination for hop in hops}
     busy |= {mark.node for mark in lines.marks}
-    asking = {hop.source for hop in hops if hop.saying.family == "client" and not hop.saying.answer}
+    asking = {
+        hop.source for hop in hops if hop.message_label.family == "client" and not hop.message_label.answer
+    }
     # In a diagram of only agent or custom messages, masters would be empty lines.
-    theirs = not hops or any(hop.saying.family not in ("agent", "other") for hop in hops)
+    theirs = not hops or any(hop.message_label.family not in ("agent", "other") for hop in hops)
     rows = [node for node in lines.order if node in busy or (theirs and node in lines.roles)]
 
     def place(node: NodeId) -> int:
@@ -381,7 +383,7 @@ def _rows(lines: NodeLines, hops: Sequence[Hop]) -> list[NodeId]:
     return sorted(rows, key=place)
 
 
-class _Ways:
+class _HopCollector:
     """Matches `send` records with their `deliver` or `drop` records."""
 
     def __init__(self, begin: float, label: Callable[[Record], str | None] | None) -> None:
@@ -391,10 +393,10 @@ class _Ways:
 
     def take(self, record: Record) -> None:
         if record.kind == "send":
-            said = saying(record)
+            text = message_label(record)
             own = None if self.label is None else self.label(record)
             if own is not None:
-                said = msgspec.structs.replace(said, label=own)
+                text = msgspec.structs.replace(text, label=own)
             self.found[record.message] = Hop(
                 record.message,
                 record.source,
@@ -403,7 +405,7 @@ class _Ways:
                 None,
                 "",
                 str(record.type),
-                said,
+                text,
                 record.seq,
             )
         elif record.kind in ("deliver", "drop"):
@@ -445,7 +447,7 @@ class NodeLines:
         self._seen: set[NodeId] = set()
         self._now: dict[NodeId, Stretch] = {}
         self._done: list[Stretch] = []
-        self._own = OwnMarks()
+        self._custom = CustomMarks()
 
     def take(self, record: Record) -> None:
         """Read the next record."""
@@ -460,31 +462,31 @@ class NodeLines:
             self._become(node, record.time, "up", str(fact.role), fact.term)
         elif kind in _ENDS:
             self._become(node, record.time, _ENDS[kind])
-            said = went(record)
+            text = event_label(record)
             if self.marks and (self.marks[-1].kind, self.marks[-1].node) == ("error", node):
-                said = (
-                    f"raised {self.marks.pop().said}"  # one mark for the error and the crash that it caused
+                text = (
+                    f"raised {self.marks.pop().text}"  # one mark for the error and the crash that it caused
                 )
-            self._mark(record, said)
+            self._mark(record, text)
         elif kind in ("restart", "resume"):
             # A restarted master is a follower; a resumed one keeps the role that it had.
             begins_anew = kind == "restart" and node in self.roles
             self._become(node, record.time, "up", "follower" if begins_anew else None)
-            self._mark(record, went(record))
+            self._mark(record, event_label(record))
         elif kind == "error":
             self._mark(record, _error(fact))
         elif kind == "violation":
             self._mark(record, f"violated: {fact}")
         elif kind == "fault":
             self._fault(record)
-        elif kind in RANKS and (said := self._own.said(record)):
+        elif kind in RANKS and (text := self._custom.text(record)):
             before = self.marks[-1] if self.marks else None
-            if kind == "timer" and before and before.node == node and before.said.startswith("timeout"):
+            if kind == "timer" and before and before.node == node and before.text.startswith("timeout"):
                 self.marks.pop()  # the timer was fired by `sim.timeout`, so one mark is enough
-            self._mark(record, said)
+            self._mark(record, text)
 
-    def _mark(self, record: Record, said: str) -> None:
-        self.marks.append(Incident(record.node, record.time, record.kind, said, record.seq))
+    def _mark(self, record: Record, text: str) -> None:
+        self.marks.append(Incident(record.node, record.time, record.kind, text, record.seq))
 
     def _become(
         self, node: NodeId, at: float, state: str, role: str | None = None, term: int | None = None
@@ -522,13 +524,13 @@ class NodeLines:
                 self.cuts[-1] = msgspec.structs.replace(self.cuts[-1], end=record.time)
             if cut:
                 self.cuts.append(Cut(record.time, None, _apart(cut), _cut_words(cut)))
-        news = [
+        changed = [
             f"{name}={after.get(name, 0)!r}"
             for name in sorted({*before, *after} - set(_CUTS))
             if before.get(name) != after.get(name)
         ]
-        if news and record.time > 0:
-            self.marks.append(Incident("", record.time, "fault", ", ".join(news)))
+        if changed and record.time > 0:
+            self.marks.append(Incident("", record.time, "fault", ", ".join(changed)))
 
 
 def _apart(cut: dict[str, Any]) -> tuple[NodeId, ...]:
@@ -563,21 +565,21 @@ RANKS: Final = {"decide": 1, "ask": 2, "answer": 3, "timer": 4, "log": 5}
 """The kinds of marks of custom nodes. When space runs out, those with the highest rank are omitted first."""
 
 
-class OwnMarks:
+class CustomMarks:
     """Labels the decisions, log lines, timers, requests and replies of custom nodes."""
 
     def __init__(self) -> None:
         self._asked: set[tuple[str, str]] = set()
 
-    def said(self, record: Record) -> str:
+    def text(self, record: Record) -> str:
         """Return the label of a record's mark, or "" if it has no mark.
 
         Examples
         --------
-        >>> marks = OwnMarks()
-        >>> marks.said(Record(0, 0.0, "a", "decide", payload="x"))
+        >>> marks = CustomMarks()
+        >>> marks.text(Record(0, 0.0, "a", "decide", payload="x"))
         'decides x'
-        >>> marks.said(Record(1, 0.0, "a", "log", payload={"text": "too old", "ballot": 3}))
+        >>> marks.text(Record(1, 0.0, "a", "log", payload={"text": "too old", "ballot": 3}))
         'too old, ballot=3'
         """
         fact, kind = record.payload, record.kind
@@ -588,7 +590,7 @@ class OwnMarks:
             return ", ".join([str(fact.get("text", "")), *facts])
         if kind == "timer" and record.type:
             return f"timer {record.type}"
-        if kind == "ask" and not _is_ours(fact):
+        if kind == "ask" and not _is_internal(fact):
             self._asked.add((record.node, record.type))
             return f"request {short(fact)}"
         if kind == "answer" and (record.node, record.type) in self._asked:
@@ -596,7 +598,7 @@ class OwnMarks:
         return ""
 
 
-def _is_ours(value: Any) -> bool:
+def _is_internal(value: Any) -> bool:
     """Whether the value is one of agentflow's internal requests."""
     return type(value).__module__.partition(".")[0] == "agentflow"
 

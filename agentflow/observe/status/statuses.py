@@ -15,7 +15,7 @@ from agentflow.observe.tables.elections import Candidacy, Reign
 class MasterStatus(msgspec.Struct, frozen=True):
     """A master's role and log, and the votes that it has received as a candidate.
 
-    `tail` lists the last log entries as (index, term). `fuse` is the elapsed fraction of its election timeout.
+    `tail` lists the last log entries as (index, term). `timeout_share` is the elapsed fraction of its election timeout.
     """
 
     id: str
@@ -28,7 +28,7 @@ class MasterStatus(msgspec.Struct, frozen=True):
     last: int = 0
     tail: tuple[tuple[int, int], ...] = ()
     votes: tuple[str, ...] = ()
-    fuse: float = 0.0
+    timeout_share: float = 0.0
 
 
 class WorkerStatus(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class QueuePoint(msgspec.Struct, frozen=True):
         return self.low + self.medium + self.high + self.urgent
 
 
-class RunBrief(msgspec.Struct, frozen=True):
+class RunSummary(msgspec.Struct, frozen=True):
     """The summary of a run. `counts` holds the number of tasks in each state."""
 
     id: str
@@ -86,10 +86,10 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     masters: tuple[MasterStatus, ...] = ()
     workers: tuple[WorkerStatus, ...] = ()
     reigns: tuple[Reign, ...] = ()
-    stands: tuple[Candidacy, ...] = ()
+    candidacies: tuple[Candidacy, ...] = ()
     queue: tuple[QueuePoint, ...] = ()
     waiting: QueuePoint = QueuePoint(0.0)
-    runs: tuple[RunBrief, ...] = ()
+    runs: tuple[RunSummary, ...] = ()
     cuts: tuple[tuple[str, str], ...] = ()
     alerts: tuple[str, ...] = ()
     stale: bool = False
@@ -143,7 +143,7 @@ def cut_off(
     return tuple(each for each in up if each not in sides[middle])
 
 
-class Try(msgspec.Struct, frozen=True, gc=False):
+class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
     """One attempt at a task. `task` is the task's position in the run; `finished` is None while it runs."""
 
     task: int
@@ -170,7 +170,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     ids: tuple[str, ...] = ()
     states: bytes = b""
     needs: tuple[tuple[int, ...], ...] = ()
-    tries: tuple[Try, ...] = ()
+    tries: tuple[AttemptStatus, ...] = ()
     errors: tuple[tuple[str, str, str], ...] = ()
     submitted: float = 0.0
     finished: float | None = None

@@ -18,7 +18,7 @@ from agentflow.ids import NodeId, Term
 
 __all__ = ["Candidacy", "Reign", "candidacies", "elections_of", "reigns_of"]
 
-_TOLD = frozenset({"count", "role", "crash"})
+_CANDIDACY_KINDS = frozenset({"count", "role", "crash"})
 """The record kinds that affect a candidacy."""
 
 
@@ -54,7 +54,7 @@ def candidacies(records: Iterable[Record]) -> list[Candidacy]:
         found[at] = msgspec.structs.replace(found[at], **changes)
 
     for record in records:
-        if record.kind not in _TOLD:
+        if record.kind not in _CANDIDACY_KINDS:
             continue
         node, fact = record.node, record.payload
         if isinstance(fact, VoteCounted):

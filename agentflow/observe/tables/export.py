@@ -43,12 +43,12 @@ if TYPE_CHECKING:
 
 FORMATS: Final = ("csv", "parquet", "xlsx", "sqlite")
 NEEDS: Final = {"parquet": "pyarrow", "xlsx": "openpyxl"}
-BOOKS: Final = ("xlsx", "sqlite")
+SINGLE_FILE_FORMATS: Final = ("xlsx", "sqlite")
 """The formats that store all tables in one file."""
-BOOK: Final = "agentflow"
+SINGLE_FILE_NAME: Final = "agentflow"
 """The default name of that file."""
 SHEET_ROWS: Final = 1_048_575
-WRITTEN_OUT: Final = 10_000
+MAX_REPR_ELEMENTS: Final = 10_000
 """The repr of an array or table with more elements than this is assumed to be truncated."""
 
 CRLF: Final = "\r\n"
@@ -91,13 +91,13 @@ def export(frames: Any, directory: str | os.PathLike[str], format: str) -> list[
             field="format",
         )
     folder.mkdir(parents=True, exist_ok=True)
-    if format in BOOKS:
+    if format in SINGLE_FILE_FORMATS:
         write: Callable[[Path, Mapping[str, pd.DataFrame]], None] = _xlsx if format == "xlsx" else _sqlite
-        with _whole(book) as part:
+        with _atomic_write(book) as part:
             write(part, data)
         return [book]
     for name, frame in data.items():
-        with _whole(folder / f"{name}.{format}") as part:
+        with _atomic_write(folder / f"{name}.{format}") as part:
             if format == "csv":
                 _csv(part, frame)
             else:
@@ -134,7 +134,7 @@ def read(directory: str | os.PathLike[str], format: str) -> dict[str, pd.DataFra
             f"there is no file {str(book)!r}; is it the one that the tables were exported to?",
             field="directory",
         )
-    if not (book.is_file() if format in BOOKS else any(folder.glob(f"*.{format}"))):
+    if not (book.is_file() if format in SINGLE_FILE_FORMATS else any(folder.glob(f"*.{format}"))):
         there = [other for other in FORMATS if any(folder.glob(f"*.{other}"))]
         raise InvalidConfig(
             f"{str(folder)!r} has no tables as {format}"
@@ -222,7 +222,7 @@ def _is_shortened(value: Any, text: str) -> bool:
     if not isinstance(shape, tuple):
         return False
     # A lazy table, such as Dask's, may not know its length.
-    if all(isinstance(length, int) for length in shape) and math.prod(shape) > WRITTEN_OUT:
+    if all(isinstance(length, int) for length in shape) and math.prod(shape) > MAX_REPR_ELEMENTS:
         return True
     if not isinstance(value, np.ndarray | pd.DataFrame | pd.Series):
         return "..." in text or "…" in text
@@ -331,7 +331,7 @@ def _sqlite(path: Path, data: Mapping[str, pd.DataFrame]) -> None:
 
 
 @contextlib.contextmanager
-def _whole(target: Path) -> Iterator[Path]:
+def _atomic_write(target: Path) -> Iterator[Path]:
     """Yield a temporary path beside the target, and rename it to the target on success."""
     part = target.with_name(f".{target.stem}.part{target.suffix}")
     try:
@@ -347,9 +347,9 @@ def _places(path: Path, format: str) -> tuple[Path, Path]:  # noqa: A002
 
     A path such as "results.xlsx" names that file, unless a directory of that name exists.
     """
-    if format in BOOKS and path.suffix.lower() == f".{format}" and not path.is_dir():
+    if format in SINGLE_FILE_FORMATS and path.suffix.lower() == f".{format}" and not path.is_dir():
         return path.parent, path
-    return path, path / f"{BOOK}.{format}"
+    return path, path / f"{SINGLE_FILE_NAME}.{format}"
 
 
 def _check_format(format: str) -> None:  # noqa: A002

@@ -18,7 +18,7 @@ from agentflow.ids import RunId, TaskId
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.elections import elections_of
 from agentflow.observe.tables.rows import (
-    Consequences,
+    CausalChains,
     Source,
     attempt_rows,
     error_rows,
@@ -238,14 +238,14 @@ class ClusterFrames(Frames, Advising):
 
     def requests(self) -> pd.DataFrame:
         """Return the requests to custom nodes, each with its latency, message delays and message count."""
-        return self._frame(schemas.REQUESTS, lambda: self._consequences().requests())
+        return self._frame(schemas.REQUESTS, lambda: self._causal_chains().requests())
 
     def decisions(self) -> pd.DataFrame:
         """Return the decisions of custom nodes, each with its latency since the request that caused it."""
-        return self._frame(schemas.DECISIONS, lambda: self._consequences().decisions())
+        return self._frame(schemas.DECISIONS, lambda: self._causal_chains().decisions())
 
-    def _consequences(self) -> Consequences:
-        return Consequences(self._source.records(), self._source.own_nodes())
+    def _causal_chains(self) -> CausalChains:
+        return CausalChains(self._source.records(), self._source.own_nodes())
 
     def locks(self) -> pd.DataFrame:
         """Return the locks that are currently held by tasks, notebook cells and other users of the database."""

@@ -331,7 +331,7 @@ def message_rows(records: Iterable[Record]) -> list[tuple[Any, ...]]:
             fate.setdefault(record.message, ("delivered", record.time, None))
         elif record.kind == "drop" and record.message in sent:
             fate.setdefault(record.message, ("dropped", record.time, str(record.payload)))
-    what = len(schemas.HAPPENED)
+    what = len(schemas.EVENT_COLUMNS)
     return [
         (*row[:what], *fate.get(number, ("in flight", None, None)), *row[what:])
         for number, row in ((number, event_row(record)) for number, record in sent.items())
@@ -390,7 +390,7 @@ class _Request:
     messages: int = 0
 
 
-class Consequences:
+class CausalChains:
     """Follows the causal chains in a trace from each request to its reply, messages and decisions.
 
     An event belongs to the request at the start of its chain. A timer starts a new chain, so heartbeats and
@@ -413,7 +413,7 @@ class Consequences:
     ...     Record(4, 0.3, "a", "deliver", cause=3, source="b", destination="a"),
     ...     Record(5, 0.3, "a", "answer", cause=4, type="1", payload="done"),
     ... ]
-    >>> Consequences(trace, "ab").requests()
+    >>> CausalChains(trace, "ab").requests()
     [('a', 'x', 'done', 0.3, 2, 2, 0.0, 0.3, 0)]
     """
 
@@ -469,10 +469,10 @@ class Consequences:
     @staticmethod
     def _request_row(request: _Request) -> _Row:
         asked, answered = request.asked, request.answered
-        said, at = (None, None) if answered is None else (answered.payload, answered.time)
+        reply, at = (None, None) if answered is None else (answered.payload, answered.time)
         latency = None if at is None else at - asked.time
         return (
-            *(asked.node, asked.payload, said, latency, request.delays, request.messages),
+            *(asked.node, asked.payload, reply, latency, request.delays, request.messages),
             *(asked.time, at, asked.seq),
         )
 
@@ -480,7 +480,7 @@ class Consequences:
 # --- messages between agents --------------------------------------------------------------------------------
 
 
-class _Letter:
+class _MailRow:
     """A row of the `mail` table under construction."""
 
     __slots__ = ("began", "content", "ended", "message", "outcome", "reason")
@@ -513,8 +513,8 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
     conversation : str, optional
         Select one conversation by its `correlation_id`, or by the id of any message in it.
     """
-    letters: list[_Letter] = []
-    latest: dict[tuple[str, str], _Letter] = {}
+    letters: list[_MailRow] = []
+    latest: dict[tuple[str, str], _MailRow] = {}
     trail = AuditTrail()
     for record in records:
         for step in trail.feed(record):
@@ -525,7 +525,7 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
             key = step.id if message is None or not message.part else message.in_reply_to or step.id, to
             if step.event != "sent":
                 if key in latest:
-                    _go_on(latest[key], step)
+                    _advance(latest[key], step)
                 continue
             assert message is not None
             question = latest.get((message.in_reply_to or "", message.from_))
@@ -535,7 +535,7 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
                 question.outcome = "failed" if message.msg_type is MessageType.ERROR else "handled"
                 question.ended = step.time
             if key not in latest or not message.part:
-                latest[key] = _Letter(message, step.time)
+                latest[key] = _MailRow(message, step.time)
                 letters.append(latest[key])
             if message.more:
                 latest[key].content.append(message.content)
@@ -545,7 +545,7 @@ def mail_rows(records: Iterable[Record], conversation: str | None = None) -> lis
     return [letter.row() for letter in letters]
 
 
-def _go_on(letter: _Letter, step: AuditRow) -> None:
+def _advance(letter: _MailRow, step: AuditRow) -> None:
     """Update a row with the next stage of its message."""
     if step.event == "delivered" and step.message is not None and step.message.more:
         return  # more parts of the reply will follow

@@ -193,7 +193,7 @@ LOCKS: Final = Schema(
     ),
 )
 
-HAPPENED: Final = (
+EVENT_COLUMNS: Final = (
     Column("time_s", SECONDS, "time of the event, in seconds since the start"),
     Column("node", TEXT, "node on which the event occurred"),
     Column("kind", TEXT, "kind of event"),
@@ -204,7 +204,7 @@ HAPPENED: Final = (
 )
 """The columns that describe an event."""
 
-NUMBERED: Final = (
+EVENT_ID_COLUMNS: Final = (
     Column("seq", COUNT, "sequence number of the event"),
     Column("cause", COUNT, "sequence number of the event that caused this one"),
     Column("lamport", COUNT, "Lamport clock of the node"),
@@ -213,17 +213,17 @@ NUMBERED: Final = (
 )
 """The columns that identify and order events."""
 
-EVENTS: Final = Schema("events", "one row for each event in the trace", (*HAPPENED, *NUMBERED))
+EVENTS: Final = Schema("events", "one row for each event in the trace", (*EVENT_COLUMNS, *EVENT_ID_COLUMNS))
 
 MESSAGES: Final = Schema(
     "messages",
     "one row for each message sent",
     (
-        *HAPPENED,
+        *EVENT_COLUMNS,
         Column("outcome", TEXT, "whether the message arrived", ("delivered", "dropped", "in flight")),
         Column("arrived_s", SECONDS, "when the message was delivered or dropped"),
         Column("reason", TEXT, "why the message was dropped"),
-        *NUMBERED,
+        *EVENT_ID_COLUMNS,
     ),
 )
 

@@ -7,7 +7,7 @@ line to a terminal. `agentflow.notebook.waiting` shows the same line in a notebo
 The line never delays the wait or makes it fail. A wait shorter than half a second shows nothing.
 """
 
-from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus, said
+from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus, progress_text
 from agentflow.observe.waiting.watcher import Line, Watcher
 
-__all__ = ["Line", "TimeLeft", "WaitStatus", "Watcher", "said"]
+__all__ = ["Line", "TimeLeft", "WaitStatus", "Watcher", "progress_text"]

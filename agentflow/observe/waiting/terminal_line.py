@@ -12,7 +12,7 @@ from typing import Final, TextIO
 
 from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
-from agentflow.observe.waiting.wait_status import WaitStatus, said
+from agentflow.observe.waiting.wait_status import WaitStatus, progress_text
 
 __all__ = ["TerminalLine", "terminal"]
 
@@ -66,7 +66,7 @@ def line(status: WaitStatus, width: int) -> str:
     if status.why:
         return _fitted(status.why, width)
     name = _fitted(status.title, NAME)
-    return f"{name} {_bar(status)} {_fitted(said(status), width - len(name) - BAR - 2)}"
+    return f"{name} {_bar(status)} {_fitted(progress_text(status), width - len(name) - BAR - 2)}"
 
 
 def _fitted(text: str, room: int) -> str:

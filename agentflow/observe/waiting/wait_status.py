@@ -10,7 +10,7 @@ import msgspec
 
 from agentflow.core.control.runs import SETTLED, StateCode
 
-__all__ = ["TimeLeft", "WaitStatus", "rough", "said", "spent"]
+__all__ = ["TimeLeft", "WaitStatus", "progress_text", "rough", "spent"]
 
 
 class WaitStatus(msgspec.Struct, frozen=True):
@@ -45,14 +45,14 @@ class WaitStatus(msgspec.Struct, frozen=True):
         return sum(self.counts[state] for state in SETTLED)
 
 
-def said(status: WaitStatus) -> str:
+def progress_text(status: WaitStatus) -> str:
     """Format the progress of a run.
 
     Examples
     --------
-    >>> said(WaitStatus("etl", (580, 0, 6, 412, 0, 2, 0, 0), waited_s=8.0, left_s=11.6))
+    >>> progress_text(WaitStatus("etl", (580, 0, 6, 412, 0, 2, 0, 0), waited_s=8.0, left_s=11.6))
     '412 of 1,000 tasks, 2 retrying, about 12 s to go'
-    >>> said(WaitStatus("etl", (0, 0, 0, 997, 3, 0, 0, 0), waited_s=20.4, over=True))
+    >>> progress_text(WaitStatus("etl", (0, 0, 0, 997, 3, 0, 0, 0), waited_s=20.4, over=True))
     '1,000 tasks, 3 failed, waited 20 s'
     """
     ended, total = status.ended, status.total
@@ -103,11 +103,11 @@ def rough(seconds: float) -> str:
 
 # --- estimating the time left -------------------------------------------------------------------------------
 
-TASKS_LEAST: Final = 3
-SECS_LEAST: Final = 1.0
+MIN_TASKS: Final = 3
+MIN_SECS: Final = 1.0
 """No estimate is made from fewer finished tasks or less time than this."""
 
-SAMPLES_MOST: Final = 1024
+MAX_SAMPLES: Final = 1024
 
 
 class TimeLeft:
@@ -124,9 +124,9 @@ class TimeLeft:
     --------
     >>> left = TimeLeft(0.0, ended=0)
     >>> left.note(10.0, ended=20)
-    >>> left.guess(10.0, left=40)
+    >>> left.estimate(10.0, left=40)
     20.0
-    >>> left.guess(31.0, left=40)  # no task has finished since, and the estimate has passed
+    >>> left.estimate(31.0, left=40)  # no task has finished since, and the estimate has passed
     """
 
     __slots__ = ("_ended", "_times")
@@ -142,21 +142,21 @@ class TimeLeft:
         elif ended > self._ended[-1]:
             self._times.append(now)
             self._ended.append(ended)
-            if len(self._times) > SAMPLES_MOST:
+            if len(self._times) > MAX_SAMPLES:
                 del self._times[1:-1:2], self._ended[1:-1:2]
 
-    def guess(self, now: float, left: int) -> float | None:
+    def estimate(self, now: float, left: int) -> float | None:
         """Return the estimated seconds for `left` more tasks.
 
         None if there is too little data or the estimate has passed.
         """
         began, last = self._times[0], self._times[-1]
         made = self._ended[-1] - self._ended[0]
-        if not left or made < TASKS_LEAST or last - began < SECS_LEAST:
+        if not left or made < MIN_TASKS or last - began < MIN_SECS:
             return None
         whole = left * (last - began) / made
         # Later tasks may be slower, so also use the rate of the most recent `left` tasks.
         at = bisect_right(self._ended, self._ended[-1] - min(left, made)) - 1
         recent = left * (last - self._times[at]) / (self._ended[-1] - self._ended[at])
-        guess = max(whole, recent) - (now - last)
-        return guess if guess > 0 else None
+        estimate = max(whole, recent) - (now - last)
+        return estimate if estimate > 0 else None

@@ -142,7 +142,7 @@ class Watcher:
             name=run.flow.name,
             counts=counts,
             waited_s=now - self._began,
-            left_s=None if self._goal else self._time_left.guess(now, left),
+            left_s=None if self._goal else self._time_left.estimate(now, left),
             goal=self._goal,
             why=self._why,
             over=over,

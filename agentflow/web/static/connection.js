@@ -6,45 +6,45 @@ const LAST_RETRY_MS = 5000;
 /** A replacement for a widget's model, with the same methods, bound to one view address. */
 class Model {
   constructor(connection, address, page) {
-    Object.assign(this, { connection, address, page, comm_live: true, values: {}, heard: {} });
+    Object.assign(this, { connection, address, page, comm_live: true, values: {}, listeners: {} });
   }
 
   get(name) {
     return this.values[name];
   }
 
-  on(event, hear) {
-    (this.heard[event] ||= new Set()).add(hear);
+  on(event, listener) {
+    (this.listeners[event] ||= new Set()).add(listener);
   }
 
-  off(event, hear) {
-    this.heard[event]?.delete(hear);
+  off(event, listener) {
+    this.listeners[event]?.delete(listener);
   }
 
   send(content) {
     this.connection.send({ to: this.address, content });
   }
 
-  tell(event, ...what) {
-    for (const hear of this.heard[event] || []) hear(...what);
+  emit(event, ...what) {
+    for (const listener of this.listeners[event] || []) listener(...what);
   }
 
   set(name, bytes) {
     this.values[name] = name === "failed" ? new TextDecoder().decode(bytes) : bytes;
-    this.tell(`change:${name}`);
+    this.emit(`change:${name}`);
   }
 
   /** Mark the model as disconnected, so that its view shows that it is stale. */
   lose() {
     this.comm_live = false;
-    this.tell("comm:close");
+    this.emit("comm:close");
   }
 }
 
 export class Connection {
-  /** `met(facts)` is called on each connection, and `lost(why)` on each disconnection. */
-  constructor({ met, lost }) {
-    Object.assign(this, { met, lost, models: new Map(), pause: FIRST_RETRY_MS, why: "" });
+  /** `onConnect(greeting)` is called on each connection, and `onDisconnect(why)` on each disconnection. */
+  constructor({ onConnect, onDisconnect }) {
+    Object.assign(this, { onConnect, onDisconnect, models: new Map(), pause: FIRST_RETRY_MS, why: "" });
     this.connect();
   }
 
@@ -65,7 +65,7 @@ export class Connection {
     this.pause = Math.min(LAST_RETRY_MS, this.pause * 2);
     // A WebSocket does not expose why it was rejected, so fetch the page to get the server's reason.
     const answer = await fetch("./", { cache: "no-store" }).catch(() => null);
-    this.lost(answer && !answer.ok ? await answer.text() : this.why);
+    this.onDisconnect(answer && !answer.ok ? await answer.text() : this.why);
   }
 
   take(bytes) {
@@ -76,13 +76,13 @@ export class Connection {
     if (head.hello) {
       this.pause = FIRST_RETRY_MS;
       this.why = "";
-      this.met(head.hello);
+      this.onConnect(head.hello);
     } else if (head.ended) {
       this.why = head.ended;
     } else if (model && head.set) {
       model.set(head.set, rest);
     } else if (model && head.content) {
-      model.tell("msg:custom", head.content, [rest]);
+      model.emit("msg:custom", head.content, [rest]);
     } else if (model) {
       model.ready(head);
     }
@@ -97,8 +97,8 @@ export class Connection {
     const model = new Model(this, address, page);
     this.models.set(address, model);
     this.send({ open: address });
-    return new Promise((give, fail) => {
-      model.ready = ({ module, error }) => (error ? fail(new Error(error)) : give({ model, module }));
+    return new Promise((resolve, reject) => {
+      model.ready = ({ module, error }) => (error ? reject(new Error(error)) : resolve({ model, module }));
     });
   }
 

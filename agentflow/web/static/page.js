@@ -5,10 +5,10 @@ import { Connection } from "./connection.js";
 
 const PLACES = ["cluster", "runs", "workers", "queue", "locks", "agents", "messages", "refused"];
 
-const [head, told, main] = ["head", "told", "views"].map((id) => document.getElementById(id));
+const [head, status, main] = ["head", "told", "views"].map((id) => document.getElementById(id));
 const shown = new Map();
 let facts = null;
-let trouble = "";
+let problem = "";
 
 /** Parse the URL fragment: `#/run/run-1/load` is the task `load` of a run. */
 function chosen() {
@@ -38,7 +38,7 @@ function paint() {
       h("a", { key: each, href: linkTo(each), "aria-current": each === place ? "page" : null }, each))),
     facts ? h("span", { key: "may", class: "may", title: facts.control ? "buttons change the cluster" : "this page cannot change the cluster" }, facts.control ? "with control" : "read only") : null,
   ]);
-  patch(told, trouble ? [h("p", { "data-testid": "trouble" }, trouble)] : []);
+  patch(status, problem ? [h("p", { "data-testid": "trouble" }, problem)] : []);
 }
 
 async function show(address, id, task) {
@@ -95,14 +95,14 @@ function go() {
 }
 
 const connection = new Connection({
-  met(hello) {
-    [facts, trouble] = [hello, ""];
+  onConnect(hello) {
+    [facts, problem] = [hello, ""];
     const { views, id, task } = chosen();
     for (const address of views) if (shown.has(address)) show(address, id, task);
     go();
   },
-  lost(why) {
-    trouble = why || "There is no connection to the server. Retrying every few seconds.";
+  onDisconnect(why) {
+    problem = why || "There is no connection to the server. Retrying every few seconds.";
     paint();
   },
 });

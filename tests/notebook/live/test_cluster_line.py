@@ -4,7 +4,7 @@ import json
 
 import agentflow as af
 from agentflow.notebook.live.line import LineScene, cluster_line, line_html, line_text
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import published
 
@@ -34,7 +34,7 @@ def test_a_line_says_who_leads_what_is_up_what_runs_and_what_is_wrong():
 def test_the_live_line_sends_the_panel_only_once_it_is_unfolded():
     sim = af.Simulation(masters=3, workers=2, seed=7)
     scene, tail = LineScene(sim), Tail()
-    folded = scene.snapshot(Reading(sim, tail))
+    folded = scene.snapshot(ClusterReading(sim, tail))
     assert len(json.dumps(folded)) < 600
     scene.action("unfold", {}).call()
-    assert {*folded, "masters", "flights"} <= set(scene.snapshot(Reading(sim, tail)))
+    assert {*folded, "masters", "flights"} <= set(scene.snapshot(ClusterReading(sim, tail)))

@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.notebook.live import feed as feeds
 from agentflow.notebook.live.cluster import ClusterScene
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.live.widget import widget_of
 
@@ -134,7 +134,7 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     view._heard(view, {"what": "ask", "do": "explain", "task": 0}, [])
     until(lambda: said)
     assert said[0]["what"] == "answer", "nobody did anything"
-    assert said[0]["said"].startswith("'abs' completed on worker-1")
+    assert said[0]["text"].startswith("'abs' completed on worker-1")
     gone = weakref.ref(run)
     del run, cluster
     # The thread that has answered holds the run for another moment.
@@ -167,7 +167,7 @@ def test_each_record_of_the_trace_is_looked_at_once():
         tail.look(sim.trace)
     whole.look(sim.trace)
     assert tail.reigns == whole.reigns
-    assert [stand.outcome for stand in tail.stands] == [stand.outcome for stand in whole.stands]
+    assert [stand.outcome for stand in tail.candidacies] == [stand.outcome for stand in whole.candidacies]
 
 
 def test_a_trace_that_went_back_is_read_anew():
@@ -187,7 +187,7 @@ def test_a_cut_is_shown_with_how_long_it_lasts_also_by_a_view_opened_later():
     sim.partition({"master-1"}, {"master-2", "master-3"})
     sim.run_for(2)
     tail.look(sim.trace)
-    cuts = scene.snapshot(Reading(sim, tail))["cuts"]
+    cuts = scene.snapshot(ClusterReading(sim, tail))["cuts"]
     assert [cut[:2] for cut in cuts] == [["master-1", "master-2"], ["master-1", "master-3"]]
     assert all(cut[2] == 2.0 for cut in cuts)
 
@@ -196,17 +196,19 @@ def test_a_cut_that_the_trace_has_not_told_yet_is_not_older_than_the_last_snapsh
     sim = af.Simulation(masters=3, seed=7).run_for(5)
     scene, tail = ClusterScene(sim), Tail()
     tail.look(sim.trace)
-    scene.snapshot(Reading(sim, tail))
+    scene.snapshot(ClusterReading(sim, tail))
     sim.partition({"master-1"}, {"master-2", "master-3"})
     sim.run_for(2)
-    assert [cut[2] for cut in scene.snapshot(Reading(sim, tail))["cuts"]] == [2.0, 2.0]
+    assert [cut[2] for cut in scene.snapshot(ClusterReading(sim, tail))["cuts"]] == [2.0, 2.0]
 
 
 def test_a_worker_that_was_removed_is_not_offered_to_be_restarted():
     sim = af.Simulation(masters=1, workers=2, seed=7).run_for(10)
     sim.remove_worker("worker-1")
     assert "worker-1" in sim.plane().workers
-    assert [row[0] for row in ClusterScene(sim).snapshot(Reading(sim, Tail()))["workers"]] == ["worker-2"]
+    assert [row[0] for row in ClusterScene(sim).snapshot(ClusterReading(sim, Tail()))["workers"]] == [
+        "worker-2"
+    ]
 
 
 class Fragile(ClusterScene):

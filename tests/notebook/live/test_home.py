@@ -7,7 +7,7 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tables import TABLES
 from agentflow.notebook.live.tail import Tail
 
@@ -68,7 +68,7 @@ def test_every_part_shows_itself_with_a_cell_a_column(cluster, part):
     with cluster.lock("etl"):
         tail = Tail()
         tail.look(cluster._deployment.trace)
-        reading = cluster.read(lambda: Reading(cluster, tail))
+        reading = cluster.read(lambda: ClusterReading(cluster, tail))
         scene = TABLES[part](cluster)
         columns = scene.fixed(reading)["columns"]
         data = scene.snapshot(reading)

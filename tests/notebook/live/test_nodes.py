@@ -8,7 +8,7 @@ import agentflow as af
 from agentflow.notebook.live.kinds import scene_of
 from agentflow.notebook.live.nodes import NodesScene
 from agentflow.notebook.live.player import PlayerScene
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
 
@@ -46,7 +46,7 @@ class Player:
     """A scene and what it would send."""
 
     def __init__(self, sim):
-        self.scene, self.reading, self.diagram = NodesScene(sim), Reading(sim, Tail()), None
+        self.scene, self.reading, self.diagram = NodesScene(sim), ClusterReading(sim, Tail()), None
 
     def look(self):
         self.diagram = self.scene.fixed(self.reading) or self.diagram
@@ -106,7 +106,7 @@ def test_events_of_one_instant_are_gone_through_one_by_one(sim, player):
     data = player.look()
     assert (data["number"], data["past"]) == (2, True)
     assert data["nodes"][1]["decided"] == []
-    assert data["event"]["said"] == "b gets ADD from a"
+    assert data["event"]["text"] == "b gets ADD from a"
     player.do("step")
     assert player.look()["number"] == 3
     player.do("scrub", value=1)

@@ -9,7 +9,7 @@ import pytest
 import agentflow as af
 from agentflow.labs.scenarios import SCENARIOS
 from agentflow.notebook.live.player import PlayerScene
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
 
@@ -24,7 +24,7 @@ class Player:
     """A scene and what it would send."""
 
     def __init__(self, sim):
-        self.scene, self.reading = PlayerScene(sim), Reading(sim, Tail())
+        self.scene, self.reading = PlayerScene(sim), ClusterReading(sim, Tail())
         self.diagram = None
 
     def look(self):
@@ -209,8 +209,8 @@ def test_what_makes_no_sense_is_refused(player, name, given):
         player.do(name, **given)
 
 
-def until_a_leader(masters, **wishes):
-    player = Player(af.Simulation(masters=masters, seed=7, **wishes))
+def until_a_leader(masters, **options):
+    player = Player(af.Simulation(masters=masters, seed=7, **options))
     player.look()
     player.do("until_leader")
     player.look()

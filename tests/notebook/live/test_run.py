@@ -13,7 +13,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene, drawn, folded, lengths, spans
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status.runs import run_status
 
@@ -71,7 +71,7 @@ def sim():
 
 
 def look(scene, sim):
-    reading = Reading(sim, Tail())
+    reading = ClusterReading(sim, Tail())
     fixed = scene.fixed(reading)
     data = scene.snapshot(reading)
     json.dumps([fixed, data])
@@ -161,7 +161,7 @@ def test_a_failure_brings_its_traceback_and_says_why(sim):
     action = scene.action("explain", {"task": 0})
     answer = action.call()
     assert "boom" in answer["traceback"]
-    assert "failed" in answer["said"]
+    assert "failed" in answer["text"]
     assert action.line == f"run.explain({HOSTILE!r})"
 
 
@@ -201,7 +201,7 @@ def test_what_happened_to_the_cluster_is_marked_in_the_time_of_the_run(sim):
     run.wait(600)
     tail = Tail()
     tail.look(sim.trace)
-    data = RunScene(run).snapshot(Reading(sim, tail))
+    data = RunScene(run).snapshot(ClusterReading(sim, tail))
     marks = [(at, kind, worker >= 0, until) for at, kind, _, worker, until in data["marks"]]
     killed_at = marks[0][0]
     assert marks[0] == (killed_at, "crash", False, None)

@@ -9,7 +9,7 @@ import pytest
 from ipywidgets.embed import embed_data
 
 import agentflow as af
-from agentflow.notebook.live.scene import Reading
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tables import TABLES
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.magics import status_text, workflow_of
@@ -24,7 +24,7 @@ def test_every_part_shows_itself_with_a_cell_a_column(part):
             tail = Tail()
             tail.look(cluster._deployment.host.trace)
             scene = TABLES[part](cluster)
-            reading = Reading(cluster, tail)
+            reading = ClusterReading(cluster, tail)
             columns = scene.fixed(reading)["columns"]
             assert scene.fixed(reading) is None, "told once"
             data = scene.snapshot(reading)

@@ -9,14 +9,14 @@ import pytest
 from agentflow.notebook.graph_layout import warm
 from agentflow.notebook.pictures.svg import measure
 from agentflow.observe.status import (
+    AttemptStatus,
     Candidacy,
     ClusterStatus,
     MasterStatus,
     QueuePoint,
     Reign,
-    RunBrief,
     RunStatus,
-    Try,
+    RunSummary,
     WorkerStatus,
     critical_of,
 )
@@ -98,7 +98,7 @@ def make_cluster(masters=3, workers=4, terms=3, name="master", title="demo", **c
         Reign(term, ids[term % masters], term - 1.0, None if term == terms else term - 0.2)
         for term in range(1, terms + 1)
     )
-    stands = tuple(
+    candidacies = tuple(
         Candidacy(term, ids[-1], "lost" if term % 2 else "won", 1, masters, term - 0.9, term - 0.8, "timeout")
         for term in range(1, terms + 1)
     )
@@ -115,10 +115,10 @@ def make_cluster(masters=3, workers=4, terms=3, name="master", title="demo", **c
             for i in range(workers)
         ),
         "reigns": reigns,
-        "stands": stands,
+        "stands": candidacies,
         "queue": tuple(QueuePoint(i / 10, i % 7, 3, i % 3, 1) for i in range(100)),
         "waiting": QueuePoint(terms + 2.0, 1, 2, 3, 4, 0.8),
-        "runs": (RunBrief("run-1", "stdlib", (147, 86, 64, 412, 2, 3, 1, 1), 0.5),),
+        "runs": (RunSummary("run-1", "stdlib", (147, 86, 64, 412, 2, 3, 1, 1), 0.5),),
     }
     return ClusterStatus(**{**found, **changes})
 
@@ -129,15 +129,17 @@ def make_run(size=30, failed=(), name="numbers", ids=None, done=True):
     last = len(names) - 1
     needs = [(), *[(0,)] * (last - 1), tuple(range(1, last))] if last > 0 else [()] * len(names)
     states = bytearray([COMPLETED] * len(names))
-    tries = [Try(0, 1, "worker-1", "COMPLETED", 0.0, 0.5)] if names else []
+    tries = [AttemptStatus(0, 1, "worker-1", "COMPLETED", 0.0, 0.5)] if names else []
     for i in range(1, last):
         start = 0.5 + (i // 16) * 0.1
         if i in failed:
             states[i] = FAILED
-            tries.append(Try(i, 1, f"worker-{i % 4}", "FAILED", start, start + 0.05, 0.0, "ValueError: no"))
-            tries.append(Try(i, 2, f"worker-{i % 4}", "LOST", start + 0.06, start + 0.09))
+            tries.append(
+                AttemptStatus(i, 1, f"worker-{i % 4}", "FAILED", start, start + 0.05, 0.0, "ValueError: no")
+            )
+            tries.append(AttemptStatus(i, 2, f"worker-{i % 4}", "LOST", start + 0.06, start + 0.09))
         else:
-            tries.append(Try(i, 1, f"worker-{i % 4}", "COMPLETED", start, start + 0.09))
+            tries.append(AttemptStatus(i, 1, f"worker-{i % 4}", "COMPLETED", start, start + 0.09))
     if failed:
         states[last] = SKIPPED
     errors = tuple((names[i], "ValueError", "no " + names[i]) for i in failed)
@@ -166,7 +168,7 @@ CLUSTERS = {
         terms=2_000,
         queue=tuple(QueuePoint(i / 100, i * 1000, i, 9, 1) for i in range(50_000)),
         runs=tuple(
-            RunBrief(f"run-{i}", "x" * 300, (0, 0, 0, 10**9, 1, 0, 0, 0), 0.0, 9e5) for i in range(500)
+            RunSummary(f"run-{i}", "x" * 300, (0, 0, 0, 10**9, 1, 0, 0, 0), 0.0, 9e5) for i in range(500)
         ),
         alerts=tuple(f"alert {i} " + "x" * 500 for i in range(50)),
     ),
@@ -181,7 +183,7 @@ CLUSTERS = {
         title=HOSTILE,
         workers=0,
         alerts=(HOSTILE,),
-        runs=(RunBrief(HOSTILE, HOSTILE, (1,) * 8),),
+        runs=(RunSummary(HOSTILE, HOSTILE, (1,) * 8),),
     ),
     "closed": lambda: make_cluster(closed=True),
 }

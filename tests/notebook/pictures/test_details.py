@@ -16,7 +16,7 @@ from agentflow.notebook.pictures.picture import cropped, png
 from agentflow.observe.status.details import (
     LeaseStatus,
     MailStatus,
-    WaitingStatus,
+    QueueStatus,
     held,
     leases,
     waiting_in_queue,
@@ -52,11 +52,11 @@ def tasks(count):
 
 
 QUEUES = {
-    "empty": lambda hostile: WaitingStatus("queue"),
-    "one": lambda hostile: WaitingStatus("queue", ((4, 1000.0, 0.0),)),
-    "huge": lambda hostile: WaitingStatus("queue", tasks(200_000)),
-    "failed": lambda hostile: WaitingStatus("queue", tasks(9), dead=10**7, delayed=10**7),
-    "hostile": lambda hostile: WaitingStatus(hostile, tasks(5), (hostile,) * 10),
+    "empty": lambda hostile: QueueStatus("queue"),
+    "one": lambda hostile: QueueStatus("queue", ((4, 1000.0, 0.0),)),
+    "huge": lambda hostile: QueueStatus("queue", tasks(200_000)),
+    "failed": lambda hostile: QueueStatus("queue", tasks(9), dead=10**7, delayed=10**7),
+    "hostile": lambda hostile: QueueStatus(hostile, tasks(5), (hostile,) * 10),
 }
 MAIL = {
     "empty": lambda hostile: (),
@@ -95,7 +95,7 @@ def test_every_picture_of_a_part_is_whole_and_nothing_sticks_out(draw, status, w
 
 
 def test_the_bars_of_a_distribution_count_every_task(read):
-    drawn = details.waiting_svg(WaitingStatus("queue", tasks(1_000)))
+    drawn = details.waiting_svg(QueueStatus("queue", tasks(1_000)))
     hints = [
         part.split("</title>")[0] for part in drawn.split("<title>") if " to " in part.split("</title>")[0]
     ]
@@ -109,7 +109,7 @@ def test_the_bars_of_a_distribution_count_every_task(read):
 
 
 def test_two_hundred_thousand_waiting_tasks_are_drawn_in_under_three_seconds():
-    status = WaitingStatus("queue", tasks(200_000))
+    status = QueueStatus("queue", tasks(200_000))
     began = time.thread_time()
     details.waiting_svg(status)
     assert time.thread_time() - began < 3.0

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from agentflow.notebook import graph_layout
 from agentflow.notebook.pictures import flow, svg
 from agentflow.notebook.pictures.boxes import (
-    ALIKE_AT_MOST,
-    BOXES_AT_MOST,
-    SINGLY_AT_MOST,
+    MAX_BOXES,
+    MAX_SIMILAR,
+    MAX_UNGROUPED,
     collapse,
     shared,
 )
@@ -40,7 +40,7 @@ def test_every_task_is_in_one_box_and_every_dependency_is_an_edge(found, at_most
     wanted = {(home[need], home[task]) for task, before in enumerate(needs) for need in before}
     assert set(edges) == {(a, b) for a, b in wanted if a != b}
     assert len(edges) == len(set(edges))
-    if len(names) > SINGLY_AT_MOST:
+    if len(names) > MAX_UNGROUPED:
         assert len(boxes) <= 2 * at_most
 
 
@@ -69,12 +69,12 @@ def test_a_long_chain_is_one_box():
 def test_independent_tasks_of_one_function_are_boxes_in_a_row_or_one_box(size, read):
     names = [f"price[{i}]" for i in range(size)]
     boxes, _ = collapse(names, [()] * size)
-    assert len(boxes) == (size if size <= ALIKE_AT_MOST else 1)
+    assert len(boxes) == (size if size <= MAX_SIMILAR else 1)
     states = bytes(4 if i == 3 else 3 for i in range(size))
     drawn, height = flow.graph_part(names, [()] * size, states, (), 920)
     assert height < 260
     words = read(svg.document(920, height, drawn, "x")).words
-    if size > ALIKE_AT_MOST:
+    if size > MAX_SIMILAR:
         assert f"price ×{size:,} ✗ 1 failed" in words, "the one that failed is counted, and none is accused"
         assert drawn.count("s-failed") == 1
     elif size > 3:
@@ -121,7 +121,7 @@ def test_ten_thousand_tasks_of_any_shape_take_less_than_three_seconds(shape, rea
     began = time.thread_time()
     drawn, height = flow.graph_part(names, needs, bytes(10_000), (), 920)
     assert time.thread_time() - began < 3.0
-    assert len(collapse(names, needs)[0]) <= BOXES_AT_MOST
+    assert len(collapse(names, needs)[0]) <= MAX_BOXES
     assert drawn.count("<rect") < 1000
     assert height < 700
 
@@ -191,4 +191,4 @@ def test_levels_equal_the_longest_way_from_a_beginning(found):
 def test_the_words_of_a_long_graph_can_be_read_at_every_width(width):
     names = [f"transform table {i}" for i in range(14)]
     drawn, _ = flow.graph_part(names, [(), *((i,) for i in range(13))], None, (), width)
-    assert float(re.search(r"scale\(([\d.]+)\)", drawn)[1]) >= flow.SHRUNK_AT_MOST
+    assert float(re.search(r"scale\(([\d.]+)\)", drawn)[1]) >= flow.MIN_SCALE

@@ -4,7 +4,7 @@ import pytest
 from matplotlib.figure import Figure
 
 import agentflow as af
-from agentflow.notebook.pictures.theme import BOTH
+from agentflow.notebook.pictures.theme import NEUTRAL_INK
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +21,7 @@ def test_a_figure_of_ours_lets_the_page_shine_through(sim):
     for ax in figure.subplots(2):
         sim.plot.elections(ax=ax)
     assert figure.patch.get_alpha() == 0
-    assert {ax.title.get_color() for ax in figure.axes} == {BOTH}
+    assert {ax.title.get_color() for ax in figure.axes} == {NEUTRAL_INK}
 
 
 @pytest.mark.parametrize("figure", [Figure(), Figure(facecolor="#222222")])
@@ -29,7 +29,7 @@ def test_a_figure_with_other_plots_or_a_chosen_background_stays_as_it_is(sim, fi
     ax, *_ = figure.subplots(1 if figure.get_facecolor()[0] < 1 else 2, squeeze=False).flat
     sim.plot.elections(ax=ax)
     assert figure.patch.get_alpha() != 0
-    assert ax.title.get_color() != BOTH
+    assert ax.title.get_color() != NEUTRAL_INK
 
 
 def test_a_killed_leader_and_the_time_without_one_are_marked(sim):

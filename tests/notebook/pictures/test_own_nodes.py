@@ -6,7 +6,7 @@ import pytest
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
-from agentflow.notebook.pictures.plots import drawn_story
+from agentflow.notebook.pictures.plots import build_chart
 
 
 class Voter:
@@ -167,7 +167,7 @@ def test_a_run_made_by_hand_that_is_too_long_shows_its_end():
         sim.tell("n1", value)
     for message in sim.pending().message:
         sim.deliver(int(message))
-    shown = drawn_story(sim)
+    shown = build_chart(sim)
     assert shown.thinned
     assert shown.hops[-1].number == max(record.message for record in sim.trace)
     assert dict(shown.hidden)["other"] > 0

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import agentflow as af
-from agentflow.notebook.pictures.plots import drawn_story
+from agentflow.notebook.pictures.plots import build_chart
 from agentflow.notebook.pictures.spacetime import _bands
 from agentflow.notebook.pictures.spacetime_band import BandDrawing
 
@@ -36,7 +36,7 @@ def test_the_events_of_a_node_stand_in_their_order_and_no_arrow_points_back(step
             sim.run_for(step)
         elif len(under_way := sim.pending()):
             sim.deliver(under_way.message.iloc[0])
-    story = drawn_story(sim.run_for(0.02), by)
+    story = build_chart(sim.run_for(0.02), by)
     for band in _bands(story, story.nodes, 800) if story.nodes else ():
         drawn = BandDrawing(story, story.nodes, band, 60)
         points = [

@@ -164,16 +164,16 @@ def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
     known = published(cluster)
     run = cluster.submit(sum, [1, 2])
     run.wait(60)
-    go_on, stands = threading.Event(), threading.Event()
+    go_on, candidacies = threading.Event(), threading.Event()
 
     def stand():
-        stands.set()
+        candidacies.set()
         go_on.wait(60)
 
     blocker = threading.Thread(target=cluster.read, args=(stand,))
     blocker.start()
     try:
-        assert stands.wait(60)
+        assert candidacies.wait(60)
         shown = published(cluster, patience=0.05)
         assert shown.stale
         assert shown.masters == known.masters

@@ -6,7 +6,7 @@ import pytest
 
 import agentflow as af
 from agentflow.notebook.pictures.spacetime import spacetime_svg
-from agentflow.observe.status.message_labels import Saying
+from agentflow.observe.status.message_labels import MessageLabel
 from agentflow.observe.status.spacetime import Cut, Hop, Incident, SpaceTime, Stretch
 
 
@@ -32,7 +32,7 @@ def make_story(nodes=3, hops=20, name="node-", label="vote request", **changes):
                 None if i % 7 == 0 else i * 1.3 % 29 + 0.01,
                 "loss" if i % 5 == 1 else "down" if i % 5 == 2 else "",
                 "MsgVote",
-                Saying(
+                MessageLabel(
                     ("election", "append", "client", "work", "heartbeat")[i % 5],
                     label,
                     label,
@@ -161,9 +161,9 @@ def empty_stretch():
     ],
 )
 def test_no_two_labels_touch_and_none_leaves_the_picture(scene, read, overlapping):
-    sim, wishes = scene()
+    sim, options = scene()
     for width in (480, 960, 1400):
-        seen = read(sim.diagram(width=width, **wishes).svg())
+        seen = read(sim.diagram(width=width, **options).svg())
         assert overlapping(seen.texts) == []
         assert seen.outside() == []
 
@@ -190,8 +190,8 @@ def test_half_a_minute_can_be_read(half_a_minute, read, overlapping):
     ],
 )
 def test_what_happened_is_told_first(scene, said, read):
-    sim, wishes = scene()
-    assert read(sim.diagram(**wishes).svg()).texts[2][0] == said
+    sim, options = scene()
+    assert read(sim.diagram(**options).svg()).texts[2][0] == said
 
 
 def test_the_overlap_of_words_is_noticed(read, overlapping):
@@ -211,8 +211,8 @@ def test_a_long_title_leaves_room_for_what_is_not_shown(read):
 
 def test_a_loss_ends_in_a_cross_and_an_answer_in_a_ring(read):
     hops = (
-        Hop(0, "a", "b", 0.1, 0.1, "loss", "MsgVote", Saying("election", "vote request", "", 1)),
-        Hop(1, "b", "a", 0.3, 0.5, "", "MsgVoteResp", Saying("election", "yes", "", 1, True)),
+        Hop(0, "a", "b", 0.1, 0.1, "loss", "MsgVote", MessageLabel("election", "vote request", "", 1)),
+        Hop(1, "b", "a", 0.3, 0.5, "", "MsgVoteResp", MessageLabel("election", "yes", "", 1, True)),
     )
     drawn = spacetime_svg(SpaceTime("t", 0.0, 1.0, ("a", "b"), (), hops))
     lost, answer = drawn.split("<title>a → b")[1].split("<title>b → a")

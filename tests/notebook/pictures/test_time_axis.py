@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from agentflow.notebook.pictures.time_axis import WISHED_PX, axis
+from agentflow.notebook.pictures.time_axis import MIN_MESSAGE_PX, axis
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -29,7 +29,7 @@ def test_an_axis_covers_its_time_once_fills_its_room_and_has_one_scale(seed):
 def test_quiet_time_is_narrow_and_messages_are_slopes():
     [band] = axis(0, 30, [(1.0, 1.005), (1.006, 1.01), (29.0, 29.004)], 800)
     assert sum(piece.wide for piece in band.pieces if piece.quiet) < 0.16 * 800
-    assert band.x(1.005) - band.x(1.0) >= WISHED_PX
+    assert band.x(1.005) - band.x(1.0) >= MIN_MESSAGE_PX
 
 
 def test_many_bursts_take_more_bands_rather_than_steep_arrows():
@@ -38,7 +38,7 @@ def test_many_bursts_take_more_bands_rather_than_steep_arrows():
     assert len(bands) > 1
     band = bands[1]
     begin = next(a for a, b in happenings if band.holds(a) and band.holds(b))
-    assert band.x(begin + 0.01) - band.x(begin) >= WISHED_PX * 0.8
+    assert band.x(begin + 0.01) - band.x(begin) >= MIN_MESSAGE_PX * 0.8
 
 
 def test_a_place_on_the_axis_is_the_instant_that_is_drawn_there():

@@ -28,8 +28,8 @@ def sim():
     return sim
 
 
-def follow(sim, **wishes):
-    return course(sim.records(), spacetime(sim.records(), sim.now, **wishes))
+def follow(sim, **options):
+    return course(sim.records(), spacetime(sim.records(), sim.now, **options))
 
 
 def test_logs_end_as_the_masters_have_them(sim):

@@ -7,8 +7,8 @@ import pytest
 
 import agentflow as af
 from agentflow.core.record import Record
-from agentflow.observe.status.message_labels import FAMILIES, saying
-from agentflow.observe.status.spacetime import HOPS_AT_MOST, spacetime
+from agentflow.observe.status.message_labels import FAMILIES, message_label
+from agentflow.observe.status.spacetime import MAX_HOPS, spacetime
 
 
 @pytest.fixture(scope="module")
@@ -33,8 +33,8 @@ def sim():
 
 @pytest.fixture
 def told(sim):
-    def tell(**wishes):
-        return spacetime(sim.records(), sim.now, **wishes)
+    def tell(**options):
+        return spacetime(sim.records(), sim.now, **options)
 
     return tell
 
@@ -49,8 +49,8 @@ def test_every_message_sent_is_told_once_with_its_end(sim, told):
 
 def test_heartbeats_are_counted_and_not_shown_unless_asked_for(told):
     usual, asked = told(), told(kinds=["heartbeat"])
-    assert {hop.saying.family for hop in usual.hops}.isdisjoint({"heartbeat"})
-    assert {hop.saying.family for hop in asked.hops} == {"heartbeat"}
+    assert {hop.message_label.family for hop in usual.hops}.isdisjoint({"heartbeat"})
+    assert {hop.message_label.family for hop in asked.hops} == {"heartbeat"}
     assert dict(usual.hidden) == {"heartbeat": len(asked.hops)}
 
 
@@ -105,7 +105,7 @@ def test_a_partition_lasts_until_it_is_healed_and_sets_the_smaller_side_apart(to
     (cut,) = told().cuts
     assert cut.end - cut.start == pytest.approx(8.0)
     assert len(cut.apart) == 1
-    assert "|" in cut.said
+    assert "|" in cut.text
 
 
 def test_leaders_and_their_terms_are_those_of_the_table_of_elections(sim, told):
@@ -123,7 +123,7 @@ def test_a_window_shows_what_reaches_into_it_and_nothing_else(told):
 
 def test_of_too_many_messages_the_least_telling_are_left_out_and_counted():
     records = []
-    for i in range(3 * HOPS_AT_MOST):
+    for i in range(3 * MAX_HOPS):
         kind = "heartbeat" if i % 3 else "NEWS"
         records.append(
             Record(2 * i, float(i), "a", "send", message=i, source="a", destination="b", type=kind)
@@ -132,9 +132,9 @@ def test_of_too_many_messages_the_least_telling_are_left_out_and_counted():
             Record(2 * i + 1, i + 0.5, "b", "deliver", message=i, source="a", destination="b", type=kind)
         )
     story = spacetime(records, 9e3, kinds="all")
-    assert len(story.hops) == HOPS_AT_MOST
+    assert len(story.hops) == MAX_HOPS
     assert story.thinned
-    assert sum(count for _, count in story.hidden) == 2 * HOPS_AT_MOST
+    assert sum(count for _, count in story.hidden) == 2 * MAX_HOPS
 
 
 def test_a_second_copy_has_a_way_of_its_own():
@@ -154,7 +154,7 @@ class _Odd:
 
 @pytest.mark.parametrize("payload", [None, _Odd(), {"type": _Odd()}, "x" * 999, b"\x00", object(), 7])
 def test_whatever_somebody_sends_is_called_by_some_name(payload):
-    found = saying(Record(0, 0.0, "a", "send", type="T", payload=payload))
+    found = message_label(Record(0, 0.0, "a", "send", type="T", payload=payload))
     assert found.label
     assert len(found.label) <= 28
     assert found.family in FAMILIES
@@ -163,7 +163,7 @@ def test_whatever_somebody_sends_is_called_by_some_name(payload):
 def test_the_answer_to_a_submission_does_not_say_that_the_run_is_done():
     sim = af.Simulation(masters=1, workers=1, seed=1)
     sim.submit(pow, 2, 3).wait(60)
-    labels = [hop.saying.label for hop in spacetime(sim.records(), sim.now, kinds="client").hops]
+    labels = [hop.message_label.label for hop in spacetime(sim.records(), sim.now, kinds="client").hops]
     assert "answer: run-1" in labels
     assert labels.index("answer: run-1") < labels.index("run done")
 

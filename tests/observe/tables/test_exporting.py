@@ -352,5 +352,5 @@ def test_every_table_can_be_had_in_colour_and_says_the_same(sim):
 
 
 def test_a_long_table_in_colour_is_cut_and_says_so(sim, monkeypatch):
-    monkeypatch.setattr("agentflow.notebook.styling.ROWS_AT_MOST", 10)
+    monkeypatch.setattr("agentflow.notebook.styling.MAX_ROWS", 10)
     assert "the first 10 rows of" in sim.frames.styled("events").to_html()
