@@ -111,7 +111,7 @@ CLAIMS = {
         "cluster.check()": "Verdict ok",
     },
     "01_elections": {
-        "sim.diagram(start=0.9": "nobody wins term 1, for which master-1 and master-2 stood",
+        "sim.diagram(start=0.9": "term 1 has no winner; master-1 and master-2 campaigned",
         "leads at {sim.now": "master-3 leads at",
         "def elect": r"0\.0001 +2\.\d+ .*0\.5000 +1\.00 +1 ",
         "def fail_over": r"mean +[12]\.\d+.*min +1\.[5-9].*max +3\.",

@@ -304,7 +304,7 @@ def test_a_question_without_an_answer_times_out_and_the_late_answer_is_counted_a
     assert [letter.message.content for letter in a.dead_letters] == ["answer to the first"]
     assert home.until(lambda: "answer_late" in b.explain(caught.value.request).causes)
     assert home.until(lambda: "answer_late" in a.explain(caught.value.request).causes)
-    assert "after 1.5 s. Its answer came late, at t=" in a.explain(caught.value.request)
+    assert "after 1.5 s. Its reply arrived late, at t=" in a.explain(caught.value.request)
     assert a.stats().pending_requests == 0
 
 

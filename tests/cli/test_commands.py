@@ -96,7 +96,7 @@ def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     shown = capsys.readouterr().out
     for words in (
         "killed master-",
-        "leads term 2",
+        "won term 2",
         "killed worker-",
         "lost = 0",
         "equal to the serial",

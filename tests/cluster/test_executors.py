@@ -120,7 +120,7 @@ def test_a_process_past_its_timeout_is_killed(processes):
     with pytest.raises(af.TaskFailed, match="timeout"):
         run.result(timeout=SOON)
     assert processes.submit(square, 3).result(timeout=SOON) == 9
-    assert "Given up" not in processes.diagnose(), "nothing goes on running"
+    assert "Abandoned" not in processes.diagnose(), "nothing goes on running"
 
 
 def test_a_process_that_dies_fails_its_own_task_alone(processes):

@@ -83,7 +83,7 @@ def test_a_closed_cluster_still_tells_what_happened():
     assert cluster.frames.workers().heartbeat_age_s.notna().all()
     assert len(cluster.frames.elections()) >= 1
     assert len(cluster.frames.events()) > 10
-    assert run.explain("boom").startswith("'boom' failed after 1 try: ValueError: boom.")
+    assert run.explain("boom").startswith("'boom' failed after 1 attempt: ValueError: boom.")
     assert cluster.diagnose() == "Cluster 'told' is closed. af.Cluster(...) makes a new one."
     assert cluster.leader is None
     assert cluster.masters["master-1"].state == "down"

@@ -597,7 +597,7 @@ def test_the_functions_of_a_run_that_go_on_are_warned_of_once(caplog, eventually
         together.wait(SOON)
         assert len(run.cancel().still_running) == 4
         gate.set()
-        assert eventually(lambda: "Given up" not in cluster.diagnose())
+        assert eventually(lambda: "Abandoned" not in cluster.diagnose())
     [warned] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert "still runs in" in warned
 
@@ -615,7 +615,7 @@ def test_a_task_past_its_timeout_fails_and_its_slot_is_replaced(eventually):
         assert "try 1" in cluster.diagnose()
         assert "try 2" in cluster.diagnose()
         gate.set()
-        assert eventually(lambda: "Given up" not in cluster.diagnose())
+        assert eventually(lambda: "Abandoned" not in cluster.diagnose())
         # The late results reach the worker, and nobody else.
         assert eventually(lambda: sum(record.kind == "unwanted" for record in cluster.records()) == 2)
 

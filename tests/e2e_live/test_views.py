@@ -72,7 +72,7 @@ def test_the_view_of_a_run_in_both_themes(sheet, pictures, dark):
     expect(book.at("af-detail")).to_contain_text("scan[")
     book.at("af-find").fill("report")
     book.at("af-find").press("Enter")
-    expect(book.at("af-detail")).to_contain_text("runs on worker-")
+    expect(book.at("af-detail")).to_contain_text("is running on worker-")
     view.screenshot(path=pictures / f"run-{'dark' if dark else 'light'}.png")
     view.get_by_role("button", name="cancel").click()
     expect(view).to_contain_text("cancelled")
@@ -95,9 +95,9 @@ ipywidgets.HBox([run.watch()])"""
     assert book.run()
     book.at("af-run").locator("[data-box]").filter(has_text="last").click()
     said = book.at("af-detail")
-    expect(said).to_contain_text("'last' waits for 'left', 'right', which have not ended")
+    expect(said).to_contain_text("'last' is waiting for 'left', 'right', which have not finished")
     book.execute("left.set()")
-    expect(said).to_contain_text("'last' waits for 'right', which has not ended")
+    expect(said).to_contain_text("'last' is waiting for 'right', which has not finished")
     book.execute("right.set()")
     expect(said).to_contain_text("'last' completed on worker-1")
 
@@ -112,7 +112,7 @@ def test_the_player_in_both_themes(sheet, pictures, dark):
     assert book.run()
     view, line, now = book.at("af-player"), book.at("af-line"), book.at("af-now")
     expect(book.at("af-seed")).to_have_text("7")
-    expect(book.at("af-verdict")).to_contain_text("promises kept")
+    expect(book.at("af-verdict")).to_contain_text("properties satisfied")
     view.get_by_role("button", name="step ▶").click()
     expect(line).to_have_text("sim.step()")
     view.get_by_role("button", name="◀ step").click()
@@ -155,7 +155,7 @@ ipywidgets.HBox([sim.watch(), cluster.watch()])""",
     assert book.run()
     player, panel = book.at("af-player"), book.at("af-cluster")
     expect(panel).to_contain_text("quorum 3 of 3")
-    expect(player).to_contain_text("promises kept")
+    expect(player).to_contain_text("properties satisfied")
     left, right = player.bounding_box(), panel.bounding_box()
     assert left["width"] == pytest.approx(right["width"], abs=2)
     assert right["x"] - (left["x"] + left["width"]) >= 6, "they do not touch"
@@ -231,7 +231,7 @@ run"""
     view.screenshot(path=pictures / "run-10000.png")
     book.at("af-find").fill("last")
     book.at("af-find").press("Enter")
-    expect(book.at("af-detail")).to_contain_text("'last' runs on worker-")
+    expect(book.at("af-detail")).to_contain_text("'last' is running on worker-")
     assert float(book.execute(EXPLAINED)) > 1, "explaining takes a while, and is not done with every update"
 
 

@@ -95,5 +95,5 @@ def test_what_a_task_asks_for_survives_the_way_to_another_process():
 
 def test_the_picture_of_a_run_shows_a_call_that_was_too_early_as_no_failure(sim):
     picture = sim.submit(early, 2).wait().gantt().svg()
-    assert "too early for" in picture
+    assert "postponed for" in picture
     assert "✗" not in picture

@@ -141,7 +141,7 @@ def test_a_home_whose_master_cannot_start_says_why_without_waiting_for_an_electi
     home.disk_of("master-1").write_bytes(b"no database" * 1000)
     try:
         with pytest.raises(
-            af.TimedOut, match=r"master-1 ended with an error: .*master-1\.db is not a readable database"
+            af.TimedOut, match=r"master-1 exited with an error: .*master-1\.db is not a readable database"
         ):
             af.Cluster(home=home.folder)
     finally:

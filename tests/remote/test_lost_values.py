@@ -168,7 +168,7 @@ def test_tasks_wait_for_a_folder_of_values_that_is_away(cluster):
         with pytest.raises(af.StorageFailed, match=r"is gone.*\n.*not submitted"):
             cluster.submit(int)
         with Onlooker(home=cluster.home.folder) as other:
-            assert "Cannot write in" in other.diagnose()
+            assert "Cannot write to" in other.diagnose()
         with pytest.raises(af.StorageFailed, match="is gone"):
             back_up_home(cluster.home, away.with_name("backup"))
         assert not values.exists()

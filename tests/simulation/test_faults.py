@@ -71,7 +71,7 @@ def test_a_full_disk_stays_full_until_there_is_room(elected):
     sim.restart(leader)
     sim.client("c").set("x", 2)
     sim.run_for(1)
-    assert "is silent because its disk failed" in sim.diagnose()
+    assert "is not responding because its disk failed" in sim.diagnose()
     sim.make_room(leader)
     sim.restart(leader)
     sim.run_for(1)

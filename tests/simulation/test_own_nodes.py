@@ -522,7 +522,7 @@ def test_nodes_that_wait_for_time_are_not_down_and_silence_is_told():
             ctx.broadcast("x")
 
     sim = two(Deaf)
-    assert sim.diagnose() == "All is well: 2 nodes start as soon as time passes."
+    assert sim.diagnose() == "All is well: 2 nodes start as soon as the clock advances."
     assert "no node has sent a message or set a timer" in sim.run_for(1).diagnose()
 
 

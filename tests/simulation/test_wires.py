@@ -132,5 +132,5 @@ def test_a_slow_link_between_masters_is_diagnosed():
     assert sim.run_until(lambda s: s.leader)
     sim.slow("master-1", 80, to="master-2")
     told = str(sim.diagnose())
-    assert "from master-1 to master-2 takes 80 ms longer" in told
-    assert "cluster.slow('master-1', 0, to='master-2') ends that" in told
+    assert "from master-1 to master-2 is delayed by 80 ms" in told
+    assert "cluster.slow('master-1', 0, to='master-2') removes the delay" in told

@@ -78,7 +78,7 @@ def test_a_proxy_with_a_port_is_known_and_pages_of_its_other_ports_are_not(given
 
 @pytest.mark.parametrize("given", ["af.lab:port", "af lab", "*.lab", "a.lab,b.lab", ":8443", "[::1", 8443])
 def test_a_public_host_that_could_never_match_is_refused(given):
-    with pytest.raises(af.InvalidConfig, match="is not the name of a host"):
+    with pytest.raises(af.InvalidConfig, match="is not a host name"):
         Access(public_host=given)
 
 

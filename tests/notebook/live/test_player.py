@@ -386,7 +386,7 @@ def test_a_play_that_meets_an_error_stops_and_tells_it(sim, player):
         assert time.monotonic() < limit
         time.sleep(0.01)
     data = player.look()
-    assert data["alerts"][0] == "playing stopped: ZeroDivisionError: a fault of the script"
+    assert data["alerts"][0] == "playback stopped: ZeroDivisionError: a fault of the script"
     then = data["now"]
     player.do("play")
     while player.look()["now"] <= then:

@@ -65,7 +65,7 @@ def test_a_stretch_with_too_many_messages_is_refused_with_one_that_fits():
     client = sim.client("c1")
     for i in range(40):
         client.set("x", i)
-    with pytest.raises(af.InvalidConfig, match="choose a shorter stretch") as refused:
+    with pytest.raises(af.InvalidConfig, match="choose a shorter interval") as refused:
         sim.film(start=0)
     start, end = map(float, re.search(r"start=([\d.]+), end=([\d.]+)", str(refused.value)).groups())
     assert "leader" in sim.film(start, end).svg()
@@ -76,7 +76,7 @@ def test_many_workers_stand_in_rows_and_the_film_says_who_is_left_out(read):
     sim = af.Simulation(masters=3, workers=40, seed=2)
     sim.run_until(lambda s: s.leader and len(s.plane().workers) == 40)
     film = sim.film()
-    assert "without 28 nodes: nodes= chooses" in film.svg()
+    assert "28 nodes hidden: select with nodes=" in film.svg()
     assert read(film._film("light", False)).outside() == []
 
 

@@ -1,4 +1,4 @@
-"""The diagram of a user's own algorithm: marks with words, labels and states of one's choice, events in their order."""
+"""The diagram of a user's own algorithm: marks with words, labels and states of one's choice, events in order."""
 
 import itertools
 
@@ -71,16 +71,16 @@ def test_events_of_one_instant_have_a_place_each_in_their_order(read):
     assert [word for word, _ in numbers] == [str(number) for number in range(1, len(numbers) + 1)]
     steps = [b[1] - a[1] for a, b in itertools.pairwise(numbers)]
     assert max(steps) - min(steps) < 7  # the width of a digit
-    assert "events in their order, all at 0 s" in seen.words
+    assert "events in order, all at 0 s" in seen.words
 
 
 def test_a_run_whose_messages_take_time_is_laid_out_by_time_unless_asked_otherwise(read):
     sim = af.Simulation(nodes=dict.fromkeys("abc", Voter), seed=1)
     sim.tell("a", "x")
     sim.run_for(1)
-    assert "events in their order" not in read(sim.diagram().svg()).words
+    assert "events in order" not in read(sim.diagram().svg()).words
     ordered = read(sim.diagram(by="events").svg()).words
-    assert "events in their order, 0 s to" in ordered
+    assert "events in order, 0 s to" in ordered
 
 
 def test_a_message_says_its_type_and_short_fields_or_what_one_chooses(read):
@@ -120,7 +120,7 @@ def test_what_a_node_held_ends_with_its_life(read):
     [
         ({"state": "colour"}, "state='colour' could be read of no node"),
         ({"state": 3}, "state must name an attribute"),
-        ({"label": "colour"}, "label='colour' fits no message"),
+        ({"label": "colour"}, "label='colour' matches no message"),
         ({"label": 3}, "label must name a field"),
         ({"by": "chance"}, "'time' or 'events'"),
     ],

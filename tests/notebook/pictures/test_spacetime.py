@@ -181,7 +181,7 @@ def test_half_a_minute_can_be_read(half_a_minute, read, overlapping):
 @pytest.mark.parametrize(
     ("scene", "said"),
     [
-        (split_vote, "nobody wins term 1, for which master-1 and master-2 stood"),
+        (split_vote, "term 1 has no winner; master-1 and master-2 campaigned"),
         (
             crash_and_restart,
             "master-1 wins term 1 · master-1 was killed · master-3 wins term 2 · master-1 restarted",
@@ -200,13 +200,13 @@ def test_the_overlap_of_words_is_noticed(read, overlapping):
 
 def test_where_time_is_shortened_its_length_is_written(half_a_minute, read):
     drawn = half_a_minute.diagram().svg()
-    assert "drawn shorter" in drawn
+    assert "without visible events, compressed" in drawn
     assert "idle time, compressed" in read(drawn).words
 
 
 def test_a_long_title_leaves_room_for_what_is_not_shown(read):
     story = make_story(title="a name that goes on " * 9, thinned=True)
-    assert "no room for 12 heartbeats: give start= or end=" in read(spacetime_svg(story)).words
+    assert "no room for 12 heartbeats: narrow with start= or end=" in read(spacetime_svg(story)).words
 
 
 def test_a_loss_ends_in_a_cross_and_an_answer_in_a_ring(read):

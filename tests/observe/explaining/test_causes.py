@@ -80,7 +80,7 @@ def test_a_task_that_waits_for_others_says_for_which_and_what_these_do(sim):
     assert said.waits_for == ("a", "b")
     deep = run.explain("d")
     assert deep == (
-        "'d' waits for 'c', which has not ended; it is blocked further upstream: 'a' is running, 'b' is running. "
+        "'d' is waiting for 'c', which has not finished; it is blocked further upstream: 'a' is running, 'b' is running. "
         "run.explain('a') says more."
     )
     assert (deep.waits_for, deep.comes_down_to) == (("c",), ("a", "b"))
@@ -96,7 +96,7 @@ def test_a_task_that_takes_the_value_of_another_run_says_of_which(sim):
     sim.run_for(1)
     (borrowed,) = [task for task in run.tasks if task != "mine"]
     said = run.explain(borrowed)
-    assert f"{borrowed!r} takes the value of 'int' of run-1, which has not ended: it is running." in said
+    assert f"{borrowed!r} needs the result of 'int' in run-1, which has not finished: it is running." in said
     assert "cluster.attach('run-1').explain('int') says more" in said
     assert (said.source_run, said.source_task) == ("run-1", "int")
     assert run.explain("mine").comes_down_to == (borrowed,)
@@ -227,14 +227,14 @@ def test_a_task_behind_others_says_how_many_and_its_place(narrow):
     narrow.submit(int, priority="urgent")
     narrow.run_for(0.5)
     said = run.explain("t3")
-    assert "the only slot that could run it is busy; 3 tasks are served before it (place 4 of 4" in said
+    assert "the only slot that could run it is busy; 3 tasks are ahead of it (position 4 of 4" in said
     assert "cluster.add_worker() adds slots" in said
     assert (said.place, said.queue, said.slots, said.workers) == (4, 4, 1, ("worker-1",))
-    assert "1 task is served before it" in run.explain("t1")
+    assert "1 task is ahead of it" in run.explain("t1")
     narrow.run_for(6)
     low, high = narrow.submit(int, duration=9), narrow.submit(int, duration=9, priority="low")
     narrow.run_for(0.5)
-    assert "no task is served before it (place 1 of 1 in the queue)" in high.explain("int")
+    assert "no task is ahead of it (position 1 of 1 in the queue)" in high.explain("int")
     assert low.explain("int").cause == "running"
     # Between a worker's coming free and the next command there is an instant in which it is open.
     narrow.plane().workers["worker-1"].slots = 2
@@ -252,8 +252,8 @@ def test_a_resource_that_others_have_is_named_with_them(sim):
     sim.run_for(1)
     said = run.explain("int")
     assert (
-        "it asks for gpu=1, and worker-3, which comes closest, has 0.5 of 2 free; 'holder' has the rest; no task is "
-        "served before it (place 1 of 1 in the queue)." in said
+        "it needs gpu=1, and worker-3, which comes closest, has 0.5 of 2 free; 'holder' is using the rest; no task is "
+        "ahead of it (position 1 of 1 in the queue)." in said
     )
     assert (said.resource, said.free, said.holders, said.place) == ("gpu", 0.5, ("holder",), 1)
     return said
@@ -271,7 +271,7 @@ def test_what_is_kept_free_for_a_larger_task_says_for_which(sim):
     run = sim.submit(int, id="small", resources={"gpu": 1})
     sim.run_for(1)
     said = run.explain("small")
-    assert "what it asks for is reserved for 'large', which asks for more and has waited longer" in said
+    assert "its resources are reserved for 'large', which needs more and has waited longer" in said
     assert said.reserved_for == "large"
     return said
 
@@ -296,7 +296,7 @@ def test_a_task_that_is_too_early_says_what_it_waits_for_and_when_it_is_called_a
     )
     assert (said.task, said.calls) == ("arrived", 1)
     waits = run.explain("report")
-    assert "which has not ended: 'arrived' is waiting to be called again." in waits
+    assert "which has not finished: 'arrived' is waiting to be called again." in waits
     return [said, waits]
 
 
@@ -319,7 +319,7 @@ def test_a_task_in_back_off_says_until_when_and_why(sim):
     run = sim.submit(boom, retries=2, backoff=af.Backoff(base_secs=30))
     sim.run_for(11)
     said = run.explain("boom")
-    assert said.startswith("'boom' failed (try 1 of 3) with ValueError: boom; the next try is in ")
+    assert said.startswith("'boom' failed (attempt 1 of 3) with ValueError: boom; the next attempt is in ")
     assert said.endswith(f"at t={said.until:.1f} s.")
     assert (said.tries, said.tries_most, said.error) == (1, 3, "ValueError")
     sim.run_to(said.until + 0.1)
@@ -381,7 +381,7 @@ def test_a_task_that_runs_says_where_and_for_how_long(sim):
     run = sim.submit(int, duration=50)
     sim.run_for(3)
     said = run.explain("int")
-    assert said.startswith(f"'int' runs on {said.worker} and started 3.0 s ago (try 1).")
+    assert said.startswith(f"'int' is running on {said.worker} and started 3.0 s ago (attempt 1).")
     assert (said.causes, said.attempt, said.number, round(said.run_s)) == (("running",), 1, 1, 3)
     return said
 
@@ -443,8 +443,11 @@ def test_a_task_of_a_leader_that_died_says_who_took_it_on(sim):
     assert sim.run_until(lambda s: s.leader not in (None, old))
     sim.run_for(1)
     said = run.explain("int")
-    assert f"It was started while {old} led, which is down now. {sim.leader} has led since t=" in said
-    assert "asked the workers what they run and lets 'int' continue." in said
+    assert (
+        f"It was started while {old} was the leader, which is down now. {sim.leader} has been the leader since t="
+        in said
+    )
+    assert "checked the workers' running tasks and lets 'int' continue." in said
     assert (said.leader, said.before, said.attempt) == (sim.leader, old, 1)
     assert said.term == sim.masters[sim.leader].status().term
     assert run.wait().frames.attempts()["state"].tolist() == ["COMPLETED"]
@@ -485,7 +488,7 @@ def test_a_thread_that_outlives_its_time_out_is_told_of(eventually):
         said = run.explain("hold")
         assert said.startswith("'hold' failed after 1 try: TimedOut: no result within its timeout of 1.5 s.")
         assert (
-            "Try 1 passed its time-out, and its function still runs in a thread of worker-1, which cannot be"
+            "Attempt 1 timed out, but its function is still running in a thread of worker-1, which cannot be"
             in said
         )
         assert (said.timeout_s, said.leaked, said.worker) == (1.5, (1,), "worker-1")
@@ -507,7 +510,7 @@ def test_a_task_that_waits_for_a_run_says_what_that_comes_down_to(eventually):
         assert eventually(lambda: "waits_for_run" in run.explain("whole").causes)
         said = run.explain("whole")
         assert (
-            "Its function waits for run-2 and lends its slot to other tasks meanwhile. There, 'int' has waited"
+            "Its function is waiting for run-2, and other tasks can use its slot meanwhile. In that run, 'int' has waited"
             in said
         )
         assert "no worker of group 'gpu' is alive" in said
@@ -522,7 +525,9 @@ def test_tasks_that_keep_every_slot_while_they_wait_for_runs_are_named(eventuall
         cluster.submit(lambda: cluster.submit(int).result(), id="whole")
         assert eventually(lambda: cluster.diagnose().cause == "slots_kept")
         said = cluster.diagnose()
-        assert said.startswith("Nothing moves: every running task waits inside its function for another run")
+        assert said.startswith(
+            "No task can proceed: every running task holds its slot while waiting for another run"
+        )
         assert "('whole' for run-2). Let such a task return a Workflow" in said
         cluster.attach("run-2").cancel()
         return said
@@ -642,9 +647,7 @@ def test_a_task_that_is_suspected_says_that_another_is_tried_first(narrow):
         assert narrow.run_until(lambda s: not s.plane().live, limit=60)
         narrow.restart(worker)
     said = run.explain("b")
-    assert said.startswith(
-        "2 workers died while they ran 'b'. Another task that workers died of is being tried first"
-    )
+    assert said.startswith("2 workers died while running 'b'. Another suspect task is being retried first")
     assert said.deaths == 2
     assert run.wait().ok
     return said
@@ -670,7 +673,7 @@ def test_a_suspect_waits_for_a_worker_of_its_own_and_others_say_for_whom_it_is_k
     narrow.run_for(1)
     alone, kept = suspect.explain("suspect"), other.explain("other")
     assert alone == (
-        "2 workers died while they ran 'suspect'. It will be retried alone on a worker, to find out whether it is the cause: "
+        "2 workers died while running 'suspect'. It will be retried alone on a worker, to find out whether it is the cause: "
         f"{second.id} is reserved for it and has 1 task to finish first."
     )
     assert (alone.deaths, alone.worker, alone.ahead) == (2, second.id, 1)
@@ -682,7 +685,7 @@ def test_a_suspect_waits_for_a_worker_of_its_own_and_others_say_for_whom_it_is_k
     narrow.kill(second)
     assert narrow.run_until(lambda s: not s.plane().live, limit=60)
     nobody = suspect.explain("suspect")
-    assert nobody.endswith("prove it the cause: no worker can run it now.")
+    assert nobody.endswith("whether it is the cause: no worker can run it now.")
     narrow.restart(first)
     assert suspect.wait().ok
     assert long.wait().ok
@@ -734,9 +737,9 @@ def test_a_run_that_the_masters_do_not_know_is_said_to_be_unknown(sim):
     run = sim.submit(int).wait()
     run.release()
     said = run.explain("int")
-    assert said.startswith("No master that is up knows 'int' of run-1: the run was released")
+    assert said.startswith("No available master has a record of 'int' of run-1: the run was released")
     assert (said.run, said.task) == ("run-1", "int")
-    assert sim.why_left("run-1").startswith("No master that is up knows run-1: ")
+    assert sim.why_left("run-1").startswith("No available master has a record of run-1: ")
     return said
 
 
@@ -766,7 +769,7 @@ def test_without_a_leader_the_reason_is_said(sim):
     sim.run_for(5)
     cut = sim.diagnose()
     assert (
-        "There is no leader: the network is cut so that no 2 masters can reach one another. cluster.heal() reconnects them."
+        "There is no leader: the network is partitioned so that no 2 masters can reach one another. cluster.heal() reconnects them."
         in cut
     )
     assert (cut.reach, cut.need) == (1, 2)
@@ -776,7 +779,7 @@ def test_without_a_leader_the_reason_is_said(sim):
     sim.run_for(2)
     sim.remove_worker(gone)
     well = sim.diagnose()
-    assert well == f"All is well: {sim.leader} leads, 2 workers are registered, no task waits."
+    assert well == f"All is well: {sim.leader} is the leader, 2 workers are registered, no tasks are queued."
     assert (well.leader, well.workers, well.waiting) == (sim.leader, 2, 0)
     return [lost, voting, cut, well]
 
@@ -829,7 +832,7 @@ def test_time_that_stands_still_or_is_slowed_is_said(eventually):
         cluster.speed = 0.25
         slowed = cluster.diagnose()
         assert (
-            "The cluster is slowed down: 0.25 of its seconds pass in a real second. cluster.speed = 1 ends"
+            "The cluster is slowed down: 0.25 cluster seconds pass per real second. cluster.speed = 1 restores"
             in slowed
         )
         assert slowed.speed == 0.25
@@ -849,9 +852,9 @@ def test_wires_that_lose_or_delay_are_named(sim):
     sim.network.loss = 0.3
     sim.slow("master-2", ms=200)
     said = sim.diagnose()
-    assert "The network loses 30% of all messages; cluster.network.loss = 0 stops this." in said
+    assert "The network drops 30% of all messages; cluster.network.loss = 0 stops this." in said
     assert (
-        "Every message from or to master-2 takes 200 ms longer; cluster.slow('master-2', 0) ends that."
+        "Every message from or to master-2 is delayed by 200 ms; cluster.slow('master-2', 0) removes the delay."
         in said
     )
     assert (said.loss, said.node, said.ms) == (0.3, "master-2", 200)
@@ -879,7 +882,7 @@ def test_a_kernel_that_stood_still_is_told_of_for_a_while(sim):
         "blocked for 0.80 s, 2.0 s ago: one long call held the interpreter lock, or the machine slept."
         in said
     )
-    assert "large results are unpacked in it" in said, "with processes too"
+    assert "large results are still unpickled in it" in said, "with processes too"
     assert (said.stall_s, round(said.ago_s)) == (0.8, 2)
     sim.run_for(10)
     assert sim.diagnose().cause == "well"
@@ -918,8 +921,8 @@ def test_a_leader_that_is_cut_off_is_named_once_and_not_all_the_others():
     sim.network.isolate(cut)
     alone = sim.diagnose()
     assert alone == (
-        f"The leader {cut} is cut off from {' and '.join(others)}, so nothing is decided until they have elected "
-        "another. cluster.heal() reconnects them."
+        f"The leader {cut} is cut off from {' and '.join(others)}, so nothing is committed until they elect "
+        "a new leader. cluster.heal() reconnects them."
     )
     sim.run_until(lambda s: s.leader != cut)
     after = sim.diagnose()
@@ -969,7 +972,7 @@ def test_elections_that_fail_again_and_again_are_not_said_to_be_under_way():
     said = sim.run_for(60).diagnose()
     assert said.startswith(
         f"There has been no leader for 60 s, though 3 of 3 masters are up and connected: their elections fail "
-        f"(term {said.term}). An answer takes up to 820 ms, and a master waits 150 ms for a leader: make the network"
+        f"(term {said.term}). A round trip takes up to 820 ms, but the election timeout is 150 ms: reduce the network"
     )
     assert round(said.without_s) == 60
     sim.slow("master-1", ms=0)
@@ -991,7 +994,7 @@ def test_masters_on_their_way_in_and_out_are_named_and_do_not_count(sim):
     cut = sim.diagnose()
     assert f"The leader {sim.leader} is cut off from " in cut
     assert "master-4 is joining and does not vote yet: the membership change is not committed yet." in cut
-    assert f"{gone} is leaving: the others have not agreed on it yet." in cut
+    assert f"{gone} is leaving: the membership change is not committed yet." in cut
     assert list(sim.masters) == ["master-1", "master-2", "master-3"]
     assert "master-4" not in set(sim.frames.nodes().id)
     sim.kill("master-4")
@@ -999,7 +1002,7 @@ def test_masters_on_their_way_in_and_out_are_named_and_do_not_count(sim):
     assert "it is down, and cluster.restart('master-4') lets it continue." in down
     sim.kill(sim.leader)
     waiting = sim.diagnose()
-    assert f"{gone} is leaving: that needs a leader." in waiting
+    assert f"{gone} is leaving: this requires a leader." in waiting
     sim.heal()
     for master in (*sim.masters, "master-4"):
         sim.restart(master)
@@ -1030,7 +1033,7 @@ def test_the_only_master_is_named_whatever_its_disk_did(how):
     said = sim.diagnose()
     assert said.startswith("There is no leader: 0 of 1 masters are up, and a majority needs 1.")
     assert "To get a leader: cluster.restart('master-1')" in said
-    assert ("once its disk has room" in said) == (how == "full")
+    assert ("once its disk has free space" in said) == (how == "full")
 
 
 # --- why did the worker not register ----------------------------------------------------------------------------
@@ -1051,7 +1054,7 @@ def test_a_worker_that_takes_no_part_says_why(sim):
     sim.partition({"worker-1"}, set(sim.masters))
     sim.run_for(2)
     cut = sim.diagnose()
-    assert "worker-1 has been silent for " in cut
+    assert "worker-1 has sent no heartbeat for " in cut
     assert (
         f"declared dead after 5 s: it is cut off from the leader {sim.leader}. cluster.heal() reconnects it."
         in cut
@@ -1072,7 +1075,7 @@ def test_a_worker_that_takes_no_part_says_why(sim):
 def test_a_worker_that_has_not_registered_says_what_it_waits_for():
     sim = af.Simulation(masters=3, workers=1, config=af.RaftConfig.fast())
     early = sim.diagnose()
-    assert "worker-1 has not registered: that needs a leader." in early
+    assert "worker-1 has not registered: registration requires a leader." in early
     assert find(early, "not_registered").facts == {"worker": "worker-1", "leader": None, "is_cut": False}
     sim.partition({"worker-1"}, set(sim.masters))
     sim.run_for(10)
@@ -1141,7 +1144,7 @@ def test_a_message_that_arrived_or_is_under_way_says_so(agents):
     assert "two" in failed.reason
     name = a.send_to_agent(note("b")).result(5)
     way = sim.diagnose(name)
-    assert "is on its way; it will arrive at t=" in way or way.cause == "handled"
+    assert "is in flight; it will arrive at t=" in way or way.cause == "handled"
     assert way.arrives > sim.now
     sim.hold(source="a")
     name = sent(sim, a, note("b"))
@@ -1171,7 +1174,7 @@ def test_a_request_that_timed_out_says_what_became_of_its_answer(agents):
     name = timed_out()
     early = a.explain(name)
     assert early.causes[1:] == ("request_timed_out",)
-    assert "after 1 s. Its answer has not arrived; it is late" in early
+    assert "after 1 s. Its reply has not arrived, and will be dropped" in early
     sim.run_for(5)
     late = sim.diagnose(name)
     assert late.causes == ("handled", "request_timed_out", "answer_late")
@@ -1233,7 +1236,7 @@ def test_a_message_that_the_wires_or_a_crash_took_says_which(agents):
     sim.network.loss = 1.0
     name = sent(sim, a, note("b"))
     chance = sim.diagnose(name)
-    assert "the network dropped the message at random, as network.loss allows." in chance
+    assert "the network dropped it at random (network.loss)." in chance
     assert chance.reason == "loss"
     sim.network.loss = 0.0
     sim.kill("b")
@@ -1365,8 +1368,8 @@ def with_machines(sim, **facts):
 @pytest.mark.parametrize("node", ["master-1", "worker-1"])
 def test_trouble_of_a_process_or_its_machine_is_named_and_is_not_called_well(sim, node):
     troubles = [
-        ("no_answer", f"{node} does not answer", {"unanswered": [node]}),
-        ("disk_full", f"The disk of {node} is full. Make room", {"free_bytes": {node: 4096}}),
+        ("no_answer", f"{node} is not responding", {"unanswered": [node]}),
+        ("disk_full", f"The disk of {node} is full. Free some space", {"free_bytes": {node: 4096}}),
         (
             "disk_full",
             "The disk of /h is full (Quota)",
@@ -1374,7 +1377,7 @@ def test_trouble_of_a_process_or_its_machine_is_named_and_is_not_called_well(sim
         ),
         (
             "unwritable",
-            "Cannot write in /h (Read-only)",
+            "Cannot write to /h (Read-only)",
             {"unwritable": {"/h": OSError(errno.EROFS, "Read-only")}},
         ),
         ("out_of_files", f"Too many open files in {node}", {"out_of_files": [node]}),
@@ -1391,7 +1394,7 @@ def test_trouble_of_a_process_or_its_machine_is_named_and_is_not_called_well(sim
 def test_a_worker_that_only_the_leader_hears_is_named_as_not_checked_until_it_falls_silent(sim):
     said = with_machines(sim, unreached=["worker-1"])
     assert said.cause == "well"
-    assert "Not checked: worker-1 (the leader hears it" in said
+    assert "Not checked: worker-1 (the leader receives its heartbeats" in said
     sim.pause("worker-1")
     sim.run_for(sim._deployment.health.suspect_after_secs)
     scene = msgspec.structs.replace(sim._scene(), machines=Machines(unreached=["worker-1"]))
@@ -1455,4 +1458,4 @@ def test_a_worker_on_another_machine_that_went_silent_is_not_only_said_to_be_dow
     sim.run_for(1)
     sim.kill("worker-1")
     assert "interpreter lock" not in sim.diagnose()
-    assert "its process may still run" in sim.run_for(20).diagnose()
+    assert "its process may still be running" in sim.run_for(20).diagnose()

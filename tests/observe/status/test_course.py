@@ -55,7 +55,7 @@ def test_a_stretch_begins_with_what_was_before(sim):
 def test_what_happened_is_told_in_order(sim):
     told = [words for _, words in follow(sim).lines]
     expected = [
-        "master-1 leads term 1, with 2 of 3 votes",
+        "master-1 is the leader in term 1, with 2 of 3 votes",
         "master-1 is cut off",
         "the network is healed",
         "master-1 was killed",

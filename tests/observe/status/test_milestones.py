@@ -30,10 +30,10 @@ def test_a_killed_leader_a_vacancy_and_its_successor_are_told_in_order():
     sim.restart(first)
     found = milestones(sim.records(), sim.now)
     assert [each.sentence for each in found] == [
-        f"{first} leads term 1",
+        f"{first} won term 1",
         f"{first} was killed",
         "no leader",
-        f"{sim.leader} leads term 2",
+        f"{sim.leader} won term 2",
         f"{first} restarted",
     ]
     assert found[2].ended == found[3].time

@@ -17,9 +17,9 @@ from agentflow._util.rows import Rows
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.cell_text import printable
 from agentflow.observe.tables.export import (
-    BOOKS,
     FORMATS,
     NEEDS,
+    SINGLE_FILE_FORMATS,
     ShortenedResults,
     export,
     flat,
@@ -61,9 +61,7 @@ def expected(frames, form):
 
 def test_results_that_a_file_has_only_in_part_are_named(tmp_path):
     run = af.Simulation(masters=1, workers=1).map(np.zeros, [3, 5000, 6000]).wait(600)
-    with pytest.warns(
-        ShortenedResults, match=r"arrays and tables: 'zeros\[1\]' and 1 more; write them yourself"
-    ):
+    with pytest.warns(ShortenedResults, match=r"results are truncated: 'zeros\[1\]' and 1 more; to keep all"):
         run.frames.export(tmp_path, format="csv")
 
 
@@ -116,7 +114,7 @@ def test_empty_tables_keep_their_columns_and_dtypes(tmp_path, form):
     assert back["tasks"].empty
 
 
-@pytest.mark.parametrize("form", BOOKS)
+@pytest.mark.parametrize("form", SINGLE_FILE_FORMATS)
 def test_the_one_file_of_all_tables_can_be_named(sim, tmp_path, form):
     named = tmp_path / "new" / f"results [1].{form}"
     assert sim.frames.export(named, format=form) == [named]
