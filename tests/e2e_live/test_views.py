@@ -116,9 +116,9 @@ def test_the_player_in_both_themes(sheet, pictures, dark):
     view.get_by_role("button", name="step ▶").click()
     expect(line).to_have_text("sim.step()")
     view.get_by_role("button", name="◀ step").click()
-    expect(view).to_contain_text("looking back")
+    expect(view).to_contain_text("before the end")
     view.get_by_role("button", name="to the end").click()
-    expect(view).not_to_contain_text("looking back")
+    expect(view).not_to_contain_text("before the end")
     view.get_by_role("button", name="show less time").click()
     expect(book.at("af-pending")).to_be_visible()
     book.at("af-pending").get_by_role("button", name=re.compile("^drop")).click()
@@ -133,7 +133,7 @@ def test_the_player_in_both_themes(sheet, pictures, dark):
     expect(view.get_by_role("button", name="▶ play")).to_be_visible()
     box = book.at("af-diagram").bounding_box()
     book.at("af-diagram").click(position={"x": box["width"] * 0.4, "y": box["height"] * 0.8})
-    expect(view).to_contain_text("looking back")
+    expect(view).to_contain_text("before the end")
 
 
 @pytest.mark.long

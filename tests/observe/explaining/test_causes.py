@@ -75,13 +75,13 @@ def test_a_task_that_waits_for_others_says_for_which_and_what_these_do(sim):
     sim.run_for(0.5)
     said = run.explain("c")
     assert said == (
-        "'c' waits for 'a', 'b', which have not ended: 'a' is running, 'b' is running. run.explain('a') says more."
+        "'c' is waiting for 'a', 'b', which have not finished: 'a' is running, 'b' is running. run.explain('a') gives details."
     )
     assert said.waits_for == ("a", "b")
     deep = run.explain("d")
     assert deep == (
         "'d' is waiting for 'c', which has not finished; it is blocked further upstream: 'a' is running, 'b' is running. "
-        "run.explain('a') says more."
+        "run.explain('a') gives details."
     )
     assert (deep.waits_for, deep.comes_down_to) == (("c",), ("a", "b"))
     return deep
@@ -97,7 +97,7 @@ def test_a_task_that_takes_the_value_of_another_run_says_of_which(sim):
     (borrowed,) = [task for task in run.tasks if task != "mine"]
     said = run.explain(borrowed)
     assert f"{borrowed!r} needs the result of 'int' in run-1, which has not finished: it is running." in said
-    assert "cluster.attach('run-1').explain('int') says more" in said
+    assert "cluster.attach('run-1').explain('int') gives details" in said
     assert (said.source_run, said.source_task) == ("run-1", "int")
     assert run.explain("mine").comes_down_to == (borrowed,)
     return said
@@ -215,7 +215,7 @@ def test_workers_that_drain_take_nothing_and_are_named(sim):
     run = sim.submit(int)
     sim.run_for(1)
     said = run.explain("int")
-    assert "every worker that could run the task is draining ('worker-1', 'worker-2')" in said
+    assert "every worker that could run it is draining ('worker-1', 'worker-2')" in said
     assert said.workers == ("worker-1", "worker-2")
     return said
 
@@ -462,7 +462,7 @@ def test_a_worker_whose_executor_takes_no_calls_is_told_of():
         with pytest.raises(af.TaskFailed, match="cannot schedule new futures after shutdown"):
             cluster.submit(abs, -1).result(timeout=SOON)
         said = cluster.diagnose()
-    assert said.startswith("worker-1 cannot work: its ThreadPoolExecutor accepts no calls")
+    assert said.startswith("worker-1 cannot run tasks: its ThreadPoolExecutor accepts no calls")
     assert (said.cause, said.worker) == ("executor", "worker-1")
     return said
 
@@ -486,7 +486,9 @@ def test_a_thread_that_outlives_its_time_out_is_told_of(eventually):
         run = cluster.submit(lambda: gate.wait(SOON), id="hold", timeout=1.5).wait(SOON)
         assert eventually(lambda: "leaked" in run.explain("hold").causes)
         said = run.explain("hold")
-        assert said.startswith("'hold' failed after 1 try: TimedOut: no result within its timeout of 1.5 s.")
+        assert said.startswith(
+            "'hold' failed after 1 attempt: TimedOut: no result within its timeout of 1.5 s."
+        )
         assert (
             "Attempt 1 timed out, but its function is still running in a thread of worker-1, which cannot be"
             in said
@@ -549,7 +551,7 @@ def test_a_task_that_has_ended_says_how(sim):
     assert good == f"'good' completed on {good.worker} in 1.000 s."
     assert (good.tries, good.run_s) == (1, pytest.approx(1.0))
     assert bad == (
-        "'bad' failed after 2 tries: ValueError: boom. run.rerun('bad', debug=True) calls it in this process; run.retry() tries again."
+        "'bad' failed after 2 attempts: ValueError: boom. run.rerun('bad', debug=True) calls it in this process; run.retry() tries again."
     )
     assert (bad.tries, bad.error) == (2, "ValueError")
     assert (
@@ -584,7 +586,7 @@ def test_a_failed_task_tells_the_error_of_every_try(sim):
 
     said = sim.submit(bake, retries=3).wait().explain("bake")
     assert said.startswith(
-        "'bake' failed after 4 tries: OSError: no time. Earlier errors: OSError: no oven; OSError: no dough. run.rerun("
+        "'bake' failed after 4 attempts: OSError: no time. Earlier errors: OSError: no oven; OSError: no dough. run.rerun("
     )
     assert said.errors == ("OSError: no oven", "OSError: no dough", "OSError: no dough", "OSError: no time")
     return said
@@ -756,7 +758,7 @@ def test_without_a_leader_the_reason_is_said(sim):
         sim.kill(name)
     sim.run_for(5)
     lost = run.explain("int")
-    assert f"According to {knows}: 'int' runs on worker-" in lost
+    assert f"According to {knows}: 'int' is running on worker-" in lost
     assert lost.startswith("There is no leader: 1 of 3 masters is up, and a majority needs 2. master-")
     assert lost.causes == ("lost_quorum", "running")
     assert (lost.down, lost.need, lost.masters) == (others, 2, 3)
@@ -1227,10 +1229,7 @@ def test_a_message_that_the_wires_or_a_crash_took_says_which(agents):
     name = sent(sim, a, note("b"))
     cut = sim.diagnose(name)
     assert "was lost at t=" in cut
-    assert (
-        "a network partition separated sender and receiver. heal() reconnects them; then send it again."
-        in cut
-    )
+    assert "a network partition separated the two agents. heal() reconnects them; then send it again." in cut
     assert (cut.reason, cut.to) == ("partition", "b")
     sim.heal()
     sim.network.loss = 1.0
@@ -1297,7 +1296,7 @@ def test_a_message_that_its_receiver_let_go_says_why(eventually):
         ]
         assert eventually(lambda: any(cluster.diagnose(each).cause == "mailbox_full" for each in requests))
         full = next(said for said in map(cluster.diagnose, requests) if said.cause == "mailbox_full")
-        assert "the receiver's mailbox was full. Give it a larger capacity=, or send more slowly." in full
+        assert "its receiver's mailbox was full. Give it a larger capacity=, or send more slowly." in full
         assert (full.source, full.to) == ("a", "b")
         late = cluster.now + 0.01
         assert eventually(lambda: cluster.now > late)

@@ -164,8 +164,8 @@ def test_the_answer_to_a_submission_does_not_say_that_the_run_is_done():
     sim = af.Simulation(masters=1, workers=1, seed=1)
     sim.submit(pow, 2, 3).wait(60)
     labels = [hop.message_label.label for hop in spacetime(sim.records(), sim.now, kinds="client").hops]
-    assert "answer: run-1" in labels
-    assert labels.index("answer: run-1") < labels.index("run done")
+    assert "reply: run-1" in labels
+    assert labels.index("reply: run-1") < labels.index("run done")
 
 
 def test_an_empty_trace_is_told_too():
