@@ -116,7 +116,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.other_names": "agentflow._util.other_names",
     "agentflow.paths": "agentflow._util.paths",
     "agentflow.rows": "agentflow._util.rows",
-    "agentflow.runtime.bells": "agentflow.runtime.wakeup",
+    "agentflow.runtime.bells": "agentflow.runtime.loops",
     "agentflow.runtime.effects": {
         "Effects": "agentflow.runtime.host.Host",
     },

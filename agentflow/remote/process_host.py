@@ -173,7 +173,7 @@ class ProcessHost(Host):
         if not self._is_process(node_id):
             return super().ask(node_id, request, callback, token)
         self.processes.ask(node_id, request, callback)
-        return self.questions.token() if token is None else token
+        return self.requests.token() if token is None else token
 
     def _record(self, node_id: NodeId, kind: str, reason: str = "") -> None:
         """Add a fault to the trace on behalf of the process, which cannot record it itself."""

@@ -1,21 +1,27 @@
-"""What runs machines: one host that performs their effects, two drivers that move its time.
+"""Runs the state machines of `agentflow.core`: one host performs their effects, and a driver advances time.
 
-The machines of `agentflow.core` only decide. `Host` holds a `HostedNode` for each node and does the rest, in turns:
+The machines only make decisions. A `Host` keeps a `HostedNode` for each node and does the rest, in *turns*:
 
-1. Something arrives: `Host.ask`, `Host.deliver`, `Host.saved` and `Host.finished` put it into the queue.
-2. The driver calls `Host.turn`. `Dispatcher.turn` gives each event to its machine by `handle`, and then asks the machines
-   that it reached for their effects by `ready`.
-3. `Performer.perform` carries the effects out: messages, writes, work, answers.
-4. The driver waits until the next message arrives or the next `deadline` comes.
+1. `Host.ask`, `Host.deliver`, `Host.saved` and `Host.finished` put incoming events into a queue.
+2. The driver calls `Host.turn`. `Dispatcher.turn` passes each event to its machine's `handle`, and then
+   collects the effects of those machines from `ready`.
+3. `Performer.perform` carries out the effects: it sends messages, writes to disks, starts tasks and
+   answers requests.
+4. The driver waits for the next message or the next `deadline`.
 
-`RealtimeDriver` really waits, on an asyncio loop in a thread. `VirtualDriver` moves its clock to the next event at once.
+`RealtimeDriver` waits on an asyncio loop in a background thread, and `NetworkedDriver` adds messages to
+other processes. `VirtualDriver` jumps its clock to the next event.
 
-The other modules: `trace` records everything once; `nemesis` plans faults from a seed and `injector` makes them happen;
-`ports` lists what the host needs from outside; `stable` stores the `self.stable` of nodes with callbacks; `standstill`
-notices messages that cause one another without end, and `flood` those that multiply; `loops`, `wakeup` and `wait`
-connect threads and event loops; `busy_polling` keeps a loop awake between messages that come quickly.
+The other modules:
 
-`callback_guard` stops a user's callback that does not return: the `watchdog` thread samples it (`thread_stacks`), and
-`slow_call` decides.
-`class_warnings` finds callbacks that are misspelt or wait, in the code that `node_code` reads.
+* `ports` defines the interfaces that the host needs: drivers, disks and launchers.
+* `trace` records every event.
+* `nemesis` plans faults from a seed, and `injector` applies them.
+* `stable` stores `self.stable` for nodes that are written with callbacks.
+* `runaway` detects endless chains and floods of messages in a simulation.
+* `loops` runs the shared event loop, `wait` blocks other threads on it, and `busy_polling` optionally
+  keeps it from sleeping.
+* `callback_guard` stops a user's callback that does not return. The `watchdog` thread samples its stack,
+  and `slow_call` decides when to interrupt it.
+* `class_warnings` finds callbacks that are misspelled or that block, using the bytecode analysis in `node_code`.
 """

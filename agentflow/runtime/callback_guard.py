@@ -1,10 +1,11 @@
-"""Stops callbacks that do not return, and warns of mistakes in the classes of nodes.
+"""Stops callbacks that do not return, and warns about mistakes in node classes.
 
-A thread records the callback that it is in. The watchdog sets `is_idle` at every look and the next callback clears
-it, so a call that is in progress while the flag is set has run since the last look. Only then is a stack read.
+Each thread records the callback that it is running. The watchdog sets `is_idle` at every poll and the
+next callback clears it, so a call in progress while the flag is set has been running since the last poll.
+Only then is its stack sampled.
 
-Law: when a run is repeated with the same guard, a callback that was stopped is stopped again, at once and with the same
-traceback, and one that took long and returned may take as long again.
+Replays are deterministic: with the same guard, a callback that was stopped is stopped again immediately,
+with the same traceback, and a slow one that returned is allowed to take as long again.
 """
 
 from __future__ import annotations
@@ -25,43 +26,42 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from agentflow._util.forks import free_in_children
 from agentflow._util.tracebacks import Place, traceback_of
 from agentflow.core.callback_guard import CallbackStopped, Guard, Interrupt
-from agentflow.runtime.class_warnings import Mistake, never_called, waiting, waits_of
+from agentflow.runtime.class_warnings import ClassWarning, never_called, wait_warning, waits_of
 from agentflow.runtime.slow_call import LIMIT_BYTES, LIMIT_S, Loop, SlowCall
-from agentflow.runtime.thread_stacks import stack_of, variables_in
-from agentflow.runtime.watchdog import WATCHDOG, Interruption
+from agentflow.runtime.watchdog import WATCHDOG, Interruption, stack_of, variables_in
 
 __all__ = ["CallbackGuard", "simulation_guard"]
 
 _INTERVAL_S: Final = 0.05
 _SHORT_INTERVAL_S: Final = 0.005
-"""Between two looks once a callback was stopped: replays will meet it again."""
+"""The polling interval after a callback was stopped, because replays will run into it again."""
 
-_LEAST_SHARE: Final = 0.05
-"""The part of the limit that is left to a loop however often it was stopped in other events."""
+_MIN_SHARE: Final = 0.05
+"""The smallest fraction of the limit that a loop gets, however often it was stopped in other events."""
 
 _NOTABLE_WAIT_S: Final = 0.2
 
 _log = logging.getLogger("agentflow")
 _shared: Final[ContextVar[CallbackGuard | None]] = ContextVar("agentflow.guard", default=None)
 _stopping: Final = free_in_children(threading.Lock())
-"""Held to send an interrupt and to end an interruption: none is sent after its call has ended."""
-_faultless: Final[weakref.WeakSet[type]] = weakref.WeakSet()
+"""Held while sending an interrupt and while ending one, so that none is sent after its call has returned."""
+_clean_classes: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 """Classes that need not be inspected again."""
 
 
 class _Stop(NamedTuple):
-    """What is reported of a callback that was stopped."""
+    """The message and traceback for a callback that was stopped."""
 
     text: str
     places: tuple[Place, ...]
 
 
 _Call: TypeAlias = "tuple[CallbackGuard, Callable[..., Any], tuple[Any, ...], _Call | None]"
-"""The guard, function and arguments of a call, and the call within which it is made. Tables keyed by its `id` also hold it."""
+"""The guard, function and arguments of a call, and the enclosing call. Tables keyed by its `id` keep it alive."""
 
 
 class _Thread:
-    """The calls that the thread which made this object is in."""
+    """The stack of guarded calls in the thread that created this object."""
 
     __slots__ = ("id", "innermost")
 
@@ -78,7 +78,7 @@ class _Thread:
         return calls[::-1]
 
     def stack_below(self, call: _Call) -> list[FrameType]:
-        """Return the frames of a call, the outermost first; none if a call begins or ends meanwhile."""
+        """Return the frames of a call, outermost first, or none if a call began or ended during the read."""
         innermost, calls = self.innermost, self.calls()
         stack = stack_of(self.id)
         starts = [at for at, frame in enumerate(stack, 1) if frame.f_code is CallbackGuard.call.__code__]
@@ -92,19 +92,19 @@ _local: Final = threading.local()
 
 
 class CallbackGuard(Guard):
-    """Guards the callbacks of one cluster, of one simulation and its replays, or of one exploration.
+    """Guards the callbacks of one cluster, one simulation and its replays, or one exploration.
 
     Parameters
     ----------
     is_live : bool
-        Whether the nodes run in real time: then nothing is replayed, and a callback that waits gets no warning.
+        Whether the nodes run in real time. If so, nothing is replayed and blocking callbacks cause no warning.
 
     Attributes
     ----------
     is_idle : bool
-        Whether no call has begun since the watchdog's last look.
+        Whether no call has begun since the watchdog's last poll.
     has_waits : bool
-        Whether a callback is known to wait in real time, which a budget of processor time does not count.
+        Whether a callback is known to block in real time, which a CPU time budget would not count.
     """
 
     def __init__(self, *, is_live: bool = False) -> None:
@@ -113,9 +113,9 @@ class CallbackGuard(Guard):
         self._is_live = is_live
         self._is_stopping = False
         self._stops: dict[tuple[str, int], dict[str, _Stop]] = {}
-        """By loop and event, the calls that were stopped."""
+        """The calls that were stopped, by loop and by event."""
         self._returned_s: dict[str, float] = {}
-        """By event, the time of slow calls that returned."""
+        """The duration of slow calls that returned, by event."""
         self._inspected: set[type] = set()
         self._warned: set[tuple[str, int]] = set()
         self._slow: dict[int, tuple[_Call, SlowCall]] = {}
@@ -131,7 +131,7 @@ class CallbackGuard(Guard):
 
     @contextlib.contextmanager
     def shared(self) -> Iterator[None]:
-        """Give this guard to the simulations that are made meanwhile, because they repeat what it has seen."""
+        """Make the simulations created in this block use this guard, because they replay the same events."""
         token = _shared.set(self)
         try:
             yield
@@ -140,27 +140,27 @@ class CallbackGuard(Guard):
 
     # --- warnings -------------------------------------------------------------------------------------
 
-    def inspect_all(self, makers: Iterable[Callable[[], Any]]) -> None:
-        """Warn of mistakes in the classes of nodes that are given together. A function's class is not known yet."""
-        given = (make.func if isinstance(make, functools.partial) else make for make in makers)
+    def inspect_all(self, factories: Iterable[Callable[[], Any]]) -> None:
+        """Warn about mistakes in node classes that are used together. Factory functions are skipped."""
+        given = (make.func if isinstance(make, functools.partial) else make for make in factories)
         kinds = dict.fromkeys(make for make in given if isinstance(make, type))
         for kind in kinds:
             self.inspect(kind, kinds)
 
     def inspect(self, kind: type, others: Iterable[type] = ()) -> None:
-        """Warn of mistakes in a class, once; `others` are classes that may send it messages."""
-        if kind in self._inspected or kind in _faultless:
+        """Warn once about mistakes in a class; `others` are classes that may send it messages."""
+        if kind in self._inspected or kind in _clean_classes:
             return
         unused, waits = never_called(kind, tuple(others)), waits_of(kind)
         self.has_waits |= bool(waits)
         if not unused and not waits:
-            _faultless.add(kind)
-        for mistake in unused if self._is_live else unused + waits:
-            self._warn(mistake)
+            _clean_classes.add(kind)
+        for warning in unused if self._is_live else unused + waits:
+            self._warn(warning)
         self._inspected.add(kind)
 
-    def _warn(self, mistake: Mistake) -> None:
-        text, file, line, module = mistake
+    def _warn(self, warning: ClassWarning) -> None:
+        text, file, line, module = warning
         if (file, line) not in self._warned:
             self._warned.add((file, line))
             registry = module.setdefault("__warningregistry__", {})
@@ -169,7 +169,7 @@ class CallbackGuard(Guard):
     # --- in the thread of the callback ----------------------------------------------------------------
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-        """Return `function(*args)`, or raise `CallbackStopped` if it is endless."""
+        """Return `function(*args)`, or raise `CallbackStopped` if it does not return in time."""
         try:
             thread = _local.thread
         except AttributeError:
@@ -191,19 +191,19 @@ class CallbackGuard(Guard):
                     try:
                         raise stopped from None
                     finally:
-                        # A cycle through this frame would keep all that the callback has allocated.
+                        # A reference cycle through this frame would keep the callback's allocations alive.
                         del stopped
 
     def _wake(self) -> None:
-        """Have the watchdog look at the call that is about to begin."""
+        """Ask the watchdog to watch the call that is about to begin."""
         if hasattr(time, "pthread_getcpuclockid"):
-            # Asked by the thread itself: to ask for the clock of one that has ended may crash the process.
+            # The thread gets its own clock id: doing that for a thread that has ended can crash the process.
             thread = threading.get_ident()
             self._cpu_clock[thread] = time.pthread_getcpuclockid(thread)
         WATCHDOG.watch(self)
 
     def _finish_stop(self, call: _Call) -> CallbackStopped | None:
-        """Return the exception for the call that has just ended, if it is an interrupted one."""
+        """Return the exception to raise if the call that just ended was interrupted."""
         with _stopping:
             if id(call) not in self._interrupted:
                 return None
@@ -217,11 +217,11 @@ class CallbackGuard(Guard):
 
     @property
     def interval_s(self) -> float:
-        """The time between two looks."""
+        """Seconds between two polls."""
         return _SHORT_INTERVAL_S if self._stops else _INTERVAL_S
 
-    def look(self) -> bool:
-        """Sample the calls that take long, and interrupt those that are endless; return whether to look again."""
+    def poll(self) -> bool:
+        """Sample slow calls and interrupt endless ones. Return whether to keep polling."""
         running = [(thread, call) for thread in _threads.copy().values() for call in thread.calls()]
         was_idle, self.is_idle = self.is_idle, True
         before, self._slow = self._slow, {}
@@ -240,7 +240,7 @@ class CallbackGuard(Guard):
         return not was_idle or bool(self._slow)
 
     def _cpu_of(self, thread: int) -> Callable[[], float]:
-        """Return the processor clock of a thread; that of the process where threads have none, as on Windows."""
+        """Return the CPU clock of a thread, or that of the process where threads have none, as on Windows."""
         clock = self._cpu_clock.get(thread)
 
         def read() -> float:
@@ -271,13 +271,16 @@ class CallbackGuard(Guard):
             self._interrupt(thread, call, stop)
 
     def _share(self, call: SlowCall, loop: Loop) -> float:
-        """Return the part of the limit that a loop may use: less each time it was stopped, for all nodes may be in it."""
+        """Return the fraction of the limit that a loop may use.
+
+        It shrinks each time the loop is stopped, because every node may run into the same loop.
+        """
         stopped = self._stops.get(loop.source, {})
-        share = 0.0 if call.event in stopped else max(0.25 ** len(stopped), _LEAST_SHARE)
+        share = 0.0 if call.event in stopped else max(0.25 ** len(stopped), _MIN_SHARE)
         return max(share, 2 * self._returned_s.get(call.event, 0.0) / call.limit_s)
 
     def _interrupt(self, thread: _Thread, call: _Call, stop: _Stop | None) -> None:
-        """Interrupt a call if it still runs; `stop` is given the first time."""
+        """Interrupt a call if it is still running. `stop` is passed only the first time."""
         interruption = Interruption(thread.id)
         with _stopping:
             # From here on a call that ends waits for the lock, so the interrupt cannot be raised in its caller.
@@ -295,14 +298,14 @@ class CallbackGuard(Guard):
         code = frame.f_code
         try:
             self._warn(
-                waiting(code.co_qualname, call.wait, code.co_filename, frame.f_lineno, frame.f_globals)
+                wait_warning(code.co_qualname, call.wait, code.co_filename, frame.f_lineno, frame.f_globals)
             )
         except UserWarning as warning:  # warnings are errors, and this thread has no caller to raise them to
             _log.warning("%s", warning)
 
 
 def _wake_up(stack: list[FrameType]) -> None:
-    """End a wait for an event, a queue or a future, in which a thread would not notice an interrupt."""
+    """Wake a thread that is blocked on an event, queue or future, where it would not see an interrupt."""
     if stack and stack[-1].f_code is threading.Condition.wait.__code__:
         waiter = variables_in(stack[-1]).get("waiter")
         if waiter is not None and waiter.locked():
@@ -310,7 +313,7 @@ def _wake_up(stack: list[FrameType]) -> None:
 
 
 def _explanation(call: SlowCall) -> str:
-    """One text for time and memory: which limit an endless loop reaches first differs from run to run."""
+    """Return one message for both limits, because which one is reached first varies between runs."""
     memory = f" and {LIMIT_BYTES / 1e9:g} GB" if call.limit_s == LIMIT_S else ""
     return (
         f"{call.name} did not return (an endless loop? No message arrives while a callback runs, so return and wait with "
@@ -319,5 +322,5 @@ def _explanation(call: SlowCall) -> str:
 
 
 def simulation_guard() -> CallbackGuard:
-    """Return the guard for a new simulation: the one that is being shared, or else a new one."""
+    """Return the guard for a new simulation: the shared one if there is one, otherwise a new one."""
     return _shared.get() or CallbackGuard()

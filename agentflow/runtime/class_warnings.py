@@ -1,6 +1,6 @@
-"""Mistakes in the class of a node that no exception would report: methods that nothing calls, and calls that wait.
+"""Finds mistakes in a node class that raise no exception: methods that are never called, and blocking calls.
 
-Law: a method that something may call is not reported.
+The check is conservative: a method is not reported if any code might call it.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.callbacks import ARGUMENTS, signature
 from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
 
-__all__ = ["NO_INPUT", "Mistake", "never_called", "no_waiting", "waiting", "waits_of"]
+__all__ = ["NO_INPUT", "ClassWarning", "never_called", "no_waiting", "wait_warning", "waits_of"]
 
-_MEANT: Final = by_other_name(
+_ALIASES: Final = by_other_name(
     {
         "on_start": "start init initialize initialise begin boot setup startup started create",
         "on_recover": "recover recovery recovered restart restarted reboot restore resume",
@@ -29,16 +29,16 @@ _MEANT: Final = by_other_name(
         "on_crash": "crash crashed stop shutdown kill",
     }
 )
-"""Callbacks, by the words that people write for them."""
+"""Maps the names that users try to the real callbacks."""
 
-NO_INPUT: Final = "a node cannot ask for input; its user speaks to it in on_local"
+NO_INPUT: Final = "a node cannot ask for input; it receives requests in on_local"
 
 _BY_ARGUMENTS: Final = {0: "on_crash", 1: "on_start", 2: "on_local", 3: "on_message"}
 _LOOKS_LIKE_A_CALLBACK: Final = re.compile(r"[oO]n[_A-Z]")
 
 
-class Mistake(NamedTuple):
-    """The text of a warning, and its place in the user's source."""
+class ClassWarning(NamedTuple):
+    """The text of a warning, and its location in the user's source."""
 
     text: str
     file: str
@@ -47,8 +47,10 @@ class Mistake(NamedTuple):
     """The global variables of that file."""
 
 
-def never_called(kind: type, others: Collection[type] = ()) -> list[Mistake]:
-    """Return the methods of a node's class that are never called; `others` are classes that may send it messages.
+def never_called(kind: type, others: Collection[type] = ()) -> list[ClassWarning]:
+    """Return a warning for each method that looks like a callback but is never called.
+
+    `others` are the classes that may send this one messages.
 
     Examples
     --------
@@ -84,51 +86,51 @@ def never_called(kind: type, others: Collection[type] = ()) -> list[Mistake]:
         ):
             text = f"{kind.__name__}.{name} is never called: it is not a callback. Did you mean {signature(meant)}?"
             code = method.__code__
-            found.append(Mistake(text, code.co_filename, code.co_firstlineno, method.__globals__))
+            found.append(ClassWarning(text, code.co_filename, code.co_firstlineno, method.__globals__))
     return found
 
 
 def _meant_by(name: str, method: FunctionType, methods: Collection[str]) -> str:
-    """Return the callback that a method seems meant to be; nothing if it is one, or may be something else."""
+    """Return the callback that a method was probably meant to be, or an empty string."""
     code = getattr(inspect.unwrap(method), "__code__", None)
     if name in ARGUMENTS or name[:2].lower() != "on" or code is None:
         return ""
     parameters = code.co_varnames[1 : code.co_argcount]
     takes_ctx = bool({"ctx", "context"} & set(parameters))
     word = name[2:].lstrip("_")
-    near = difflib.get_close_matches(word.lower().replace("_", ""), _MEANT, 1, 0.8)
-    meant = _MEANT[near[0]] if near else "on_timer" if word.endswith(("_timeout", "_timer")) else ""
+    near = difflib.get_close_matches(word.lower().replace("_", ""), _ALIASES, 1, 0.8)
+    meant = _ALIASES[near[0]] if near else "on_timer" if word.endswith(("_timeout", "_timer")) else ""
     if not _LOOKS_LIKE_A_CALLBACK.match(name):
         return meant if takes_ctx else ""  # `onstart`, but not `once`
     if _may_handle_a_type(name, method):
         is_general = meant == "on_message" and meant not in methods and word.islower()
         return meant if is_general else ""
     if name.startswith("on_") and not word.islower() and not meant:
-        return ""  # the handler of a type with too few parameters: its first message reports that
+        return ""  # a message handler with too few parameters; its first message reports that
     return meant or (_BY_ARGUMENTS.get(len(parameters), "") if takes_ctx else "")
 
 
 def _may_handle_a_type(name: str, method: FunctionType) -> bool:
-    """Whether a method can be called for the messages of a type, which may have any name."""
+    """Return whether a method could be the handler of a message type, which may have any name."""
     code = inspect.unwrap(method).__code__
     return name.startswith("on_") and bool(code.co_argcount > 3 or code.co_flags & inspect.CO_VARARGS)
 
 
 def _is_named(name: str, strings: Collection[str]) -> bool:
-    """Whether a string names a method, or its beginning, as in `getattr(self, "on_" + state)`."""
+    """Return whether a string is a method's name or its prefix, as in `getattr(self, "on_" + state)`."""
     beginnings = (re.split("[{%]", each)[0] for each in strings)
     return name in strings or any(each.endswith("_") and name.startswith(each) for each in beginnings)
 
 
 def _constants_of(kind: type, reached: Reachable) -> Iterator[str]:
-    """Yield the strings that a class's code has by name, as in `MSG = "msg"`."""
+    """Yield the named string constants that a class's code uses, such as `MSG = "msg"`."""
     spaces = [*map(vars, kind.__mro__), *(function.__globals__ for function in reached.functions)]
     for space in spaces:
         yield from (value for name in reached.names if type(value := space.get(name)) is str)
 
 
 def _is_listed(method: FunctionType, kind: type) -> bool:
-    """Whether the class has a method under a second name, or in a table of handlers."""
+    """Return whether the class also refers to a method by an alias or in a table of handlers."""
     count = 0
     for base in kind.__mro__:
         for value in vars(base).values():
@@ -139,8 +141,8 @@ def _is_listed(method: FunctionType, kind: type) -> bool:
     return count > 1
 
 
-def waits_of(kind: type) -> list[Mistake]:
-    """Return the lines that the callbacks of a class can reach and that wait in real time."""
+def waits_of(kind: type) -> list[ClassWarning]:
+    """Return a warning for each blocking call that the callbacks of a class can reach."""
     found = []
     for function in Reachable(
         kind, [name for name, _ in methods_of(kind) if name.startswith("on_")]
@@ -150,21 +152,21 @@ def waits_of(kind: type) -> list[Mistake]:
             variables = variables_of(function)
             for code in codes_of(function.__code__):
                 for line, call in waits_in(code, function.__globals__, variables).items():
-                    found.append(waiting(function.__qualname__, call, file, line, function.__globals__))
+                    found.append(wait_warning(function.__qualname__, call, file, line, function.__globals__))
     return found
 
 
-def waiting(function: str, call: str, file: str, line: int, module: dict[str, Any]) -> Mistake:
-    """Describe a line that waits in real time."""
+def wait_warning(function: str, call: str, file: str, line: int, module: dict[str, Any]) -> ClassWarning:
+    """Return the warning for a line that blocks in real time."""
     where = f"{function.rpartition('<locals>.')[2]}, line {line}"
     if call == "input":
-        return Mistake(f"{where}: {NO_INPUT}. Use tell() or ask()", file, line, module)
+        return ClassWarning(f"{where}: {NO_INPUT}. Use tell() or ask()", file, line, module)
     text = (
         f"{where}: {no_waiting(call)}. While a callback runs, no virtual time passes and no message arrives"
     )
-    return Mistake(text, file, line, module)
+    return ClassWarning(text, file, line, module)
 
 
 def no_waiting(call: str) -> str:
-    """Say what to do in place of a call that waits."""
-    return f"a callback may not wait ({call}); set a timer with ctx.set_timer and go on in on_timer"
+    """Return advice on what to use instead of a blocking call."""
+    return f"a callback may not wait ({call}); set a timer with ctx.set_timer and continue in on_timer"

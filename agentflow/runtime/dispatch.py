@@ -1,7 +1,7 @@
-"""A turn of the host: queued events go to the machines they are for, then each machine is asked for its effects.
+"""The first half of a turn: passes queued events to their machines and collects the effects.
 
-Law: whatever happens to a node is recorded before its machine hears of it, and reaches only the incarnation
-that it was meant for.
+Every event is recorded in the trace before its machine handles it, and reaches only the incarnation it
+was addressed to.
 """
 
 from __future__ import annotations
@@ -25,49 +25,49 @@ from agentflow.core.machine import (
 )
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
-from agentflow.runtime.hosted_node import Alarms, HostedNode, down, no_such_node
-from agentflow.runtime.perform import Performer, Site, name_of
-from agentflow.runtime.standstill import Endless
+from agentflow.runtime.hosted_node import HostedNode, TimerHeap, down, no_such_node
+from agentflow.runtime.perform import Performer, PerformerHost, name_of
+from agentflow.runtime.runaway import Endless
 from agentflow.transport.base import Codec
 
 __all__ = ["Dispatcher"]
 
-_RESTLESS = 10_000
-"""Wake-ups at one instant after which a node counts as broken: it would stop time."""
+_MAX_WAKEUPS = 10_000
+"""The number of wake-ups at one instant after which a node is crashed, because it keeps time from advancing."""
 
 
 class Clock(Protocol):
-    """What counts the steps of a simulation and its seconds."""
+    """The current time and step count of a simulation."""
 
     now: float
     steps: int
 
 
-class DispatchSite(Site, Protocol):
-    """What the dispatcher needs of its host; see `Host`."""
+class DispatcherHost(PerformerHost, Protocol):
+    """The parts of `Host` that the dispatcher uses."""
 
     codec: Codec | None
     hosted: dict[NodeId, HostedNode]
-    alarms: Alarms
+    timers: TimerHeap
     performer: Performer
     initial_network: dict[str, Any]
 
 
 class Dispatcher:
-    """Takes the events from a host's queue to its machines."""
+    """Passes the events in a host's queue to its machines."""
 
-    def __init__(self, host: DispatchSite) -> None:
+    def __init__(self, host: DispatcherHost) -> None:
         self._host = host
-        self._wires_version = host.network.version
-        self._wires = host.initial_network
+        self._network_version = host.network.version
+        self._network_state = host.initial_network
 
     def turn(self, now: float, most: int = sys.maxsize) -> bool:
-        """Handle the events queued at this moment, `most` of them, then perform the effects of the nodes they reached.
+        """Handle up to `most` of the events that are queued now, then perform the effects of the nodes they reached.
 
         Returns
         -------
         bool
-            Whether more is queued: the next wave, for the next turn.
+            Whether more events are queued for the next turn.
         """
         host = self._host
         queue, fresh, hosted, network, performer = (
@@ -77,7 +77,7 @@ class Dispatcher:
             host.network,
             host.performer,
         )
-        if self._wires_version != network.version:
+        if self._network_version != network.version:
             self.record_network(now)
         touched: dict[HostedNode, int] = {}
         if fresh:
@@ -87,15 +87,15 @@ class Dispatcher:
         while left:
             left -= 1
             item = queue.popleft()
-            # The next lines run once a message: they are flat on purpose.
+            # Inlined on purpose: these lines run once per message.
             if type(item) is Record:
                 to = item.destination
-                seat = hosted.get(to)
-                if seat is None or seat.machine is None:
-                    self.bounce(item, now, "no such node" if seat is None else "down")
+                node = hosted.get(to)
+                if node is None or node.machine is None:
+                    self.bounce(item, now, "no such node" if node is None else "down")
                     continue
-                if seat.paused:
-                    seat.inbox.append(item)
+                if node.paused:
+                    node.inbox.append(item)
                     continue
                 source, message = item.source, item.payload
                 if network.severed and (reason := network.blocked(source, to)):
@@ -111,70 +111,77 @@ class Dispatcher:
                 accepted = self._accept(item, now)
                 if accepted is None:
                     continue
-                seat, event, cause = accepted
+                node, event, cause = accepted
             try:
-                seat.machine.handle(event, seat.local(now) if seat.skewed else now)  # type: ignore[union-attr]
+                node.machine.handle(event, node.local_time(now) if node.skewed else now)  # type: ignore[union-attr]
             except Exception as error:
-                performer.fail(seat, error, cause)
+                performer.fail(node, error, cause)
             else:
-                touched[seat] = cause
-        for seat, cause in touched.items():
-            machine = seat.machine
-            if machine is None or seat.paused:
+                touched[node] = cause
+        for node, cause in touched.items():
+            machine = node.machine
+            if machine is None or node.paused:
                 continue
             try:
                 effects = machine.ready()
             except Exception as error:
-                performer.fail(seat, error, cause)
+                performer.fail(node, error, cause)
                 continue
             if effects:
-                performer.perform(seat, machine, effects, cause, now)
-                if seat.machine is not machine:
+                performer.perform(node, machine, effects, cause, now)
+                if node.machine is not machine:
                     continue
             try:
-                deadline = machine.deadline  # not before: a write that is durable at once may have moved it
+                deadline = machine.deadline  # read after the effects: an inline write may have changed it
             except Exception as error:
-                performer.fail(seat, error, cause)
+                performer.fail(node, error, cause)
                 continue
-            seat.deadline = deadline = seat.when(deadline) if seat.skewed else deadline
-            if deadline < seat.alarm:
-                host.alarms.set(seat)
+            node.deadline = deadline = node.host_time(deadline) if node.skewed else deadline
+            if deadline < node.timer_at:
+                host.timers.set(node)
         return bool(queue or fresh)
 
-    def deliver(self, clock: Clock, wires: list[tuple[float, int, int, Any]], end: float, limit: int) -> None:
-        """Deliver message after message for as long as nothing else happens: what `turn` would do, and less of it.
+    def deliver(self, clock: Clock, heap: list[tuple[float, int, int, Any]], end: float, limit: int) -> None:
+        """Deliver consecutive messages until another kind of event is due; a fast path for `turn`.
 
-        Most of a simulation is this, so it is flat. A message that needs more than this goes through `turn`, and so do all
-        where a codec checks them.
+        This is most of the work of a simulation, so it is inlined. Messages that need more than plain
+        delivery go through `turn`, as do all messages if the host has a codec.
 
         Parameters
         ----------
         clock : Clock
-            Set to each message's arrival.
-        wires : list
-            The heap of all that is to come: time, a tie, the kind (0 for a message) and the record of its sending.
+            Advanced to the arrival time of each message.
+        heap : list
+            The driver's heap of future events: (time, sequence number, kind, data). A message has kind 0
+            and its send record as data.
         end, limit : float, int
-            Until when, and up to which step.
+            The time and the step count at which to stop.
         """
-        host, network, hosted, alarms = self._host, self._host.network, self._host.hosted, self._host.alarms
+        host, network, hosted, timers = self._host, self._host.network, self._host.hosted, self._host.timers
         if host.codec is not None:
             return
-        queue, fresh, marks = host.queue, host.fresh, alarms.heap
+        queue, fresh, timer_heap = host.queue, host.fresh, timers.heap
         delivered, perform = host.trace.delivered, host.performer.perform
-        while wires and clock.steps < limit:
-            now, _, kind, sent = wires[0]
-            if kind or now > end or queue or fresh or (marks and marks[0][0] < now and alarms.next < now):
+        while heap and clock.steps < limit:
+            now, _, kind, sent = heap[0]
+            if (
+                kind
+                or now > end
+                or queue
+                or fresh
+                or (timer_heap and timer_heap[0][0] < now and timers.next < now)
+            ):
                 return
-            heappop(wires)
+            heappop(heap)
             clock.now = now
             clock.steps += 1
-            seat = hosted.get(sent.destination)
+            node = hosted.get(sent.destination)
             if (
-                seat is None
-                or (machine := seat.machine) is None
-                or seat.paused
-                or seat.skewed
-                or self._wires_version != network.version
+                node is None
+                or (machine := node.machine) is None
+                or node.paused
+                or node.skewed
+                or self._network_version != network.version
                 or (network.severed and network.blocked(sent.source, sent.destination))
             ):
                 queue.append(sent)
@@ -183,39 +190,40 @@ class Dispatcher:
             cause = delivered(now, sent)
             try:
                 machine.handle(Received(sent.source, sent.payload), now)
-                if seat.machine is not machine or seat.paused:
-                    continue  # a node of the user's own has crashed or paused itself
+                if node.machine is not machine or node.paused:
+                    continue  # a custom node has crashed or paused itself
                 effects = machine.ready()
-                seat.deadline = deadline = machine.deadline
+                node.deadline = deadline = machine.deadline
             except Exception as error:
-                host.performer.fail(seat, error, cause)
+                host.performer.fail(node, error, cause)
                 continue
-            if deadline < seat.alarm:
-                alarms.set(seat)
+            if deadline < node.timer_at:
+                timers.set(node)
             if effects:
-                perform(seat, machine, effects, cause, now)
+                perform(node, machine, effects, cause, now)
 
     def record_network(self, now: float) -> None:
-        """Record what the wires are like if somebody has changed them."""
+        """Record the network's configuration in the trace if it has changed."""
         network = self._host.network
-        if self._wires_version != network.version:
-            self._wires_version = network.version
-            wires = network.describe()
-            if wires != self._wires:  # healed where nothing was cut, say
-                self._wires = wires
-                self._host.trace.append(now, "", "fault", type="network", payload=wires)
+        if self._network_version != network.version:
+            self._network_version = network.version
+            state = network.describe()
+            # The version also changes when, for example, an intact network is healed.
+            if state != self._network_state:
+                self._network_state = state
+                self._host.trace.append(now, "", "fault", type="network", payload=state)
 
     def bounce(self, sent: Record, now: float, reason: str) -> None:
-        """Drop a message to a node that is not up, and tell its sender, as a refused connection does."""
+        """Drop a message to a node that is not up and notify its sender, like a refused connection."""
         host = self._host
         cause = host.performer.drop(sent, now, reason)
         source, to = sent.source, sent.destination
-        heard = not (host.network.blocked(source, to) or host.network.blocked(to, source))
-        if heard and sent.kind == "send" and source in host.hosted:
+        is_reachable = not (host.network.blocked(source, to) or host.network.blocked(to, source))
+        if is_reachable and sent.kind == "send" and source in host.hosted:
             host.queue.append((source, -1, Unreachable(to, sent.payload), cause))
 
     def _batch(self, item: tuple[NodeId, int, Finished, int], left: int) -> tuple[int, tuple[Any, ...]]:
-        """Join an end of work with those of the same node that follow it: they are one event."""
+        """Merge a `Finished` event with those for the same node that directly follow it."""
         node_id, incarnation, end, cause = item
         ends, queue = list(end.ends), self._host.queue
         while left:
@@ -235,46 +243,46 @@ class Dispatcher:
     def _accept(
         self, item: tuple[NodeId, int, Event, int], now: float
     ) -> tuple[HostedNode, Event, int] | None:
-        """Record an event that is not a message and return the node it is for; None if it goes no further."""
+        """Record an event other than a message and return its node, or None if it is dropped or deferred."""
         node_id, incarnation, event, cause = item
         host = self._host
-        performer, seat = host.performer, host.hosted.get(node_id)
-        if seat is None or seat.machine is None or incarnation not in (-1, seat.incarnation):
-            if seat is not None and seat.starting and incarnation in (-1, seat.incarnation):
-                seat.inbox.append(item)
+        performer, node = host.performer, host.hosted.get(node_id)
+        if node is None or node.machine is None or incarnation not in (-1, node.incarnation):
+            if node is not None and node.starting and incarnation in (-1, node.incarnation):
+                node.inbox.append(item)
             elif type(event) is Local:
                 performer.answer(
-                    event.token, no_such_node(node_id, host.hosted) if seat is None else down(seat)
+                    event.token, no_such_node(node_id, host.hosted) if node is None else down(node)
                 )
             elif type(event) is not Woken:
                 name = type(event).__name__
                 host.trace.append(now, "", "drop", cause, -1, "", node_id, name, "stale")
             return None
-        if seat.paused:
-            seat.inbox.append(item)
+        if node.paused:
+            node.inbox.append(item)
             return None
         kind, word, payload = _DESCRIBE[type(event)](event)
-        if type(event) is Woken and type(seat.machine) is CallbackMachine:
-            word = ", ".join(str(name) for _, name in seat.machine.due(seat.local(now)))
+        if type(event) is Woken and type(node.machine) is CallbackMachine:
+            word = ", ".join(str(name) for _, name in node.machine.due(node.local_time(now)))
         cause = host.trace.append(now, node_id, kind, cause, type=word, payload=payload).seq
         if type(event) is Persisted:
-            performer.persisted(seat, event.id, cause, now)
+            performer.persisted(node, event.id, cause, now)
         elif type(event) is PersistFailed:
-            seat.unsay(event.id)
+            node.drop_held(event.id)
         elif type(event) is Finished:
             for attempt, _ in event.ends:
-                seat.running.pop(attempt, None)
+                node.running.pop(attempt, None)
         elif type(event) is Woken:
-            seat.woken(now)
-            if seat.wakes > _RESTLESS:
-                waits = getattr(seat.machine, "waits_for", "")
+            node.count_wakeup(now)
+            if node.wakes > _MAX_WAKEUPS:
+                waits = getattr(node.machine, "waits_for", "")
                 fact = (
-                    f"time stands still at t={now:.6g} s: {node_id} was woken {_RESTLESS:,} times and asks for more"
+                    f"time stands still at t={now:.6g} s: {node_id} was woken {_MAX_WAKEUPS:,} times and asks for more"
                     + (f", for {waits}. Give set_timer a longer time" if waits else "")
                 )
-                performer.fail(seat, Endless(fact), cause)
+                performer.fail(node, Endless(fact), cause)
                 return None
-        return seat, event, cause
+        return node, event, cause
 
 
 _DESCRIBE: dict[type, Callable[[Any], tuple[str, str, Any]]] = {
@@ -287,4 +295,4 @@ _DESCRIBE: dict[type, Callable[[Any], tuple[str, str, Any]]] = {
     Stalled: lambda event: ("stalled", "", event.seconds),
     Received: lambda event: ("deliver", name_of(event.message), event.source),
 }
-"""The kind, finer word and payload under which an event is recorded."""
+"""Returns the kind, type and payload of the trace record for each class of event."""

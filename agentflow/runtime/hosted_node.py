@@ -1,6 +1,7 @@
-"""What the host keeps for each node: its machine of the moment, its clock, and when it wants to be woken.
+"""The host's bookkeeping: the state of each node, their timers, and the pending requests.
 
-Law: what belongs to an incarnation is thrown away with it; the clock and the disk are the node's own.
+An *incarnation* is one run of a node, from a start to the next crash. Its state is discarded with it;
+only the clock and the disk survive.
 """
 
 from __future__ import annotations
@@ -16,17 +17,16 @@ from agentflow.errors import Closed, NoSuchNode, PeerDown
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.ports import Disk, Factory
 
-__all__ = ["Alarms", "HostedNode", "Questions", "down", "no_such_node"]
+__all__ = ["HostedNode", "PendingRequests", "TimerHeap", "down", "no_such_node"]
 
 INSTANT_SECS = 1e-6
-"""Wake-ups that are no further apart than this fall on one instant."""
+"""Wake-ups that are at most this far apart count as the same instant."""
 
 
 class HostedNode:
-    """A node's place in the host, taken by one machine after another."""
+    """The state that the host keeps for a node, across all of its incarnations."""
 
     __slots__ = (
-        "alarm",
         "broken",
         "deadline",
         "disk",
@@ -47,6 +47,7 @@ class HostedNode:
         "skewed",
         "slack",
         "starting",
+        "timer_at",
         "wakes",
         "woken_at",
     )
@@ -58,20 +59,20 @@ class HostedNode:
         self.order = order
         self.incarnation = 0
         self.broken = 0
-        """The incarnation that a write of its has failed for; the disk takes no more from it."""
+        """The incarnation whose write failed; its later writes fail too."""
         self.machine: Machine | None = None
         self.raised = ""
-        """What it raised that took it down; empty when it is up, or was taken down by somebody."""
-        self.starting = ""  # the kind of start, while its disk is being read
+        """The error that crashed the node; empty if it is up or was stopped from outside."""
+        self.starting = ""  # "start" or "restart" while its disk is being read
         self.paused = False
         self.skewed, self.offset, self.rate, self.latest = False, 0.0, 1.0, -math.inf
-        self.alarm = math.inf
+        self.timer_at = math.inf
         self.slack = 0.0
-        """For how many seconds its wake-up may wait for that of another node."""
+        """Seconds by which its wake-up may be delayed to coincide with another node's."""
         self.clear()
 
     def clear(self) -> None:
-        """Forget what died with an incarnation."""
+        """Reset the state of the current incarnation."""
         self.deadline = math.inf
         self.woken_at, self.wakes = -math.inf, 0
         self.inbox: list[Any] = []
@@ -86,82 +87,82 @@ class HostedNode:
             return "starting" if self.starting else "down"
         return "paused" if self.paused else "up"
 
-    def unsay(self, write: int) -> None:
-        """Forget what was to be said after a write that failed."""
+    def drop_held(self, write: int) -> None:
+        """Drop the messages that were waiting for a write that failed."""
         self.held = deque(entry for entry in self.held if entry[0].after != write)
 
     # --- its clock ------------------------------------------------------------------------------------
 
-    def local(self, now: float) -> float:
-        """Return the node's own time, which may be wrong but never goes back."""
+    def local_time(self, now: float) -> float:
+        """Return the time on the node's clock, which may be skewed but never runs backwards."""
         if not self.skewed:
             return now
         self.latest = max(self.latest, now * self.rate + self.offset)
         return self.latest
 
-    def when(self, deadline: float) -> float:
-        """Return the host's time at which the node's own clock reaches `deadline`."""
+    def host_time(self, deadline: float) -> float:
+        """Return the host's time at which the node's clock reaches `deadline`."""
         if not self.skewed or deadline == math.inf:
             return deadline
         return -math.inf if deadline <= self.latest else (deadline - self.offset) / self.rate
 
     def skew(self, now: float, offset: float | None, rate: float | None) -> float:
-        """Make the clock wrong from now on and return how far it is ahead; see `Host.skew`."""
-        self.latest = self.local(now)
+        """Change the clock's offset or rate, and return how far it is ahead; see `Host.skew`."""
+        self.latest = self.local_time(now)
         shown = self.latest if offset is None else now + offset
         self.rate = self.rate if rate is None else float(rate)
         self.offset = shown - now * self.rate
         self.skewed = True
         return shown - now
 
-    def woken(self, now: float) -> None:
-        """Take note of a wake-up and of the instant; ever shorter timers never leave theirs."""
+    def count_wakeup(self, now: float) -> None:
+        """Count a wake-up. Ever shorter timers count as one instant, so they are detected as a livelock too."""
         if now > self.woken_at + INSTANT_SECS:
             self.woken_at, self.wakes = now, 0
         self.wakes += 1
         if self.skewed and self.machine is not None:
-            # Back and forth through the skew, rounding may land just short of the deadline.
-            self.latest = max(self.local(now), self.machine.deadline)
+            # Converting to host time and back may round to just before the deadline.
+            self.latest = max(self.local_time(now), self.machine.deadline)
 
 
-class Alarms:
-    """The deadlines of all nodes, the earliest first.
+class TimerHeap:
+    """A heap of the deadlines of all nodes.
 
-    A deadline that moves away, as an election's does with every heartbeat, costs nothing until the old
-    one has come: only then is the entry moved.
+    Postponing a deadline, as every heartbeat does to the election timeout, costs nothing: the old entry
+    is updated only when it reaches the top of the heap.
     """
 
     def __init__(self) -> None:
         self.heap: list[tuple[float, int, HostedNode]] = []
-        """Marks: for each deadline one that is no later than it."""
+        """Entries of (time, order, node). Each deadline has an entry that is no later than the deadline."""
 
-    def set(self, seat: HostedNode) -> None:
-        """Take over the seat's deadline if it is earlier than what is set."""
-        if seat.deadline < seat.alarm and not seat.paused:
-            seat.alarm = seat.deadline
-            heappush(self.heap, (seat.deadline, seat.order, seat))
+    def set(self, node: HostedNode) -> None:
+        """Add the node's deadline if it is earlier than the node's current entry."""
+        if node.deadline < node.timer_at and not node.paused:
+            node.timer_at = node.deadline
+            heappush(self.heap, (node.deadline, node.order, node))
 
     @property
     def next(self) -> float:
-        """The earliest deadline; `inf` if there is none."""
+        """The earliest deadline, or `inf`."""
         heap = self.heap
         while heap:
-            at, _, seat = heap[0]
-            if seat.alarm == at:
-                if seat.deadline == at and not seat.paused:
+            at, _, node = heap[0]
+            if node.timer_at == at:
+                if node.deadline == at and not node.paused:
                     return at
                 heappop(heap)
-                seat.alarm = math.inf
-                self.set(seat)
+                node.timer_at = math.inf
+                self.set(node)
             else:
-                heappop(heap)  # an earlier one took its place
+                heappop(heap)  # superseded by an earlier entry
         return math.inf
 
     @property
     def shared(self) -> float:
-        """When to wake for the earliest deadline: if its node may wait, together with the next that may not.
+        """When to wake next: the earliest deadline, delayed within its node's slack to coincide with another.
 
-        To wake an idle process costs more than to wake one more node in it.
+        Waking an idle process costs more than waking one more node in it.
         """
         first = self.next
         slack = self.heap[0][2].slack if self.heap else 0.0
@@ -170,24 +171,24 @@ class Alarms:
         return min(
             [
                 at
-                for at, _, seat in self.heap
-                if not seat.slack and at <= first + slack and at == seat.deadline
+                for at, _, node in self.heap
+                if not node.slack and at <= first + slack and at == node.deadline
             ],
             default=first,
         )
 
     def take(self, now: float) -> HostedNode | None:
-        """Remove the earliest deadline that has come and return whose it was."""
+        """Remove the earliest deadline if it has passed, and return its node."""
         heap = self.heap
-        if not heap or heap[0][0] > now or self.next > now:  # the first mark is no later than any deadline
+        if not heap or heap[0][0] > now or self.next > now:  # checking the top entry first is cheaper
             return None
-        _, _, seat = heappop(heap)
-        seat.alarm = seat.deadline = math.inf
-        return seat
+        _, _, node = heappop(heap)
+        node.timer_at = node.deadline = math.inf
+        return node
 
 
-class Questions:
-    """The requests that still wait for an answer."""
+class PendingRequests:
+    """The requests that are waiting for an answer."""
 
     def __init__(self) -> None:
         self._last = 0
@@ -199,33 +200,33 @@ class Questions:
         return self._last
 
     def add(self, token: int, node_id: NodeId, callback: Callable[[Any, bool], None]) -> None:
-        """Wait for the answer to a request."""
+        """Register the callback of a request."""
         self._open[token] = (node_id, callback)
 
     def forget(self, token: int) -> None:
-        """Want no more answers."""
+        """Unregister a request."""
         self._open.pop(token, None)
 
     def answer(self, token: int, result: Any, final: bool = True) -> None:
-        """Hand an answer to whoever asked, unless it wants none any more."""
-        question = self._open.pop(token, None) if final else self._open.get(token)
-        if question is not None:
-            question[1](result, final)
+        """Pass an answer to the request's callback, if it is still registered."""
+        request = self._open.pop(token, None) if final else self._open.get(token)
+        if request is not None:
+            request[1](result, final)
 
-    def end(self, seat: HostedNode | None = None) -> list[tuple[int, Exception]]:
-        """Return what to answer to all that wait for one node, or for any because all is closed."""
-        questions = list(self._open.items())  # at one stroke: other threads may be asking
-        if seat is None:
-            return [(token, Closed("the cluster was closed before it answered")) for token, _ in questions]
-        return [(token, down(seat)) for token, (asked, _) in questions if asked == seat.id]
+    def end(self, node: HostedNode | None = None) -> list[tuple[int, Exception]]:
+        """Return the token and the error for each pending request to a node; without a node, for all requests."""
+        requests = list(self._open.items())  # copied atomically, because other threads may add requests
+        if node is None:
+            return [(token, Closed("the cluster was closed before it answered")) for token, _ in requests]
+        return [(token, down(node)) for token, (asked, _) in requests if asked == node.id]
 
 
-def down(seat: HostedNode) -> PeerDown:
-    """Say that a node is down, and why if it is its own fault."""
-    why = f": it raised {seat.raised}. Correct that and" if seat.raised else ";"
-    return PeerDown(f"{seat.id} is down{why} restart it, or ask another", node=seat.id)
+def down(node: HostedNode) -> PeerDown:
+    """Return the error for a node that is down, including the exception that crashed it."""
+    why = f": it raised {node.raised}. Correct that and" if node.raised else ";"
+    return PeerDown(f"{node.id} is down{why} restart it, or ask another", node=node.id)
 
 
 def no_such_node(node_id: NodeId, nodes: Iterable[NodeId]) -> NoSuchNode:
-    """Say that there is no such node, and which there are."""
+    """Return the error for an unknown node, which lists the known ones."""
     return NoSuchNode(f"there is no node {node_id!r}; there are: {', '.join(nodes) or 'none'}", node=node_id)

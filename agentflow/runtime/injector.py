@@ -1,7 +1,7 @@
-"""What makes faults happen to a host in virtual time, and ends them.
+"""Applies planned faults to a host in virtual time, and reverts them when they end.
 
-Law: several faults may be in force at once; the wires are always what the wires were before them, made
-worse by each. A node comes back when nothing keeps it down any more.
+Faults may overlap. The network is always its fault-free configuration plus the effects of all active
+faults, and a node restarts only when no active fault keeps it down.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ __all__ = ["Injector"]
 
 _DISK = (DiskFault.FAIL, DiskFault.FULL, DiskFault.TORN)
 _DOWN = ("crash", "worker_crash", "fail_disk")
-_WIRES = ("partition", "one_way", "loss", "delay", "duplicate", "reorder")
+_NETWORK = ("partition", "one_way", "loss", "delay", "duplicate", "reorder")
 
 
 class Injector:
-    """Strikes a host with faults.
+    """Injects faults into a host.
 
     Parameters
     ----------
     driver : VirtualDriver
-        Moves the host's time.
+        The host's driver.
     leader : callable
-        Says who leads; see `agentflow.runtime.nemesis.LEADER`.
+        Returns the current leader, for `agentflow.runtime.nemesis.LEADER`.
     groups : callable
-        Says which nodes are of one sort: masters, workers. A partition parts those of each sort that is on
-        its side, and nobody else.
+        Returns the nodes by role, such as masters and workers. A partition splits only the groups that
+        have a member among its nodes.
     disk_seed : str
-        Fixes what is left of a torn write.
+        The seed that decides what remains of a torn write.
     """
 
     def __init__(
@@ -56,13 +56,13 @@ class Injector:
         self._seed = disk_seed
         self._number = 0
         self._active: dict[int, Fault] = {}
-        self._ends: dict[int, tuple[NodeId, ...]] = {}
-        self._usual: dict[tuple[str, NodeId], float] = {}
-        """What clocks and disks that a fault has struck were like before."""
-        self._wires: Network | None = None
-        """What the wires would be without any fault, while there is one."""
-        self._worse: Network | None = None
-        """How the faults left them: what differs from that was done by somebody else since."""
+        self._targets: dict[int, tuple[NodeId, ...]] = {}
+        self._original: dict[tuple[str, NodeId], float] = {}
+        """The original clock rate or disk delay of each node that has such a fault."""
+        self._baseline: Network | None = None
+        """The network without any faults, while a network fault is active."""
+        self._degraded: Network | None = None
+        """The network as the faults left it. Any difference from this is a change that the user made since."""
 
     @property
     def _host(self) -> Host:
@@ -70,11 +70,11 @@ class Injector:
 
     @property
     def active(self) -> list[Fault]:
-        """The faults in force."""
+        """The faults that are currently active."""
         return list(self._active.values())
 
     def inject(self, faults: Iterable[Fault]) -> None:
-        """Have faults strike at their times; those whose time is past strike now."""
+        """Schedule faults. Those whose time has passed start immediately."""
         known = set(self._host.nodes) | {LEADER}
         plan = list(faults)
         for fault in plan:
@@ -90,15 +90,15 @@ class Injector:
             self._driver.at(fault.at, self._begin, self._number, fault)
 
     def heal(self) -> None:
-        """End every fault in force now."""
+        """End all active faults."""
         for number in list(self._active):
             self._end(number)
 
     # --- beginning and ending -----------------------------------------------------------------------------
 
     def _begin(self, number: int, fault: Fault) -> None:
-        nodes = tuple(dict.fromkeys(self._named(fault.nodes)))
-        if fault.kind in _WIRES:
+        nodes = tuple(dict.fromkeys(self._resolve(fault.nodes)))
+        if fault.kind in _NETWORK:
             if fault.nodes and not nodes:
                 return
         else:
@@ -106,13 +106,13 @@ class Injector:
             if not nodes:
                 return
         self._active[number] = fault
-        self._ends[number] = nodes
-        self._note(number, fault.kind, "begin", nodes)
-        if fault.kind in _WIRES:
-            self._rewire()
+        self._targets[number] = nodes
+        self._record(number, fault.kind, "begin", nodes)
+        if fault.kind in _NETWORK:
+            self._update_network()
         else:
             for node in nodes:
-                self._strike(fault, node)
+                self._apply(fault, node)
         if fault.seconds < math.inf:
             self._driver.after(fault.seconds, self._end, number)
 
@@ -120,21 +120,21 @@ class Injector:
         fault = self._active.pop(number, None)
         if fault is None:
             return
-        nodes = self._ends.pop(number)
-        self._note(number, fault.kind, "end", nodes)
-        if fault.kind in _WIRES:
-            self._rewire()
+        nodes = self._targets.pop(number)
+        self._record(number, fault.kind, "end", nodes)
+        if fault.kind in _NETWORK:
+            self._update_network()
             return
         for node in nodes:
             if node in self._host.nodes:
-                self._mend(fault, node)
+                self._revert(fault, node)
 
-    def _note(self, number: int, kind: str, phase: str, nodes: tuple[NodeId, ...]) -> None:
+    def _record(self, number: int, kind: str, phase: str, nodes: tuple[NodeId, ...]) -> None:
         self._host.trace.append(
             self._driver.now, "", "nemesis", type=kind, payload=(number, phase, list(nodes))
         )
 
-    def _named(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+    def _resolve(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         named = [self._leader() if node == LEADER else node for node in nodes]
         return [node for node in named if node is not None]
 
@@ -145,25 +145,26 @@ class Injector:
 
     # --- nodes --------------------------------------------------------------------------------------------
 
-    def _strike(self, fault: Fault, node: NodeId) -> None:
+    def _apply(self, fault: Fault, node: NodeId) -> None:
         host, driver = self._host, self._driver
         if fault.kind in ("crash", "worker_crash"):
             host.crash(node, "nemesis")
         elif fault.kind == "pause":
             host.pause(node)
         elif fault.kind == "skew":
-            self._usual.setdefault((fault.kind, node), host.rate(node))
+            self._original.setdefault((fault.kind, node), host.rate(node))
             host.skew(node, rate=fault.amount)
         elif fault.kind == "slow_disk":
-            self._usual.setdefault((fault.kind, node), driver.disk_delay_ms(node))
+            self._original.setdefault((fault.kind, node), driver.disk_delay_ms(node))
             driver.slow_disk(node, fault.amount)
         elif fault.kind == "fail_disk":
             faulty(host, node, f"{self._seed}/{self._number}").inject(_DISK[int(fault.amount)])
 
-    def _mend(self, fault: Fault, node: NodeId) -> None:
+    def _revert(self, fault: Fault, node: NodeId) -> None:
         host, driver = self._host, self._driver
         again = any(
-            other.kind == fault.kind and node in self._ends[number] for number, other in self._active.items()
+            other.kind == fault.kind and node in self._targets[number]
+            for number, other in self._active.items()
         )
         if fault.kind in _DOWN:
             if fault.kind == "fail_disk":
@@ -172,45 +173,45 @@ class Injector:
                     disk.make_room()
                     disk.plan.clear()
             kept_down = any(
-                other.kind in _DOWN[:2] and node in self._ends[number]
+                other.kind in _DOWN[:2] and node in self._targets[number]
                 for number, other in self._active.items()
             )
             if not kept_down and (fault.kind == "fail_disk" or host.state(node) == "down"):
-                # A node whose disk failed has said no more since: it begins again from what it holds.
+                # A node stops responding after a disk failure, so it needs a restart.
                 host.restart(node)
         elif again:
             return
         elif fault.kind == "pause":
             host.resume(node)
         elif fault.kind == "skew":
-            host.skew(node, rate=self._usual.pop((fault.kind, node)))
+            host.skew(node, rate=self._original.pop((fault.kind, node)))
         elif fault.kind == "slow_disk":
-            driver.slow_disk(node, self._usual.pop((fault.kind, node)))
+            driver.slow_disk(node, self._original.pop((fault.kind, node)))
 
-    # --- wires --------------------------------------------------------------------------------------------
+    # --- network ------------------------------------------------------------------------------------------
 
-    def _rewire(self) -> None:
-        """Set the wires to what they would be without any fault, made worse by those in force."""
+    def _update_network(self) -> None:
+        """Reset the network to its fault-free configuration, then apply the active faults."""
         network = self._host.network
         assert isinstance(network, Network)
-        wired = [
-            (fault, self._ends[number]) for number, fault in self._active.items() if fault.kind in _WIRES
+        active = [
+            (fault, self._targets[number]) for number, fault in self._active.items() if fault.kind in _NETWORK
         ]
-        if self._wires is None:
-            self._wires = network.copy()
-        elif self._worse is not None and self._worse.version != network.version:
-            self._wires.follow(self._worse, network)
-        network.restore(self._wires)
-        if not wired:
-            self._wires = self._worse = None
+        if self._baseline is None:
+            self._baseline = network.copy()
+        elif self._degraded is not None and self._degraded.version != network.version:
+            self._baseline.follow(self._degraded, network)
+        network.restore(self._baseline)
+        if not active:
+            self._baseline = self._degraded = None
             return
-        parted = bool(network.describe().get("partition"))
-        for fault, nodes in wired:
+        is_split = bool(network.describe().get("partition"))
+        for fault, nodes in active:
             if fault.kind == "partition":
                 others = self._others(nodes)
-                if not parted and nodes and others:
+                if not is_split and nodes and others:
                     network.partition(nodes, others)
-                    parted = True
+                    is_split = True
                 else:
                     for a in nodes:
                         for b in others:
@@ -228,12 +229,12 @@ class Injector:
                 network.reorder_ms = max(network.reorder_ms, 50.0)
             else:
                 setattr(network, fault.kind, max(getattr(network, fault.kind), fault.amount))
-        self._worse = network.copy()
+        self._degraded = network.copy()
 
     def _others(self, side: tuple[NodeId, ...]) -> list[NodeId]:
-        """Return who is on the other side."""
-        parted = [group for group in self._groups() if any(node in side for node in group)]
-        return [node for group in parted for node in group if node not in side]
+        """Return the nodes on the other side of a partition."""
+        groups = [group for group in self._groups() if any(node in side for node in group)]
+        return [node for group in groups for node in group if node not in side]
 
 
 def _can_fail(disk: Disk | None) -> bool:
@@ -241,14 +242,14 @@ def _can_fail(disk: Disk | None) -> bool:
 
 
 def faulty(host: Host, node: NodeId, seed: str) -> FaultyDisk:
-    """Put a disk that can fail over a node's own, unless it is one; return it."""
+    """Wrap a node's disk in a `FaultyDisk`, unless it already is one, and return that."""
     disk = host.disk(node)
     if disk is None:
         raise Refused(f"{node} has no disk that can fail; masters have one")
     if isinstance(disk, FaultyDisk):
         return disk
     if not _can_fail(disk):
-        raise Refused(f"{node} keeps its values on a disk that cannot be made to fail; masters' disks can")
+        raise Refused(f"{node} has a disk that does not support faults; only the disks of masters do")
     over = FaultyDisk(disk, rng=random.Random(f"{seed}/{node}"))  # type: ignore[arg-type]
     host.replace_disk(node, over)
     return over

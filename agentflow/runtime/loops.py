@@ -1,27 +1,29 @@
-"""The asyncio loop of the library: one a process, in a daemon thread of its own.
+"""The library's asyncio loop, which runs in one daemon thread per process.
 
-Law: the thread lives exactly as long as somebody uses it. It starts with the first user and has ended,
-its tasks cancelled and its descriptors closed, when the last one's `release` returns.
+The thread starts with its first user. When the last user's `release` returns, the thread has ended, its
+tasks are cancelled and its file descriptors are closed.
 
-A loop of its own is why a busy notebook cell stops no election: the cell blocks the kernel's loop, not
-this one.
+The separate loop is why a busy notebook cell does not delay heartbeats: the cell blocks only the kernel's loop.
 """
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
+import contextvars
 import inspect
 import logging
+import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.errors import Refused
-from agentflow.runtime.wakeup import LoopWaker
 
-__all__ = ["LoopThread", "run_sync"]
+__all__ = ["LoopThread", "LoopWaker", "run_sync"]
 
 T = TypeVar("T")
 
@@ -29,7 +31,7 @@ _log = logging.getLogger("agentflow")
 
 
 class LoopThread:
-    """A loop running in a daemon thread, shared by all who acquire it.
+    """An event loop in a daemon thread, shared by reference counting.
 
     Examples
     --------
@@ -45,7 +47,7 @@ class LoopThread:
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self._users = 0
-        self._is_parents = False
+        self._is_inherited = False
         self._stopping = False
         started = threading.Event()
         self._thread = threading.Thread(
@@ -56,13 +58,13 @@ class LoopThread:
         except RuntimeError as error:
             self.loop.close()
             raise Refused(
-                f"{error}, and what lives in real time needs one; af.Simulation(...) needs none, and runs in a browser too"
+                f"{error}, but a real-time cluster needs one; af.Simulation(...) needs no thread and also runs in a browser"
             ) from error
         started.wait()
 
     @classmethod
     def acquire(cls) -> LoopThread:
-        """Return the process's loop, started if need be, as one more user of it."""
+        """Return the process's loop thread, starting it if necessary, and count one more user."""
         with cls._lock:
             shared = cls._shared
             if shared is None or not shared._thread.is_alive():
@@ -71,11 +73,11 @@ class LoopThread:
             return shared
 
     def release(self) -> None:
-        """Use it no more. The last user ends it, and waits for that unless it runs on the loop itself."""
+        """Count one user less. The last one stops the thread, and waits for that unless it runs on the loop."""
         cls = type(self)
         with cls._lock:
             self._users -= 1
-            if self._users or self._is_parents:
+            if self._users or self._is_inherited:
                 return
             self._stopping = True
             if cls._shared is self:
@@ -86,19 +88,19 @@ class LoopThread:
 
     @classmethod
     def forget(cls) -> None:
-        """Begin anew in a forked child, where the parent's thread does not exist."""
+        """Discard the loop thread in a forked child, where it does not exist."""
         shared, cls._shared = cls._shared, None
         if shared is not None:
-            shared._is_parents = True
+            shared._is_inherited = True
 
     @property
     def is_on_loop(self) -> bool:
-        """Whether the caller runs on this loop's thread."""
-        # The thread that forks keeps its number in the child, so the loop's own may seem to be there.
-        return threading.get_ident() == self._thread.ident and not self._is_parents
+        """Whether the caller is running in this loop's thread."""
+        # A forking thread keeps its id in the child, so the id alone is not enough.
+        return threading.get_ident() == self._thread.ident and not self._is_inherited
 
     def waker(self, fn: Callable[[], None]) -> LoopWaker:
-        """Return what has `fn` called on the loop when somebody rings it."""
+        """Return a `LoopWaker` that calls `fn` on this loop."""
         return LoopWaker(self.loop, fn)
 
     def call(self, fn: Callable[[], T]) -> T:
@@ -121,7 +123,7 @@ class LoopThread:
         ended = threading.Event()
 
         async def guarded() -> tuple[T | None, BaseException | None]:
-            # SystemExit out of a task would end the loop under all its other users.
+            # A SystemExit that escaped from the task would stop the loop for all its other users.
             try:
                 return await awaitable, None
             except (SystemExit, KeyboardInterrupt) as error:
@@ -148,14 +150,14 @@ class LoopThread:
                 try:
                     self.loop.run_forever()
                 except BaseException:
-                    # A callback let SystemExit or KeyboardInterrupt through; the loop has other users.
+                    # A callback raised SystemExit or KeyboardInterrupt. Keep running for the loop's other users.
                     _log.exception("a callback tried to end agentflow's loop")
-            self.loop.run_until_complete(self._settle())
+            self.loop.run_until_complete(self._shut_down())
         finally:
             asyncio.set_event_loop(None)
             self.loop.close()
 
-    async def _settle(self) -> None:
+    async def _shut_down(self) -> None:
         tasks = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
         for task in tasks:
             task.cancel()
@@ -167,25 +169,84 @@ class LoopThread:
 in_children(LoopThread.forget)
 
 
-def run_sync(awaitable: Awaitable[T]) -> T:
-    """Run a coroutine on agentflow's loop and block for its result.
+class LoopWaker:
+    """Schedules a callback on an event loop from any thread.
 
-    It does the same in a notebook cell, a script and a worker. An interrupt cancels the coroutine.
+    On Linux it uses an eventfd, which takes half the CPU time of `call_soon_threadsafe` (that allocates a
+    handle and reads its socket twice per call). Calls to `wake` before the callback runs are then merged
+    into one.
+
+    Parameters
+    ----------
+    loop : AbstractEventLoop
+        A loop that is running or about to run.
+    fn : callable
+        The callback. With an eventfd it runs in an empty context, not in that of the caller.
+    """
+
+    __slots__ = ("_eventfd", "_fn", "_is_closed", "_lock", "_loop")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, fn: Callable[[], None]) -> None:
+        self._loop = loop
+        self._fn = fn
+        self._lock = threading.Lock()
+        self._is_closed = False
+        self._eventfd = -1
+        if sys.platform == "linux" and hasattr(os, "eventfd"):
+            self._eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+            contextvars.Context().run(loop.call_soon_threadsafe, self._register)
+
+    def wake(self) -> None:
+        """Schedule the callback. This is thread-safe, and does nothing after `close`."""
+        # The lock keeps the descriptor from being closed, and possibly reused, during the write.
+        with self._lock:
+            if self._is_closed:
+                return
+            if sys.platform == "linux" and self._eventfd >= 0:
+                os.eventfd_write(self._eventfd, 1)
+                return
+        with contextlib.suppress(RuntimeError):  # the loop was closed in the meantime
+            self._loop.call_soon_threadsafe(self._fn)
+
+    def close(self) -> None:
+        """Release the descriptor. This must be called on the loop."""
+        with self._lock:
+            self._is_closed = True
+            eventfd, self._eventfd = self._eventfd, -1
+        if eventfd >= 0:
+            self._loop.remove_reader(eventfd)
+            os.close(eventfd)
+
+    def _register(self) -> None:
+        if self._eventfd >= 0:
+            self._loop.add_reader(self._eventfd, self._on_readable)
+
+    def _on_readable(self) -> None:
+        if sys.platform == "linux":
+            with contextlib.suppress(BlockingIOError):
+                os.eventfd_read(self._eventfd)
+        self._fn()
+
+
+def run_sync(awaitable: Awaitable[T]) -> T:
+    """Run a coroutine on agentflow's event loop and block until it returns.
+
+    This works in a notebook cell, a script and a task alike. A keyboard interrupt cancels the coroutine.
 
     Parameters
     ----------
     awaitable : awaitable
-        What to wait for.
+        The coroutine or other awaitable to run.
 
     Returns
     -------
     Any
-        What the coroutine returns; what it raises is raised here.
+        The result of the coroutine. Its exceptions propagate.
 
     Raises
     ------
     Refused
-        If called on agentflow's loop itself, which would wait for itself for ever: use `await` there.
+        If called on agentflow's loop itself, which would deadlock; use `await` there.
 
     Examples
     --------

@@ -1,7 +1,7 @@
-"""Faults as values, planned from a seed: what breaks, when, for how long.
+"""Fault plans: which nodes or links fail, when, and for how long.
 
-Law: a plan is fixed by its seed and the names of the nodes, before the run begins; what a fault did is undone
-when it ends, and only that. So a plan can be printed, cut down and played again.
+A plan is determined by its seed and the node names before the run begins, and each fault undoes exactly
+its own effect when it ends. A plan can therefore be printed, shrunk and replayed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["KINDS", "LEADER", "Fault", "Nemesis", "landed"]
 
 LEADER: Final = "@leader"
-"""Stands in a fault for whoever leads when it strikes."""
+"""A placeholder in `Fault.nodes` for the node that is leader when the fault starts."""
 
 _AMOUNT: Final[dict[str, tuple[float, float]]] = {
     "crash": (0, 0),
@@ -40,26 +40,28 @@ _AMOUNT: Final[dict[str, tuple[float, float]]] = {
     "worker_crash": (0, 0),
 }
 KINDS: Final = tuple(_AMOUNT)
-"""Every kind of fault there is."""
+"""All kinds of fault."""
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One thing that breaks, and when it is mended.
+    """One fault, with its start time and duration.
 
     Parameters
     ----------
     kind : str
         One of `KINDS`.
     at : float
-        When it strikes.
+        The start time, in seconds.
     seconds : float
-        How long it lasts; infinite: until somebody mends it.
+        The duration. By default the fault lasts until it is healed.
     nodes : tuple of str
-        Whom it strikes. Of a `partition`, one of its sides; of a `one_way` cut, the sender and then those it
-        cannot reach; for faults of the network none means all. `LEADER` stands for whoever leads then.
+        The affected nodes. For `partition`, one side of it. For `one_way`, the sender followed by the
+        nodes that it cannot reach. For other network faults, an empty tuple means all nodes. `LEADER`
+        means the leader at the start time.
     amount : float
-        `loss`, `duplicate`, `reorder`: a probability. `delay`, `slow_disk`: milliseconds. `skew`: how fast
-        the clock runs. `fail_disk`: 0 a failing write, 1 a full disk, 2 power lost within a write.
+        For `loss`, `duplicate` and `reorder`, a probability. For `delay` and `slow_disk`, milliseconds.
+        For `skew`, the clock rate. For `fail_disk`, 0 is a failed write, 1 a full disk and 2 a power loss
+        during a write.
 
     Examples
     --------
@@ -92,14 +94,14 @@ class Fault(msgspec.Struct, frozen=True):
                 f"skew needs the rate of the clock, where 1 is correct, not {self.amount!r}", field="amount"
             )
         if not self.nodes and self.kind in _NEEDS_NODES:
-            raise InvalidConfig(f"{self.kind} needs to know which nodes; give nodes=", field="nodes")
+            raise InvalidConfig(f"{self.kind} needs target nodes; pass nodes=", field="nodes")
 
 
 _NEEDS_NODES: Final = frozenset(KINDS) - {"loss", "delay", "duplicate", "reorder"}
 
 
 class _Part(msgspec.Struct, frozen=True):
-    """One stream of faults: kinds to choose from, how often, how long."""
+    """One stream of faults: the kinds to choose from, the interval between faults, and their duration."""
 
     kinds: tuple[str, ...]
     every: tuple[float, float]
@@ -107,16 +109,18 @@ class _Part(msgspec.Struct, frozen=True):
 
 
 class Nemesis:
-    """What breaks, how often and for how long; its plan comes from the seed of the run.
+    """A generator of random faults. The seed of the run determines its plan.
+
+    Combine several with `|` to run them side by side.
 
     Parameters
     ----------
     *kinds : str
-        Kinds of fault to choose from; none, or `all`, for every kind.
+        The kinds of fault to choose from. The default, or `all`, is every kind.
     every : (float, float)
-        Bounds of the seconds from one fault to the next.
+        The bounds of the random interval between two faults, in seconds.
     seconds : (float, float)
-        Bounds of how long each lasts; faults may overlap.
+        The bounds of the random duration of each fault. Faults may overlap.
 
     Examples
     --------
@@ -167,7 +171,7 @@ class Nemesis:
 
     @property
     def kinds(self) -> tuple[str, ...]:
-        """The kinds it chooses from."""
+        """The kinds of fault that it chooses from."""
         return tuple(dict.fromkeys(kind for part in self.parts for kind in part.kinds))
 
     def plan(
@@ -180,18 +184,25 @@ class Nemesis:
         until: float,
         leads: bool = True,
     ) -> list[Fault]:
-        """Draw the faults of one run, in the order they strike.
+        """Return the faults of one run, sorted by start time.
 
         Parameters
         ----------
         seed : int or str
-            Fixes every choice.
+            Determines all random choices.
         masters, workers : sequence of str
-            Whom to strike; workers are struck by `worker_crash` only, and parted from masters.
+            The nodes. Workers are affected only by `worker_crash`, by partitions and by faults of the
+            whole network.
         start, until : float
-            Nothing is broken before the one and after the other.
+            All faults start and end within this interval.
         leads : bool
-            Whether one of them leads at times, and so may be struck for that.
+            Whether the masters elect a leader, which faults may then target.
+
+        Examples
+        --------
+        >>> faults = Nemesis("crash", every=(4, 5)).plan(seed=1, masters=["m1", "m2", "m3"], until=12)
+        >>> [fault.kind for fault in faults]
+        ['crash', 'crash']
         """
         faults = []
         for number, part in enumerate(self.parts):
@@ -216,7 +227,7 @@ def _draw(
     workers: list[NodeId],
     leads: bool,
 ) -> Fault:
-    """Choose whom a fault strikes and how hard."""
+    """Choose the nodes and the amount of one fault."""
     low, high = _AMOUNT[kind]
     amount = rng.uniform(low, high)
     nodes: Iterable[NodeId] = ()
@@ -224,7 +235,7 @@ def _draw(
         nodes = [rng.choice(workers)]
     elif kind == "partition":
         side = rng.sample(masters, rng.randint(1, len(masters) - 1))
-        # Half of the time workers find themselves on a side as well, else they reach both.
+        # In half of the partitions the workers are split too; otherwise they reach both sides.
         nodes = side + (rng.sample(workers, rng.randint(0, len(workers))) if rng.random() < 0.5 else [])
         if rng.random() < 0.3 and leads:
             nodes = [LEADER, *nodes][: max(1, len(side))]
@@ -257,7 +268,7 @@ def _bounds(field: str, value: tuple[float, float], least: float = 1e-3) -> tupl
     return (low, high)
 
 
-# --- what came of a plan ----------------------------------------------------------------------------------
+# --- effects of a plan ----------------------------------------------------------------------------------
 
 _REASONS: Final = {"partition": ("partition", "cut"), "one_way": ("cut", "partition"), "loss": ("loss",)}
 _TOUCHES: Final[dict[str, Callable[[Record], bool]]] = {
@@ -269,17 +280,17 @@ _TOUCHES: Final[dict[str, Callable[[Record], bool]]] = {
 
 
 def landed(records: Iterable[Record]) -> dict[str, int]:
-    """Count, by kind, the faults that had an effect on the run that the trace tells of.
+    """Count, by kind, the faults in a trace that had an effect.
 
-    A partition that parted nobody who spoke, a loss that lost nothing, a crash of a node that was down:
-    those struck and did not land.
+    A partition that blocked no message, a loss that dropped nothing and a crash of a node that was
+    already down are not counted.
 
     Examples
     --------
     >>> landed([])
     {}
     """
-    # Faults in force that have not landed yet: usually none or one, in the thousands of messages of a run.
+    # The active faults that have had no effect yet; usually none or one.
     open_faults: dict[int, tuple[str, frozenset[NodeId]]] = {}
     done: dict[int, str] = {}
     arrived: set[int] = set()

@@ -1,6 +1,6 @@
-"""What the code of a node refers to: the functions that it can reach, and its calls that wait in real time.
+"""Static analysis of a node's bytecode: the functions that it can reach, and its blocking calls.
 
-Law: none of the user's code runs here. What is found is good for a warning, not for a proof.
+No user code is run. The analysis is approximate: good enough for a warning, not for a proof.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ class Reachable:
     Attributes
     ----------
     functions : list of function
-        These methods, and the user's functions and methods that they name, directly or not.
+        The methods, and the user's functions and methods that they refer to, directly or indirectly.
     names : set of str
-        All names of attributes and global variables in them.
+        The names of all attributes and global variables that they use.
     strings : set of str
         All their string constants.
 
@@ -85,7 +85,7 @@ class Reachable:
 
 
 def methods_of(kind: type) -> Iterator[tuple[str, FunctionType]]:
-    """Yield the methods of a class and then of its bases, by name; a decorated one also as it was written."""
+    """Yield the name and function of each method of a class and its bases, and of what a decorator wraps."""
     for base in kind.__mro__:
         for name, value in vars(base).items():
             method = value.__func__ if type(value) in (staticmethod, classmethod) else value
@@ -97,7 +97,7 @@ def methods_of(kind: type) -> Iterator[tuple[str, FunctionType]]:
 
 
 def codes_of(code: CodeType) -> Iterator[CodeType]:
-    """Yield a code object and those of the functions and comprehensions in it."""
+    """Yield a code object and those of its nested functions and comprehensions."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -105,7 +105,7 @@ def codes_of(code: CodeType) -> Iterator[CodeType]:
 
 
 def variables_of(function: FunctionType) -> dict[str, Any]:
-    """Return the variables that have a value before a function is called: its closure and its defaults."""
+    """Return the variables that are known before a function is called: its closure and its defaults."""
     code = function.__code__
     variables = {}
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -116,9 +116,9 @@ def variables_of(function: FunctionType) -> dict[str, Any]:
 
 
 def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]) -> dict[int, str]:
-    """Return the lines of some code that wait in real time, each with the name of what it calls.
+    """Return the lines of a code object that block in real time, each with the name of the blocking call.
 
-    `module` has its global variables, and `variables` its other ones, as far as they are known.
+    `module` holds its global variables, and `variables` the other ones that are known.
 
     Examples
     --------
@@ -134,7 +134,7 @@ def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, 
 def _name_of_wait(value: Any) -> str:
     if value is None:
         return ""
-    # By identity, for Jupyter replaces these.
+    # Compared by identity, because Jupyter replaces these functions.
     if value is builtins.input or value is sys.stdin:
         return "input"
     if value is getattr(sys.modules.get("getpass"), "getpass", None):
@@ -147,7 +147,7 @@ def _name_of_wait(value: Any) -> str:
 def _referenced(
     code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]
 ) -> Iterator[tuple[int, Any]]:
-    """Yield the lines and values of the variables, and of their attributes, that some code reads."""
+    """Yield the line and the value of each variable and attribute that a code object reads."""
     imported: dict[str, Any] = {}
     source = value = None
     is_importing = False
@@ -174,7 +174,7 @@ def _referenced(
 
 @functools.lru_cache(maxsize=1024)
 def _instructions(code: CodeType) -> tuple[tuple[int, str, str], ...]:
-    """Return the line, operation and name of each instruction; one that joins two operations counts as two."""
+    """Return the line, operation and name of each instruction. A superinstruction is split in two."""
     found = []
     for each in dis.get_instructions(code):
         line = (each.positions and each.positions.lineno) or code.co_firstlineno

@@ -1,7 +1,7 @@
-"""What happens with the effects that a node's machine returns: messages, writes, work, answers.
+"""The second half of a turn: performs a machine's effects, which are messages, writes, tasks and answers.
 
-Law: an effect is performed in its turn, in its order, by the incarnation that asked for it, or not at
-all; and what a machine says after a write leaves only when that write is durable.
+Effects are performed in order, and only while the incarnation that returned them is up. A message that
+depends on a write is held until that write is durable.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from agentflow.core.raft import Message
 from agentflow.core.record import Record, word_of
 from agentflow.errors import Refused
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.hosted_node import HostedNode, Questions
+from agentflow.runtime.hosted_node import HostedNode, PendingRequests
 from agentflow.runtime.ports import Disk, Driver, Launcher, NoteObserver, save
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Wires
@@ -46,8 +46,8 @@ __all__ = ["Performer", "name_of"]
 _log = logging.getLogger("agentflow")
 
 
-class Site(Protocol):
-    """What the performer needs of its host; see `Host`."""
+class PerformerHost(Protocol):
+    """The parts of `Host` that the performer uses."""
 
     trace: Trace
     network: Wires
@@ -56,7 +56,7 @@ class Site(Protocol):
     strict: bool
     queue: deque[Any]
     fresh: list[tuple[HostedNode, int]]
-    questions: Questions
+    requests: PendingRequests
     on_stop: Callable[[HostedNode], None] | None
     observer: ClassVar[NoteObserver | None]
 
@@ -64,32 +64,32 @@ class Site(Protocol):
 
 
 class Performer:
-    """Performs the effects of a host's nodes, and ends what is under way for a node that goes down."""
+    """Performs the effects of a host's nodes, and cleans up after a node that goes down."""
 
-    def __init__(self, host: Site) -> None:
+    def __init__(self, host: PerformerHost) -> None:
         self._host = host
         self._traffic = Traffic()
         self.next_message = 0
         """The number of the next message."""
 
     def perform(
-        self, seat: HostedNode, machine: Machine, effects: Iterable[Effect], cause: int, now: float
+        self, node: HostedNode, machine: Machine, effects: Iterable[Effect], cause: int, now: float
     ) -> None:
-        """Perform what a machine asked for, up to an effect that takes its node down."""
-        host, source = self._host, seat.id
+        """Perform a machine's effects in order, stopping if one of them takes the node down."""
+        host, source = self._host, node.id
         trace, driver, network = host.trace, host.driver, host.network
         more: Sequence[Effect] = ()
         for effect in effects:
             if type(effect) is Send:
-                if effect.after is not None and effect.after > seat.durable:
-                    seat.held.append((effect, cause))
+                if effect.after is not None and effect.after > node.durable:
+                    node.held.append((effect, cause))
                     continue
-                # `send`, without the call: there are more of these than of all other effects together.
+                # `send`, inlined: messages outnumber all other effects together.
                 number, to, message = self.next_message, effect.to, effect.message
                 self.next_message = number + 1
                 kind = type(message)
                 if kind is Message:
-                    name = message.type._value_  # `name_of` finds the same in six times as long
+                    name = message.type._value_  # six times as fast as `name_of`
                 else:
                     name = _NAMES[kind] if kind in _NAMES else name_of(message)
                 sent = trace.sent(now, source, cause, number, to, name, message)
@@ -101,45 +101,47 @@ class Performer:
             if type(effect) is Note:
                 trace.append(now, source, effect.kind, cause, payload=effect.payload)
                 if effect.kind == "error":
-                    # The last word of a machine that knows it cannot go on.
-                    slip = effect.payload
-                    seat.raised = f"{slip['error']}, in {slip['line']}" if "line" in slip else slip["error"]
-                    if not host.strict:  # in real time nobody need be looking
+                    # The machine reports a fatal error of its own.
+                    report = effect.payload
+                    node.raised = (
+                        f"{report['error']}, in {report['line']}" if "line" in report else report["error"]
+                    )
+                    if not host.strict:  # no exception is raised, so log it
                         _log.error(
                             "%s crashed: %s\n%s",
                             source,
-                            seat.raised,
-                            slip["traceback"],
+                            node.raised,
+                            report["traceback"],
                             extra={"node": source},
                         )
-                    self.stop(seat, "crash", "error")
+                    self.stop(node, "crash", "error")
                 elif host.observer is not None:
                     host.observer(source, machine, effect, now)
             elif type(effect) is Persist:
-                more = (*more, *self._persist(seat, effect, cause, now))
+                more = (*more, *self._persist(node, effect, cause, now))
             elif type(effect) is Answer:
                 trace.append(
-                    now, source, "answer", cause, type=str(effect.token), payload=_shown(effect.result)
+                    now, source, "answer", cause, type=str(effect.token), payload=_for_trace(effect.result)
                 )
                 self.answer(effect.token, effect.result, effect.final)
             elif type(effect) is Execute:
-                self._execute(seat, effect, cause, now)
+                self._execute(node, effect, cause, now)
             elif type(effect) is Abandon:
                 trace.append(now, source, "abandon", cause, type=str(effect.attempt))
-                if effect.attempt in seat.running and host.launcher is not None:
-                    del seat.running[effect.attempt]
-                    host.launcher.abandon(seat.id, seat.incarnation, effect.attempt)
+                if effect.attempt in node.running and host.launcher is not None:
+                    del node.running[effect.attempt]
+                    host.launcher.abandon(node.id, node.incarnation, effect.attempt)
             else:
-                self.fail(seat, TypeError(f"{seat.id} returned {effect!r}, which is not an effect"), cause)
-            if seat.machine is not machine:
-                return  # a callback or a failure took the node down: the rest was never done
+                self.fail(node, TypeError(f"{node.id} returned {effect!r}, which is not an effect"), cause)
+            if node.machine is not machine:
+                return  # a callback or a failure took the node down, so its other effects are dropped
         if more:
-            self.perform(seat, machine, more, cause, now)
+            self.perform(node, machine, more, cause, now)
 
     # --- messages -------------------------------------------------------------------------------------
 
     def send(self, source: NodeId, to: NodeId, message: Any, cause: int, now: float) -> None:
-        """Record a message and put it on its wire."""
+        """Record a message and send it through the network model."""
         number = self.next_message
         self.next_message = number + 1
         sent = self._host.trace.sent(now, source, cause, number, to, name_of(message), message)
@@ -147,16 +149,18 @@ class Performer:
         self._carry(sent, delays, reason, now)
 
     def _carry(self, sent: Record, delays: tuple[float, ...], reason: str, now: float) -> None:
-        """Put every copy of a message on its wire, or say why there is none."""
+        """Send one copy of a message for each delay, or record why it is dropped."""
         if not delays:
             self.drop(sent, now, reason)
         elif len(delays) > 1:
-            sent = msgspec.structs.replace(sent, kind="echo")  # one lost copy says nothing of the others
+            sent = msgspec.structs.replace(
+                sent, kind="echo"
+            )  # a lost duplicate must not be reported to the sender
         for delay in delays:
             self._host.driver.carry(sent, delay)
 
     def drop(self, sent: Record, now: float, reason: str) -> int:
-        """Record that a message, given as the record of its sending, is lost; return the record's number."""
+        """Record the loss of a message, given its send record, and return the new record's sequence number."""
         source, to, name, seen = sent.source, sent.destination, sent.type, sent.lamport
         return self._host.trace.append(
             now, "", "drop", sent.seq, sent.message, source, to, name, reason, seen
@@ -164,131 +168,131 @@ class Performer:
 
     # --- writes ---------------------------------------------------------------------------------------
 
-    def _persist(self, seat: HostedNode, effect: Persist, cause: int, now: float) -> Sequence[Effect]:
-        """Write, now or soon; return what the machine asks for if it has heard already that this is durable."""
-        self._host.trace.append(now, seat.id, "persist", cause, type=str(effect.id), payload=effect.write)
-        disk = seat.disk
+    def _persist(self, node: HostedNode, effect: Persist, cause: int, now: float) -> Sequence[Effect]:
+        """Start a write. If it completes inline, return the machine's further effects."""
+        self._host.trace.append(now, node.id, "persist", cause, type=str(effect.id), payload=effect.write)
+        disk = node.disk
         if disk is None:
-            self.fail(seat, Refused(f"{seat.id} persists but has no disk; add it with disk="), cause)
-        elif self._host.driver.prompt and not (
-            disk.blocking or seat.paused or seat.held or seat.broken == seat.incarnation
+            self.fail(node, Refused(f"{node.id} persists but has no disk; add it with disk="), cause)
+        elif self._host.driver.writes_inline and not (
+            disk.blocking or node.paused or node.held or node.broken == node.incarnation
         ):
-            return self._write_now(seat, effect, disk, cause, now)
+            return self._write_now(node, effect, disk, cause, now)
         else:
-            self._host.driver.save(seat.id, seat.incarnation, effect.id, disk, effect.write)
+            self._host.driver.save(node.id, node.incarnation, effect.id, disk, effect.write)
         return ()
 
     def _write_now(
-        self, seat: HostedNode, effect: Persist, disk: Disk, cause: int, now: float
+        self, node: HostedNode, effect: Persist, disk: Disk, cause: int, now: float
     ) -> Sequence[Effect]:
-        """Write and tell the machine in this turn: what waits for the write need not wait for the next one."""
+        """Write and notify the machine within this turn, so that dependent effects need not wait for the next."""
         reason = save(disk, effect.write)
         if reason:
-            seat.broken = seat.incarnation
-            self._host.queue.append((seat.id, seat.incarnation, PersistFailed(effect.id, reason), cause))
+            node.broken = node.incarnation
+            self._host.queue.append((node.id, node.incarnation, PersistFailed(effect.id, reason), cause))
             return ()
-        machine = seat.machine
+        machine = node.machine
         assert machine is not None, "only what is up persists"
-        cause = self._host.trace.append(now, seat.id, "persisted", cause, type=str(effect.id)).seq
-        seat.durable = max(seat.durable, effect.id)
+        cause = self._host.trace.append(now, node.id, "persisted", cause, type=str(effect.id)).seq
+        node.durable = max(node.durable, effect.id)
         try:
-            machine.handle(Persisted(effect.id), seat.local(now))
+            machine.handle(Persisted(effect.id), node.local_time(now))
             return machine.ready()
         except Exception as error:
-            self.fail(seat, error, cause)
+            self.fail(node, error, cause)
             return ()
 
-    def persisted(self, seat: HostedNode, write: int, cause: int, now: float) -> None:
-        """Send what a node had to say after a write that is now durable."""
-        if write > seat.durable:
-            seat.durable = write
-        while seat.held and seat.held[0][0].after <= seat.durable:  # type: ignore[operator]
-            held = seat.held.popleft()[0]
-            self.send(seat.id, held.to, held.message, cause, now)
+    def persisted(self, node: HostedNode, write: int, cause: int, now: float) -> None:
+        """Send the messages that were held for a write that is now durable."""
+        if write > node.durable:
+            node.durable = write
+        while node.held and node.held[0][0].after <= node.durable:  # type: ignore[operator]
+            held = node.held.popleft()[0]
+            self.send(node.id, held.to, held.message, cause, now)
 
     # --- work -----------------------------------------------------------------------------------------
 
-    def _execute(self, seat: HostedNode, effect: Execute, cause: int, now: float) -> None:
+    def _execute(self, node: HostedNode, effect: Execute, cause: int, now: float) -> None:
         attempts = (*[attempt for attempt, _ in effect.works], *effect.along)
-        self._host.trace.append(now, seat.id, "execute", cause, payload=attempts)
-        launcher, node_id, incarnation, running = self._host.launcher, seat.id, seat.incarnation, seat.running
+        self._host.trace.append(now, node.id, "execute", cause, payload=attempts)
+        launcher, node_id, incarnation, running = self._host.launcher, node.id, node.incarnation, node.running
         if launcher is None:
-            self.fail(seat, Refused(f"{node_id} executes but the host has no launcher; give it one"), cause)
+            self.fail(node, Refused(f"{node_id} executes but the host has no launcher; give it one"), cause)
             return
         running.update(dict.fromkeys(attempts))
-        # Bound to data, not to variables, so that a copied host's work reports to the copy.
+        # A partial instead of a closure, so that in a deep copy of the host it reports to the copy.
         done = functools.partial(self._host.finished, node_id, incarnation)
         for attempt, work in effect.works:
             try:
                 launcher.launch(node_id, incarnation, attempt, work, done)
             except Exception as error:
                 _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
-                # An executor that takes no more is a failed attempt, not a failed node.
+                # An executor that rejects work fails the attempt, not the node.
                 done([(attempt, error)])
 
     # --- answers --------------------------------------------------------------------------------------
 
     def answer(self, token: int, result: Any, final: bool = True) -> None:
-        """Call back whoever asked."""
+        """Pass an answer to the callback of a request."""
         try:
-            self._host.questions.answer(token, result, final)
+            self._host.requests.answer(token, result, final)
         except Exception:
             if self._host.strict:
                 raise
             _log.exception("the callback of request %s raised", token)
 
-    def answer_all(self, seat: HostedNode | None) -> None:
-        """Answer with an error all that wait for a node, or for any node because the host is closed."""
-        for token, error in self._host.questions.end(seat):
+    def answer_all(self, node: HostedNode | None) -> None:
+        """Fail all pending requests to a node, or with None to any node."""
+        for token, error in self._host.requests.end(node):
             self.answer(token, error)
 
     # --- the end of an incarnation --------------------------------------------------------------------
 
-    def stop(self, seat: HostedNode, kind: str, reason: str = "") -> None:
-        """End a node's incarnation: nothing of it may have an effect any more."""
-        machine, seat.machine = seat.machine, None
-        if machine is not None or seat.starting or kind == "remove":
+    def stop(self, node: HostedNode, kind: str, reason: str = "") -> None:
+        """End a node's incarnation, and cancel its buffered events, tasks and pending requests."""
+        machine, node.machine = node.machine, None
+        if machine is not None or node.starting or kind == "remove":
             now = self._host.driver.now
-            seat.starting, seat.paused = "", False
-            cause = self._host.trace.append(now, seat.id, kind, type=reason).seq
+            node.starting, node.paused = "", False
+            cause = self._host.trace.append(now, node.id, kind, type=reason).seq
             on_crash = getattr(machine, "on_crash", None)
             if on_crash is not None:
                 try:
                     on_crash()
                 except Exception as error:
-                    beneath = error.__traceback__ and error.__traceback__.tb_next  # our own call is above it
-                    slip = report_error(error.with_traceback(beneath), "when it went down")
-                    self._host.trace.append(now, seat.id, "error", cause, payload=slip)
-            waiting, running = seat.inbox, seat.running
-            seat.clear()
+                    inner_frames = error.__traceback__ and error.__traceback__.tb_next  # omit this frame
+                    report = report_error(error.with_traceback(inner_frames), "when it went down")
+                    self._host.trace.append(now, node.id, "error", cause, payload=report)
+            waiting, running = node.inbox, node.running
+            node.clear()
             for item in waiting:
                 if type(item) is Record:
                     self.drop(item, now, "down")
             if self._host.launcher is not None:
                 for attempt in running:
-                    self._host.launcher.abandon(seat.id, seat.incarnation, attempt)
-            self.answer_all(seat)
+                    self._host.launcher.abandon(node.id, node.incarnation, attempt)
+            self.answer_all(node)
         if self._host.on_stop is not None:
-            self._host.on_stop(seat)
+            self._host.on_stop(node)
 
-    def fail(self, seat: HostedNode, error: Exception, cause: int) -> None:
-        """Record what a machine raised, and crash its node and no other."""
-        words = f"{type(error).__name__}: {error}"
-        seat.raised = words
-        report = {"error": words, "traceback": "".join(traceback.format_exception(error))}
-        self._host.trace.append(self._host.driver.now, seat.id, "error", cause, payload=report)
-        self.stop(seat, "crash", "error")
+    def fail(self, node: HostedNode, error: Exception, cause: int) -> None:
+        """Record an exception from a machine and crash its node."""
+        text = f"{type(error).__name__}: {error}"
+        node.raised = text
+        report = {"error": text, "traceback": "".join(traceback.format_exception(error))}
+        self._host.trace.append(self._host.driver.now, node.id, "error", cause, payload=report)
+        self.stop(node, "crash", "error")
         if self._host.strict:
             raise error
-        _log.error("%s crashed: %s", seat.id, words, exc_info=error, extra={"node": seat.id})
+        _log.error("%s crashed: %s", node.id, text, exc_info=error, extra={"node": node.id})
 
 
 _NAMES = {kind: kind.__name__ for kind in (*ATOMS, list, tuple, *TYPES) if not hasattr(kind, "type")}
-"""Messages that their class alone names; asked for its name, a built-in class makes a new string."""
+"""Cached names of the message classes without a `type`; `__name__` of a built-in class allocates a string."""
 
 
 def name_of(message: Any) -> str:
-    """Return the word for a message's type in the trace."""
+    """Return the name of a message's type in the trace."""
     kind = type(message)
     if kind in _NAMES:
         return _NAMES[kind]
@@ -300,6 +304,6 @@ def name_of(message: Any) -> str:
     return name if isinstance(name, str) else kind.__name__
 
 
-def _shown(result: Any) -> Any:
-    """Keep an exception's words in the trace, not the frames it holds on to."""
+def _for_trace(result: Any) -> Any:
+    """Replace an exception by its text, so that the trace does not keep its frames alive."""
     return f"{type(result).__name__}: {result}" if isinstance(result, BaseException) else result

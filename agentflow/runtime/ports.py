@@ -1,7 +1,7 @@
-"""What the host asks of the world: a driver, a disk, a launcher; each has a fake in the package.
+"""The interfaces that the host needs: a driver, disks and a launcher.
 
-Law: whatever these report comes back to the host as an event of the node's incarnation that asked; what
-an incarnation that is gone asked for is dropped.
+Their results return to the host as events for the incarnation that made the request. Results for an
+incarnation that has ended are dropped.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from agentflow.core.machine import Machine, Note
 from agentflow.core.record import Record
 from agentflow.errors import Refused
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.stable import StableDisk
 
 __all__ = [
     "Disk",
@@ -24,25 +23,24 @@ __all__ = [
     "NoDriver",
     "NoteObserver",
     "ReportEnds",
-    "StableDisk",
     "load",
     "save",
 ]
 
 Factory: TypeAlias = Callable[[NodeId, Any, int, float], Machine]
-"""Makes a node's machine from (node id, what its disk holds or None, incarnation from 1, now)."""
+"""Creates a node's machine from (node id, contents of its disk or None, incarnation from 1, now)."""
 
 
 class NoteObserver(Protocol):
-    """Who is told what machines note for the trace; it only looks, and raises nothing."""
+    """Receives the notes that machines add to the trace. It must not modify the machine or raise."""
 
     def __call__(self, node_id: NodeId, machine: Machine, note: Note, now: float) -> None:
-        """Look at one note, and at the machine after it."""
+        """Receive one note, with the machine that emitted it."""
         ...
 
 
 class Disk(Protocol):
-    """What a node keeps its writes on; it outlives the node's crashes."""
+    """A node's durable storage, which survives its crashes."""
 
     @property
     def blocking(self) -> bool:
@@ -59,11 +57,11 @@ class Disk(Protocol):
 
 
 ReportEnds: TypeAlias = Callable[[Sequence[tuple[AttemptId, Any]]], None]
-"""Takes attempts that have ended, each with its outcome. Those of one call reach the node as one event."""
+"""Reports attempts that have ended, each with its outcome. One call becomes one event for the node."""
 
 
 class Launcher(Protocol):
-    """What runs the work of an `Execute`."""
+    """Runs the work of an `Execute` effect."""
 
     def launch(
         self,
@@ -73,21 +71,21 @@ class Launcher(Protocol):
         work: Any,
         done: ReportEnds,
     ) -> None:
-        """Start the work; report the end of each of its attempts to `done` once, from any thread."""
+        """Start the work, and report the end of each of its attempts to `done` once, from any thread."""
         ...
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
-        """Stop the work if that can be done; `done` may still be called."""
+        """Cancel the work if possible. `done` may still be called."""
         ...
 
 
 class Driver(Protocol):
-    """What moves time for a host."""
+    """Advances time for a host, and schedules its messages and writes."""
 
     rng: random.Random
-    """Where the wires' chance comes from."""
-    prompt: bool
-    """Whether a write that waits for no device is made in the turn that asks for it, without `save`."""
+    """The random number generator of the network model."""
+    writes_inline: bool
+    """Whether writes to a non-blocking disk are done inline, in the same turn and without `save`."""
 
     @property
     def now(self) -> float:
@@ -99,59 +97,59 @@ class Driver(Protocol):
         ...
 
     def load(self, node_id: NodeId, incarnation: int, disk: Disk) -> None:
-        """Call `host.loaded(node_id, incarnation, load(disk))` when all writes under way have ended."""
+        """Call `host.loaded(node_id, incarnation, load(disk))` once the writes in progress have ended."""
         ...
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
-        """Call `host.write` with the same arguments when its turn comes; writes of one node keep their order."""
+        """Schedule a call of `host.write` with the same arguments. The writes of one node stay in order."""
         ...
 
     def wake(self) -> None:
-        """Something was posted: a turn is due."""
+        """Schedule a turn, because an event was queued."""
         ...
 
     def after(self, seconds: float, fn: Callable[..., Any], *args: Any) -> None:
-        """Call `fn(*args)` between two turns in so many seconds, unless the run has ended by then."""
+        """Call `fn(*args)` between two turns after `seconds`, unless the run has ended by then."""
         ...
 
     def pending(self) -> list[tuple[float, Record]]:
-        """List the messages on the wires with their times of arrival, the next one first."""
+        """Return the messages in flight with their arrival times, earliest first."""
         ...
 
 
 class NoDriver:
-    """Stands in until a driver takes the host; nodes without a disk may be added before that."""
+    """The driver of a host that has none yet. Only nodes without a disk can be added to such a host."""
 
     rng = random.Random(0)
-    prompt = False
+    writes_inline = False
     now = 0.0
 
     def pending(self) -> list[tuple[float, Record]]:
-        """Nothing is under way."""
+        """Return no messages."""
         return []
 
     def carry(self, message: Record, delay: float) -> None:
-        """Refuse."""
-        raise Refused("the host has no driver yet; give it to one before the first turn")
+        """Raise `Refused`."""
+        raise Refused("the host has no driver yet; attach one before the first turn")
 
     def load(self, node_id: NodeId, incarnation: int, disk: Disk) -> None:
-        """Refuse."""
-        raise Refused("the host has no driver yet; give it to one before adding nodes with a disk")
+        """Raise `Refused`."""
+        raise Refused("the host has no driver yet; attach one before adding nodes with a disk")
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
-        """Refuse."""
-        raise Refused("the host has no driver yet; give it to one before the first turn")
+        """Raise `Refused`."""
+        raise Refused("the host has no driver yet; attach one before the first turn")
 
     def wake(self) -> None:
-        """Wait for the driver to look."""
+        """Do nothing; the real driver will find the queued events."""
 
     def after(self, seconds: float, fn: Callable[..., Any], *args: Any) -> None:
-        """Refuse."""
-        raise Refused("the host has no driver yet; give it to one before planning anything")
+        """Raise `Refused`."""
+        raise Refused("the host has no driver yet; attach one before scheduling a call")
 
 
 def load(disk: Disk) -> Any:
-    """Read a disk; an exception is what was read."""
+    """Return the contents of a disk, or the exception that reading it raised."""
     try:
         return disk.load()
     except Exception as error:
@@ -159,7 +157,7 @@ def load(disk: Disk) -> Any:
 
 
 def save(disk: Disk, write: Any) -> str:
-    """Write to a disk and return why that failed; empty if it did not."""
+    """Write to a disk, and return the reason for a failure or an empty string."""
     try:
         disk.save(write)
     except Exception as error:

@@ -1,11 +1,10 @@
-"""Real time: the host's turns on agentflow's loop, which sleeps until something is due.
+"""The real-time driver: runs the host's turns on agentflow's event loop, which sleeps until something is due.
 
-Law: between two turns the loop is free. A burst of posts costs one wake-up; a long run of turns is cut
-so that other coroutines get their share; and when the loop itself stood still, the nodes hear so before
-any of their timers is rung.
+A burst of events costs one wake-up, and a long series of turns yields to other coroutines.
 
-All nodes of a process share the loop, so one long C call that keeps the GIL stops them all alike: the
-silence it makes proves nothing about any of them.
+All nodes of a process share the loop, so one long C call that holds the GIL stalls them all, and the
+missing heartbeats do not mean that any of them failed. The nodes are therefore notified of a stall before
+their timers fire.
 """
 
 from __future__ import annotations
@@ -23,78 +22,79 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any, Protocol, TypeVar
 
+from agentflow._util import validate
 from agentflow._util.forks import Birthplace, free_in_children
-from agentflow._util.numeric import number
 from agentflow.core.machine import Event
 from agentflow.core.record import Record
-from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
-from agentflow.runtime.loops import LoopThread, run_sync
+from agentflow.runtime.loops import LoopThread, LoopWaker
 from agentflow.runtime.ports import Disk, load
-from agentflow.runtime.wakeup import LoopWaker
 
-__all__ = ["LoopThread", "RealtimeDriver", "run_sync"]
+__all__ = ["RealtimeDriver"]
 
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")
 
-MOST_A_TURN = 5_000
-"""Events of one turn. Where messages multiply each turn would be longer than the last, and nobody else got the loop."""
+MAX_EVENTS_PER_TURN = 5_000
+"""The maximum number of events per turn, so that a flood of messages cannot monopolize the loop."""
 
 
 class Loops(Protocol):
-    """What the driver needs of a `LoopThread`."""
+    """The parts of `LoopThread` that the driver uses."""
 
     loop: AbstractEventLoop
 
     @property
     def is_on_loop(self) -> bool:
-        """Whether the caller runs on the loop's thread."""
+        """Whether the caller is running in the loop's thread."""
         ...
 
     def waker(self, fn: Callable[[], None]) -> LoopWaker:
-        """Return what has `fn` called on the loop when somebody rings it."""
+        """Return a `LoopWaker` that calls `fn` on the loop."""
         ...
 
     def release(self) -> None:
-        """Use it no more."""
+        """Stop using the loop."""
         ...
 
 
 class RealtimeDriver:
-    """Moves a host along the clock on the wall.
+    """Drives a host in real time.
 
-    Every method may be called from any thread. To use the host itself, `call` a function: it then runs
-    between two turns.
+    Its methods are thread-safe unless they say otherwise. To use the host itself, pass a function to
+    `call`, which runs it between two turns.
 
     Parameters
     ----------
     host : Host
-        The host to drive; give it nodes with `driver.call(host.add, ...)`.
+        The host to drive. Add nodes with `driver.call(host.add, ...)`.
+    start : float
+        The host's time when the driver is created.
     speed : float
-        Seconds of the host's in one second of the wall's; 0 stops time and everything with it.
+        Host seconds per real second; 0 stops time and all turns.
     stall_ms : float
-        How late the loop must be, on the wall, to count as having stood still.
+        How late the loop must be, in real time, to count as stalled.
     budget_ms : float
-        After how long a run of turns lets other coroutines of the loop go first. Well above Python's switch
-        interval of 5 ms: a loop that polls its sockets more often than that gives up the GIL for so short a
-        time that a waiting thread starts its own wait anew each time, and may starve for seconds.
+        How long a series of turns may run before it yields to other coroutines. Keep it well above Python's switch
+        interval of 5 ms: a loop that polls its sockets more often releases the GIL so briefly that a waiting thread
+        restarts its wait each time, and may starve for seconds.
     seed : int or str, optional
-        Fixes the wires' chance, though not the order of events.
+        The seed of the network model. The order of events is still not deterministic.
     loops : Loops, optional
-        Where to run; by default the process's `LoopThread`.
+        The loop to run on; by default the process's `LoopThread`.
     birthplace : Birthplace, optional
-        This process, with the words for who uses the driver in a forked child of it.
+        Detects use from a forked child, and supplies the error message for it.
     """
 
-    prompt = True
+    writes_inline = True
 
     def __init__(
         self,
         host: Host,
         *,
+        start: float = 0.0,
         speed: float = 1.0,
         stall_ms: float = 20.0,
         budget_ms: float = 12.0,
@@ -103,7 +103,7 @@ class RealtimeDriver:
         birthplace: Birthplace | None = None,
     ) -> None:
         self.host = host
-        self.birthplace = birthplace or Birthplace("what this drives", "make another one there")
+        self.birthplace = birthplace or Birthplace("this driver", "create another one there")
         self.rng = random.Random(None if seed is None else f"{seed}/network")
         self._speed = _checked_speed(speed)
         self._stall = stall_ms / 1000
@@ -112,15 +112,15 @@ class RealtimeDriver:
         self._loop = self._loops.loop
         self._waker = self._loops.waker(self._run)
         self._mark = self._loop.time()
-        self._base = 0.0
-        self._wires: list[tuple[float, int, Record]] = []
+        self._base = start
+        self._in_flight: list[tuple[float, int, Record]] = []
         self._soon: deque[Callable[[], None]] = deque()
-        self._last: deque[Callable[[], None]] = deque()
+        self._when_idle: deque[Callable[[], None]] = deque()
         self.passes = 0
-        """How often it has begun to take turns."""
-        self._tie = 0
+        """The number of times that the driver has started a series of turns."""
+        self._sequence = 0
         self._planned = math.inf
-        self._looked = 0.0
+        self._checked_at = 0.0
         self._timer: TimerHandle | None = None
         self._signalled = False
         self._closed = False
@@ -132,12 +132,12 @@ class RealtimeDriver:
 
     @property
     def now(self) -> float:
-        """Seconds of the host's time since the driver was made."""
+        """The host's time, in seconds."""
         return self._base + (self._loop.time() - self._mark) * self._speed
 
     @property
     def speed(self) -> float:
-        """Seconds of the host's in one of the wall's; may be set, to 0 too."""
+        """Host seconds per real second. It can be changed; 0 stops time."""
         return self._speed
 
     @speed.setter
@@ -148,7 +148,7 @@ class RealtimeDriver:
             now = self.now
             self._base, self._mark, self._speed = now, self._loop.time(), speed
             self.host.fault("speed", speed)
-            self._plan(now, anew=True)
+            self._set_timer(now, reset=True)
             if self.host.busy:
                 self._signal()
 
@@ -157,18 +157,21 @@ class RealtimeDriver:
     # --- from any thread --------------------------------------------------------------------------------
 
     def post(self, node_id: NodeId, event: Event) -> None:
-        """Give the node an event."""
+        """Queue an event for a node."""
         self.host.post(node_id, event)
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> int:
-        """Ask a node something; see `Host.ask`. The callback runs on the loop, or here if it is at once."""
+        """Send a request to a node; see `Host.ask`.
+
+        The callback runs on the loop, or here if it fails immediately.
+        """
         self.birthplace.check()
         with self._lock:
             token = self.host.token()
         return self.host.ask(node_id, request, callback, token)
 
     def call(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-        """Run `fn` between two turns and return its result; after `close`, run it here."""
+        """Run `fn` between two turns and return its result. After `close`, it runs in the calling thread."""
         with self._lock:
             if self._closed or self._loops.is_on_loop:
                 return fn(*args, **kwargs)
@@ -186,42 +189,42 @@ class RealtimeDriver:
 
     @property
     def is_on_loop(self) -> bool:
-        """Whether the caller runs on the loop, where nobody may wait for what the loop does."""
+        """Whether the caller is running on the loop, where blocking on the loop would deadlock."""
         return self._loops.is_on_loop
 
     def call_later(self, seconds: float, fn: Callable[[], None]) -> None:
-        """Call `fn` on the loop in so many of the wall's seconds; to be called there."""
+        """Call `fn` after `seconds` of real time. This must be called on the loop."""
         self._loop.call_later(seconds, fn)
 
     def call_threadsafe(self, fn: Callable[[], None]) -> None:
-        """Have `fn` called on the loop. It takes no lock, so a finalizer may call it, whatever it interrupts."""
+        """Schedule `fn` on the loop. This takes no lock, so it is safe to call from a finalizer."""
         call = self._loop.call_soon if self._loops.is_on_loop else self._loop.call_soon_threadsafe
         with contextlib.suppress(RuntimeError):  # the loop has ended
             call(fn, context=contextvars.Context())
 
     def after(self, seconds: float, fn: Callable[..., Any], *args: Any) -> None:
-        """Call `fn(*args)` on the loop in so many of the wall's seconds, unless it is closed by then."""
+        """Call `fn(*args)` on the loop after `seconds` of real time, unless the driver is closed by then."""
         self._loop.call_later(seconds, lambda: None if self._closed else fn(*args))
 
     def call_soon(self, fn: Callable[[], None]) -> None:
-        """Call `fn` between two turns, when what runs now has ended; to be called on the loop.
+        """Call `fn` between two turns, after the current one. This must be called on the loop.
 
-        Called from the callback of a question, it costs no round through the loop's selector.
+        From the callback of a request, this saves an iteration of the event loop.
         """
         self._soon.append(fn)
         self.wake()
 
     def call_when_idle(self, fn: Callable[[], None]) -> None:
-        """Call `fn` when no turn is due, after all that is wanted `call_soon`; to be called on the loop."""
-        self._last.append(fn)
+        """Call `fn` when no turn and no `call_soon` callback is due. This must be called on the loop."""
+        self._when_idle.append(fn)
         self.wake()
 
     def close(self) -> None:
-        """Stop all nodes and leave nothing behind; a second time does nothing."""
+        """Stop all nodes and release the threads. Closing again does nothing."""
         with self._lock:
             if self._closed or not self.birthplace.is_here:
                 return  # in a forked child there is no loop to stop
-            # Whoever got the lock before has its call on the loop already, in front of this one.
+            # A `call` that took the lock earlier is already queued on the loop, ahead of this one.
             if self._loops.is_on_loop:
                 self._end()
                 ended = None
@@ -240,10 +243,10 @@ class RealtimeDriver:
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
-            self._wires.clear()
+            self._in_flight.clear()
             self._soon.clear()
-            self._last.clear()
-            self._signalled = True  # nothing wakes it any more
+            self._when_idle.clear()
+            self._signalled = True  # disables `wake`
             self._waker.close()
             self.host.close()
         finally:
@@ -253,15 +256,16 @@ class RealtimeDriver:
     # --- the loop ---------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Have a turn taken soon; only the first call of a burst costs anything."""
+        """Schedule a turn. Only the first call of a burst has any cost."""
         if not self._signalled:
             self._signalled = True
             self._signal()
 
     def defer_turns(self) -> bool:
-        """Take no turn until `resume_turns`, for who gives the host several events on the loop; return whether that must be called.
+        """Defer turns while the caller, on the loop, queues several events.
 
-        It need not be if a turn is on its way already. To take it at once saves a round through the loop's selector.
+        If this returns True, the caller must call `resume_turns`, which saves an iteration of the event
+        loop. It returns False if a turn is already scheduled.
         """
         if self._signalled:
             return False
@@ -269,10 +273,10 @@ class RealtimeDriver:
         return True
 
     def resume_turns(self) -> None:
-        """Take the turn that is due, if one is."""
-        # First of all: another thread that posts after the look must find that it has to signal.
+        """Run the turns that are due, after `defer_turns`."""
+        # Reset before the check, so that a thread that posts after the check wakes the loop itself.
         self._signalled = self._closed
-        if self.host.busy or self._soon or self._last:
+        if self.host.busy or self._soon or self._when_idle:
             self._run()
 
     def _signal(self) -> None:
@@ -281,15 +285,15 @@ class RealtimeDriver:
         else:
             self._waker.wake()
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._run()
 
     def _run(self) -> None:
-        """Take turns until nothing is due, or for as long as the budget lasts."""
+        """Run turns until nothing is due or the time budget is used up."""
         if self._closed:
             return
-        # Posts made from now on need no signal: the last lines look again.
+        # Events posted from here on need no wake-up: the end of this method checks again.
         self._signalled = True
         if self._speed == 0.0:
             self._signalled = False
@@ -300,61 +304,70 @@ class RealtimeDriver:
         except Exception:
             _log.exception("a turn of the host failed")
             idle, now = not self.host.busy, self.now
-        # The clock is not read again here: a stall between two readings is seen only if both are compared.
-        self._looked = now
+        # Do not read the clock again: a stall between two readings that are never compared would go
+        # unnoticed.
+        self._checked_at = now
         if not idle:
             self._planned = now
             self._loop.call_soon(self._run)
             return
-        self._plan(now)
+        self._set_timer(now)
         self._signalled = False
-        if self.host.busy or self._soon or self._last:
+        if self.host.busy or self._soon or self._when_idle:
             self.wake()
 
     def _turns(self) -> tuple[bool, float]:
-        """Return whether nothing is left to do, and the last instant at which it looked."""
-        host, soon, last, wires, clock = self.host, self._soon, self._last, self._wires, self._loop.time
-        queue, fresh, marks, turn = host.queue, host.fresh, host.alarms.heap, host.dispatcher.turn
+        """Run turns, and return whether nothing is left to do and the last time read from the clock."""
+        host, soon, when_idle, in_flight, clock = (
+            self.host,
+            self._soon,
+            self._when_idle,
+            self._in_flight,
+            self._loop.time,
+        )
+        queue, fresh, timer_heap, turn = host.queue, host.fresh, host.timers.heap, host.dispatcher.turn
         wall = clock()
         end = wall + self._budget
         now = self._base + (wall - self._mark) * self._speed
-        self._compensate(self._planned, self._looked, now)
+        self._report_stall(self._planned, self._checked_at, now)
         while True:
             if soon:
                 # Only the callbacks queued so far, so that other users of the loop get their share.
                 for _ in range(len(soon)):
                     soon.popleft()()
-            while wires and wires[0][0] <= now:
-                self._arrive(heappop(wires)[2])
-            while marks and marks[0][0] <= now and host.ring(now):
+            while in_flight and in_flight[0][0] <= now:
+                self.arrive(heappop(in_flight)[2])
+            while timer_heap and timer_heap[0][0] <= now and host.fire_timer(now):
                 pass
             if queue or fresh:
-                turn(now, MOST_A_TURN)
-            elif last:
-                last.popleft()()
+                turn(now, MAX_EVENTS_PER_TURN)
+            elif when_idle:
+                when_idle.popleft()()
             else:
                 return True, now
             wall = clock()
             before, now = now, self._base + (wall - self._mark) * self._speed
             if now - before > self._stall * self._speed:
-                # The turn itself kept every node from its timers, as a long pause would.
-                self._compensate(min(host.deadline, wires[0][0] if wires else math.inf), before, now)
+                # A slow turn delays every node's timers, just as a stall does.
+                self._report_stall(
+                    min(host.deadline, in_flight[0][0] if in_flight else math.inf), before, now
+                )
             if wall > end:
                 return False, now
 
-    def _compensate(self, due: float, looked: float, now: float) -> None:
-        """Tell the nodes of a stall if something was due long ago and nobody looked since."""
-        late = now - max(due, looked)
+    def _report_stall(self, due: float, checked_at: float, now: float) -> None:
+        """Notify the nodes of a stall if something has been due for too long since the last check."""
+        late = now - max(due, checked_at)
         if late > self._stall * self._speed:
             self.host.stall(late)
             self.host.turn(now)
 
-    def _plan(self, now: float, anew: bool = False) -> None:
-        """Set the timer for what is due next; one that is set for earlier may stay."""
-        due = min(self.host.alarms.shared, self._wires[0][0] if self._wires else math.inf)
+    def _set_timer(self, now: float, reset: bool = False) -> None:
+        """Set the timer for the next event. A timer that is set for an earlier time is kept, unless `reset`."""
+        due = min(self.host.timers.shared, self._in_flight[0][0] if self._in_flight else math.inf)
         self._planned = due = max(due, now)
         timer = self._timer
-        if anew and timer is not None:
+        if reset and timer is not None:
             timer.cancel()
             self._timer = timer = None
         if due == math.inf or self._speed == 0.0:
@@ -365,29 +378,30 @@ class RealtimeDriver:
             if timer.when() <= when:
                 return
             timer.cancel()
-        self._timer = self._loop.call_at(when, self._ring)
+        self._timer = self._loop.call_at(when, self._on_timer)
 
     def pending(self) -> list[tuple[float, Record]]:
-        """Return the messages on the wires with their times of arrival, the next one first."""
-        return [(at, sent) for at, _, sent in sorted(self._wires, key=lambda wire: wire[:2])]
+        """Return the messages in flight with their arrival times, earliest first."""
+        return [(at, sent) for at, _, sent in sorted(self._in_flight, key=lambda entry: entry[:2])]
 
-    # --- what the host asks of its driver ---------------------------------------------------------------
+    # --- the `Driver` protocol --------------------------------------------------------------------------
 
     def carry(self, message: Record, delay: float) -> None:
-        """Put a message on the wire; without latency it is in the next turn."""
+        """Deliver a message after `delay`; without a delay, in the next turn."""
         if delay <= 0.0:
-            self.host.queue.append(message)  # it is sent in a turn, and after a turn the queue is looked at
+            self.host.queue.append(message)  # no wake-up needed: the queue is checked after every turn
         else:
-            # Counted from the turn's now, as the plan did: a clock read again could let it be overtaken.
-            self._tie += 1
-            heappush(self._wires, (message.time + delay, self._tie, message))
+            # Counted from the send time, as the network model assumed; a new clock reading could reorder
+            # messages.
+            self._sequence += 1
+            heappush(self._in_flight, (message.time + delay, self._sequence, message))
 
-    def _arrive(self, message: Record) -> None:
-        """Take a message off its wire."""
+    def arrive(self, message: Record) -> None:
+        """Queue a message whose delay has passed. A subclass may route it elsewhere."""
         self.host.queue.append(message)
 
     def load(self, node_id: NodeId, incarnation: int, disk: Disk) -> None:
-        """Read a disk: here, or in the disk's thread after the writes that are under way."""
+        """Read a disk: inline, or if it blocks, in its thread after the writes in progress."""
         if not disk.blocking:
             self.host.loaded(node_id, incarnation, load(disk))
             return
@@ -397,16 +411,17 @@ class RealtimeDriver:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.host.loaded, node_id, incarnation, stored)
 
-        self._thread_of(node_id).submit(read)
+        self.disk_thread(node_id).submit(read)
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
-        """Write to a disk: here, or in the disk's thread."""
+        """Write to a disk: inline, or if it blocks, in its thread."""
         if disk.blocking:
-            self._thread_of(node_id).submit(self.host.write, node_id, incarnation, number, disk, write)
+            self.disk_thread(node_id).submit(self.host.write, node_id, incarnation, number, disk, write)
         else:
             self.host.write(node_id, incarnation, number, disk, write)
 
-    def _thread_of(self, node_id: NodeId) -> concurrent.futures.ThreadPoolExecutor:
+    def disk_thread(self, node_id: NodeId) -> concurrent.futures.ThreadPoolExecutor:
+        """Return the single thread that runs the blocking disk operations of a node."""
         thread = self._disks.get(node_id)
         if thread is None:
             name = f"agentflow-disk-{node_id}"
@@ -415,9 +430,4 @@ class RealtimeDriver:
 
 
 def _checked_speed(speed: float) -> float:
-    rate = number(speed)
-    if rate is None or not 0.0 <= rate < math.inf:
-        raise InvalidConfig(
-            f"speed must be ≥ 0 (cluster seconds per real second), not {speed!r}", field="speed"
-        )
-    return float(rate)
+    return validate.number("speed", speed, minimum=0, hint="it is cluster seconds per real second")

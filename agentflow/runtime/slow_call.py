@@ -1,7 +1,7 @@
-"""One call of a node's code that takes long, as another thread sees it from samples of its stack.
+"""Decides, from stack samples taken by another thread, whether a slow callback is in an endless loop.
 
-Law: a call is charged for the time in which it computes or waits on purpose; not for a busy machine, nor for a person in a
-debugger.
+A call is charged for the time in which it computes or deliberately blocks. Time lost to a busy machine or
+spent in a debugger does not count.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from agentflow._util.tracebacks import Place, places_of
 from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.context import Context
 from agentflow.runtime.node_code import waits_in
-from agentflow.runtime.thread_stacks import variables_in
+from agentflow.runtime.watchdog import variables_in
 
 __all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall", "memory_bytes"]
 
@@ -30,13 +30,13 @@ LIMIT_S: Final = 3.0
 """How long one loop in a callback may compute or sleep, unless the class has `callback_seconds`."""
 
 LIMIT_BYTES: Final = 10**9
-"""How much the process may grow during such a loop."""
+"""How much the process's memory may grow during such a loop."""
 
 WITHOUT_LOOP: Final = 10
-"""A call may take so many times the limit outside the user's loops: an import or a library call nearly always ends."""
+"""The multiple of the limit allowed outside the user's loops: imports and library calls nearly always end."""
 
 _LONGEST_GAP_S: Final = 0.25
-"""More than this between two samples is not counted as waiting: the process may have been suspended."""
+"""The most waiting time counted between two samples, because the process may have been suspended."""
 
 _DEBUGGERS: Final = frozenset({"bdb", "pdb", "code", "debugpy", "pydevd", "_pydevd_bundle"})
 _BLOCKING: Final = frozenset(
@@ -52,13 +52,13 @@ _NO_LOOP, _FOR_LOOP, _WHILE_LOOP = range(3)
 
 
 class Loop(NamedTuple):
-    """A loop in the user's source, or a whole call; of two loops, the greater is more likely to be endless."""
+    """A loop in the user's source, or a whole call. Of two loops, the greater one is more likely to be endless."""
 
     kind: int
     depth: int
-    """The place of its frame in the stack."""
+    """The position of its frame in the stack."""
     outerness: int
-    """Its first line, negated."""
+    """Its first line, negated so that an outer loop compares greater."""
     file: str
 
     @property
@@ -68,29 +68,29 @@ class Loop(NamedTuple):
 
 
 class SlowCall:
-    """The samples of one call.
+    """The stack samples of one call.
 
     Parameters
     ----------
     function, args
-        What is called, and with what.
+        The callback and its arguments.
     cpu : callable
-        Returns the processor time of the thread that makes the call.
+        Returns the CPU time of the thread that runs the call.
 
     Attributes
     ----------
     name : str
         The name of the callback.
     event : str
-        What tells this call from others, and is the same when the run is repeated.
+        A key that identifies this call and is the same in a replay.
     spent_s, waited_s : float
-        The time it was charged for, and the part of it in which it waited.
+        The time charged to the call, and the part of it in which the call was blocked.
     wait : str
-        What it was waiting in at the last sample, if anything.
+        The function in which it was blocked at the last sample, if any.
     own : list of frame
-        The user's frames at the last sample, the outermost first.
+        The frames of user code at the last sample, outermost first.
     limit_s : float
-        The limit of the node's class.
+        The time limit of the node's class.
     """
 
     def __init__(self, function: object, args: Sequence[object], cpu: Callable[[], float]) -> None:
@@ -108,10 +108,10 @@ class SlowCall:
         self._variables: dict[FrameType, dict[str, Any]] = {}
         self._bytes = memory_bytes()
         self._entered: dict[tuple[FrameType, Loop], tuple[float, int]] = {}
-        """The loops that it is in, each with the time spent and the samples taken when it was first seen there."""
+        """The loops that the call is in, each with the time spent and the sample count when it was first seen."""
 
     def sample(self, stack: Sequence[FrameType]) -> None:
-        """Take a sample: the frames below that of `CallbackGuard.call`, the outermost first."""
+        """Add a sample: the frames below that of `CallbackGuard.call`, outermost first."""
         before, self._clocks = self._clocks, (self._cpu(), monotonic())
         computed, passed = (now - then for now, then in zip(self._clocks, before, strict=True))
         self._samples += 1
@@ -130,11 +130,11 @@ class SlowCall:
         self._entered = {each: self._entered.get(each, (self.spent_s, self._samples)) for each in loops}
 
     def endless(self, share: Callable[[Loop], float]) -> Loop | None:
-        """Return the loop to blame if the call must be stopped.
+        """Return the loop to blame if the call must be stopped, otherwise None.
 
-        `share` gives the part of the limit that a loop may use.
+        `share` returns the fraction of the limit that a loop may use.
         """
-        # One long gap between two samples may be a garbage collection.
+        # Require several samples, because a single long gap may be a garbage collection.
         ages = {
             loop: self.spent_s - spent_s
             for (_, loop), (spent_s, samples) in self._entered.items()
@@ -150,7 +150,7 @@ class SlowCall:
         return self.limit_s == LIMIT_S and memory_bytes() - self._bytes > LIMIT_BYTES
 
     def places(self, loop: Loop) -> tuple[Place, ...]:
-        """Return the traceback that ends at the first line of a loop: where in it the call is at the moment is chance."""
+        """Return a traceback that ends at the loop's first line; the current line within it varies between runs."""
         trace = None
         for frame in reversed(self.own if loop.kind == _NO_LOOP else self.own[: loop.depth + 1]):
             trace = TracebackType(trace, frame, frame.f_lasti, _line_of(frame))
@@ -182,7 +182,7 @@ def _is_users(frame: FrameType, callback: FrameType) -> bool:
 
 
 def _wait_of(frame: FrameType, variables: Mapping[str, Any]) -> str:
-    """Return the name of what the innermost frame waits in. A person may take any time to answer `input`."""
+    """Return the name of the call in which a frame is blocked. `input` is exempt: a user may take any time."""
     if (_module_of(frame), frame.f_code.co_name) in _BLOCKING:
         return f"{_module_of(frame)}.{frame.f_code.co_qualname}"
     call = waits_in(frame.f_code, frame.f_globals, variables).get(_line_of(frame), "")
@@ -198,7 +198,7 @@ def _limit_of(objects: Iterable[object]) -> float:
 
 
 def _loops_of(frame: FrameType, depth: int) -> list[Loop]:
-    """Return the loops that a frame is in. Without its source, a whole function counts as one."""
+    """Return the loops that a frame is in. If there is no source, the whole function counts as one."""
     code, line = frame.f_code, _line_of(frame)
     file = code.co_filename
     spans = _loops_in("".join(linecache.getlines(file, frame.f_globals)))
@@ -214,7 +214,7 @@ def _loops_of(frame: FrameType, depth: int) -> list[Loop]:
 
 @functools.lru_cache(maxsize=32)
 def _loops_in(source: str) -> list[tuple[int, int, int]] | None:
-    """Return the kind, first line and last line of each loop; None if there is no source that can be parsed."""
+    """Return the kind, first line and last line of each loop, or None if the source is missing or invalid."""
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError):
@@ -232,7 +232,7 @@ def _loops_in(source: str) -> list[tuple[int, int, int]] | None:
 
 
 def memory_bytes() -> int:
-    """Return the bytes that this process has in memory; 0 where psutil is missing."""
+    """Return the resident memory of this process, or 0 if psutil is not installed."""
     try:
         import psutil
     except ImportError:

@@ -1,7 +1,7 @@
-"""Disks for what nodes with callbacks keep: see `agentflow.core.stable`.
+"""Disks for the `stable` values of nodes that are written with callbacks; see `agentflow.core.stable`.
 
-Law: what a node is given back is what it wrote, in the order of its writes, and nothing of a write that was not
-durable.
+After a restart a node reads the result of its durable writes, in order, and nothing of a write that was
+not durable.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from agentflow.executors.pickling import dumps, unpack
 __all__ = ["StableDisk", "StableMemory"]
 
 _PICKLED: Final = "agentflow.stable/2"
-"""The key of format 2: the pickle of all values. Format 1 is the values themselves, which are plain data then."""
+"""The key under which format 2 stores the pickle of all values. Format 1 stores plain values directly."""
 
 
 class StableMemory:
-    """A disk that lasts as long as this object.
+    """An in-memory disk, which survives simulated crashes.
 
     Examples
     --------
@@ -37,17 +37,17 @@ class StableMemory:
         self._values: dict[Any, Any] = {}
 
     def __deepcopy__(self, memo: dict[int, Any]) -> StableMemory:
-        # Nobody changes what was written.
-        twin = StableMemory()
-        twin._values = self._values.copy()
-        return twin
+        # Written values are never modified, so they can be shared.
+        clone = StableMemory()
+        clone._values = self._values.copy()
+        return clone
 
     def load(self) -> dict[Any, Any]:
-        """Return the values kept."""
+        """Return the stored values."""
         return self._values.copy()
 
     def save(self, write: Mapping[Any, Any]) -> None:
-        """Keep what changed."""
+        """Apply a write."""
         written(self._values, write)
 
 
@@ -61,9 +61,9 @@ class _Stable(Protocol):
 
 
 class StableDisk:
-    """The part of a master's disk that keeps the `stable` values of a node with callbacks.
+    """Stores a node's `stable` values on an `agentflow.storage.Disk`.
 
-    Plain data is kept as such, anything else pickled: so read only disks that you trust.
+    Plain data is stored as it is and anything else is pickled, so read only disks that you trust.
 
     Parameters
     ----------
@@ -89,13 +89,13 @@ class StableDisk:
         return self.disk.blocking
 
     def load(self) -> dict[Any, Any]:
-        """Return the values kept."""
+        """Return the stored values."""
         kept: dict[Any, Any] = self.disk.load_stable()
         self._values = unpack(kept[_PICKLED]) if _PICKLED in kept else kept
         return self._values.copy()
 
     def save(self, write: Mapping[Any, Any]) -> None:
-        """Keep what changed; the disk takes all values together."""
+        """Apply a write. The underlying disk rewrites all values."""
         values = (self.load() if self._values is None else self._values).copy()
         written(values, write)
         self.disk.save_stable(values if _is_plain(values) else {_PICKLED: _pickled(values)})
@@ -103,7 +103,7 @@ class StableDisk:
 
 
 def _is_plain(values: Mapping[Any, Any]) -> bool:
-    """Say whether MessagePack gives these back as they are."""
+    """Return whether the values survive a MessagePack round trip unchanged."""
     import msgspec
 
     try:

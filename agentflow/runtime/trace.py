@@ -1,10 +1,10 @@
-"""The one stream of events: who did what, when, and what caused it.
+"""The trace: one ordered stream of records of what each node did, when, and why.
 
-Law: one thread appends and any thread may read; a record, once appended, never changes. The trace is
-bounded: it keeps the newest records and counts those it dropped.
+One thread appends and any thread may read. Records are immutable. A trace with a limit keeps the newest
+records and counts the dropped ones.
 
-Lamport clocks are kept while recording (Lamport 1978); vector clocks (Fidge 1988, Mattern 1989) are
-derived when read, because nobody pays for them on the hot path.
+Lamport clocks (Lamport 1978) are maintained while recording. Vector clocks (Fidge 1988, Mattern 1989) are
+computed on demand, which keeps them off the hot path.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ class Trace:
                 field="limit",
             )
         self.limit = limit = found
-        # Trimming at every append would move the whole list each time, so it runs over by an eighth.
+        # Trimming moves the whole list, so the trace may exceed its limit by an eighth between trims.
         self._ceiling = None if limit is None else limit + max(64, limit // 8)
         self._records: list[Record] = []
         self._first = 0
         self._next = 0
         self._clocks: dict[str, int] = {}
         self.on_trim: Callable[[], None] | None = None
-        """Called before records go, by whoever appends; it must not raise."""
+        """Called in the appending thread before records are dropped. It must not raise."""
 
     def append(
         self,
@@ -80,7 +80,7 @@ class Trace:
         time, node, kind, cause, message, source, destination, type, payload
             As in `agentflow.core.record.Record`.
         seen : int
-            The Lamport clock that came with the event, as that of a message has with it.
+            The Lamport clock that came with the event, such as that of a message's sender.
         """
         clocks = self._clocks
         lamport = clocks.get(node, 0)
@@ -108,7 +108,7 @@ class Trace:
         type: str,  # noqa: A002 - the name of the field
         payload: Any,
     ) -> Record:
-        """Add the record of a message's sending: `append` for the half of all records that are these."""
+        """Append a send record. This is a faster `append` for a kind that makes up half of all records."""
         clocks = self._clocks
         clocks[source] = lamport = clocks.get(source, 0) + 1
         seq = self._next
@@ -123,7 +123,7 @@ class Trace:
         return record
 
     def delivered(self, time: float, sent: Record) -> int:
-        """Add the record of a message's arrival, given that of its sending; return its number."""
+        """Append the delivery record for a send record, and return its sequence number."""
         clocks = self._clocks
         node, seen = sent.destination, sent.lamport
         lamport = clocks.get(node, 0)
@@ -155,16 +155,16 @@ class Trace:
         self.forget(keep=self.limit)
 
     def forget(self, keep: int = 0) -> None:
-        """Drop all but the newest so many records; to be called by whoever appends."""
+        """Drop all but the newest `keep` records. Only the appending thread may call this."""
         if self.on_trim is not None:
             self.on_trim()
         surplus = max(0, len(self._records) - keep)
-        # Readers compare `_first` before and after; it must never name a record that is still there.
+        # Readers compare `_first` before and after slicing, so it must change before the list does.
         self._first += surplus
         del self._records[:surplus]
 
     def since(self, seq: int) -> list[Record]:
-        """Return the records from number `seq` on that are still kept.
+        """Return the retained records from sequence number `seq` on.
 
         Examples
         --------
@@ -177,38 +177,46 @@ class Trace:
         return self.held(max(seq, self.dropped))
 
     def held(self, seq: int, most: int | None = None) -> list[Record]:
-        """Return at most so many records from number `seq` on, with those past the limit that are still there."""
+        """Return up to `most` records from `seq` on, including those beyond the limit that are not yet trimmed."""
         while True:
             first = self._first
             start = max(0, seq - first)
             tail = self._records[start : None if most is None else start + most]
-            # Another thread may have trimmed between the two lines: then the slice began too late.
+            # If another thread trimmed the list in between, the slice starts too late: retry.
             if first == self._first and (not tail or tail[0].seq == max(seq, first)):
                 return tail
 
     def at(self, seq: int) -> Record | None:
-        """Return the record of a number; None if it is not kept, or not written yet."""
+        """Return the record with a sequence number, or None if it was dropped or does not exist yet.
+
+        Examples
+        --------
+        >>> trace = Trace()
+        >>> _ = trace.append(0.0, "n1", "start")
+        >>> trace.at(0).kind, trace.at(1)
+        ('start', None)
+        """
         place = seq - self._first
         return self._records[place] if self.dropped <= seq < self._next and place >= 0 else None
 
     @property
     def dropped(self) -> int:
-        """How many of the oldest records are no longer kept."""
+        """The number of old records that have been dropped."""
         return self._first if self.limit is None else max(self._first, self._next - self.limit)
 
     @property
     def next(self) -> int:
-        """The number the next record will get: how many there ever were."""
+        """The sequence number of the next record, which is also the number of records ever appended."""
         return self._next
 
     @property
     def last(self) -> Record | None:
-        """The newest record."""
+        """The newest record, or None."""
         records = self._records
         return records[-1] if records else None
 
     def lamport(self, node: str) -> int:
-        """Return the node's Lamport clock: 0 before its first event."""
+        """Return a node's Lamport clock, which is 0 before its first event."""
         return self._clocks.get(node, 0)
 
     def __iter__(self) -> Iterator[Record]:
@@ -218,21 +226,21 @@ class Trace:
         return self._next - self.dropped
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Trace:
-        twin = Trace(self.limit)
-        twin._records = self._records.copy()  # the records are frozen
-        twin._first, twin._next, twin._clocks = self._first, self._next, dict(self._clocks)
-        return twin
+        clone = Trace(self.limit)
+        clone._records = self._records.copy()  # the records are frozen
+        clone._first, clone._next, clone._clocks = self._first, self._next, dict(self._clocks)
+        return clone
 
     def __repr__(self) -> str:
         dropped = f", {self.dropped} dropped" if self.dropped else ""
         return f"Trace({len(self)} records{dropped})"
 
     def vector_clocks(self) -> list[dict[str, int]]:
-        """Return a vector clock for each record kept; see `vector_clocks`."""
+        """Return the vector clock of each retained record; see the function `vector_clocks`."""
         return vector_clocks(self.since(0))
 
     def digest(self) -> str:
-        """Return the SHA-256 of all records kept, the same in every process for the same run."""
+        """Return the SHA-256 of the retained records. The same run has the same digest in every process."""
         digest = hashlib.sha256()
         for record in self.since(0):
             digest.update(canonical(record))
@@ -240,12 +248,12 @@ class Trace:
 
 
 def vector_clocks(records: Sequence[Record]) -> list[dict[str, int]]:
-    """Derive the vector clock of each record: one happened before another iff its clock is smaller.
+    """Return the vector clock of each record. One happened before another if and only if its clock is smaller.
 
     Parameters
     ----------
     records : sequence of Record
-        In the order of the trace. What a delivery refers to before the first of them counts as unknown.
+        In trace order. A delivery whose send record is not among them gets nothing from the sender's clock.
 
     Examples
     --------
@@ -280,10 +288,10 @@ _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 
 
 def canonical(value: Any) -> bytes:
-    """Encode a value so that equal runs give equal bytes, in any process and under any hash seed.
+    """Encode a value so that equal runs produce equal bytes, in any process and with any hash seed.
 
-    What msgspec can encode is encoded by it, sets and mappings sorted; anything else by its type and
-    fields, and only in the end by its `repr` without addresses.
+    Values that msgspec supports are encoded with sets and mappings sorted. Other values are encoded by
+    their type and fields or, failing that, by their `repr` without memory addresses.
 
     Examples
     --------
@@ -316,7 +324,7 @@ _encoder = msgspec.msgpack.Encoder(enc_hook=_unknown, order="deterministic")
 
 
 def _plain(value: Any, depth: int) -> Any:
-    """Rebuild a value that msgspec refused as a whole: huge integers, unsortable keys, deep nesting."""
+    """Convert a value that msgspec rejected because of huge integers, unsortable keys or deep nesting."""
     if depth > 50:
         return "..."
     if isinstance(value, int) and not isinstance(value, bool):

@@ -1,8 +1,8 @@
-"""Virtual time: it jumps to the next thing that happens.
+"""The virtual-time driver, whose clock jumps to the next event.
 
-Law: everything that happens is an entry of one heap or a node's deadline, ordered by time and then by
-a counter, and every chance is drawn from a stream named by its purpose; so one seed gives one trace,
-byte for byte, in any process.
+Every event is an entry in one heap or a node's deadline, ordered by time and then by a sequence number.
+Each source of randomness has its own named stream. One seed therefore produces the same trace, byte for
+byte, in any process.
 """
 
 from __future__ import annotations
@@ -19,30 +19,29 @@ from agentflow._util.numeric import number
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId
-from agentflow.runtime.flood import Flood
 from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, ReportEnds, load
-from agentflow.runtime.standstill import Standstill
+from agentflow.runtime.runaway import ChainDetector, FloodDetector
 
 __all__ = ["BatchOutcome", "Pattern", "VirtualDriver", "Work"]
 
 Pattern: TypeAlias = tuple[NodeId, NodeId, str]
-"""Source, destination and type of messages; an empty one stands for any."""
+"""The source, destination and type of messages to match. An empty string matches anything."""
 
-# What a heap entry holds: (time, tie, kind, data).
+# The kinds of heap entry. An entry is (time, sequence number, kind, data).
 _MESSAGE, _SAVE, _WORK, _CALL = range(4)
 _NO_LIMIT = sys.maxsize
 
-LOOK_AFTER = 20_000
-"""After how many steps is looked whether time goes on."""
+CHECK_STEPS = 20_000
+"""The number of steps between two checks for runaway messages."""
 
 
 @runtime_checkable
 class Work(Protocol):
-    """What the driver can run in virtual time without being told how.
+    """Work that the driver can run in virtual time by itself.
 
-    A `duration` attribute, in seconds, says how long it takes; without one it takes no time. It is called
-    when that time is over. What it raises is the outcome.
+    Its optional `duration` attribute is the number of seconds that it takes. It is called when that time
+    has passed. If it raises, the exception is the outcome.
     """
 
     def __call__(self) -> Any:
@@ -51,29 +50,28 @@ class Work(Protocol):
 
 
 class BatchOutcome(NamedTuple):
-    """The outcome of work that carries out several attempts: groups of their ends, each after a delay in seconds."""
+    """The outcome of work that runs several attempts: groups of results, each with a delay in seconds."""
 
     parts: tuple[tuple[float, tuple[tuple[AttemptId, Any], ...]], ...]
 
 
 class VirtualDriver:
-    """Moves a host through virtual time.
+    """Drives a host in virtual time.
 
     Parameters
     ----------
     host : Host
-        The host to drive. Without a launcher of its own it gets this driver's, which runs `Work` inline.
+        The host to drive. If it has no launcher, the driver becomes its launcher and runs `Work` inline.
     seed : int or str
-        Fixes every chance.
+        Determines all random choices.
     disk_ms : float or (float, float)
-        How long a write takes to become durable: always so long, or drawn between the two. A crash before
-        that loses it.
+        How long a write takes to become durable: a fixed time, or the bounds of a random one. A crash
+        before then loses the write.
     perform : callable, optional
-        `perform(node_id, attempt, work) -> outcome`, called when an attempt's `work.duration` is over, where
-        the work is not a `Work` that can be called. Not used if the host has a launcher of its own.
+        `perform(node_id, attempt, work) -> outcome` is called instead of the work itself when its
+        duration has passed. It is unused if the host has its own launcher.
     waves : bool
-        Whether all that falls on one instant is handed to the host as one wave, as the real loop does,
-        instead of one by one.
+        Whether all events of one instant are handled in one turn, as in real time, instead of one by one.
 
     Examples
     --------
@@ -87,7 +85,7 @@ class VirtualDriver:
     10.0
     """
 
-    prompt = False  # a write is an event of its own, for faults to come between
+    writes_inline = False  # each write is a separate event, so that faults can occur before it completes
 
     def __init__(
         self,
@@ -103,25 +101,25 @@ class VirtualDriver:
         self.waves = waves
         self.perform = perform
         self.duration_of: Callable[[Any], float] = _duration
-        """How many seconds a work takes; its `duration` unless somebody knows better."""
+        """Returns the seconds that a piece of work takes; by default its `duration` attribute."""
         self.now = 0.0
         self.steps = 0
-        """How many things have happened; with the seed this names every state of the run."""
+        """The number of events so far. Together with the seed it identifies each state of the run."""
         self.rng = self.stream("network")
         self._disk_rng = self.stream("disk")
         self._heap: list[tuple[float, int, int, Any]] = []
-        self._tie = 0
+        self._sequence = 0
         self._disk_free: dict[NodeId, float] = {}
         self._disk_ms: tuple[float, float] = (0.0, 0.0)
         self._slow_disks: dict[NodeId, float] = {}
-        self._wanted: set[tuple[NodeId, int, AttemptId]] = set()
+        self._running_work: set[tuple[NodeId, int, AttemptId]] = set()
         self._holds: list[Pattern] = []
         self._held: list[Record] = []
-        self._look_at = LOOK_AFTER
-        self._standstill = Standstill()
-        self._flood = Flood()
+        self._check_at = CHECK_STEPS
+        self._chains = ChainDetector()
+        self._floods = FloodDetector()
         self.last_input = 0
-        """The first record after somebody outside of the run did something."""
+        """The sequence number of the first trace record after the most recent input from outside the run."""
         self.disk_ms = disk_ms
         host.driver = self
         host.strict = True
@@ -129,11 +127,11 @@ class VirtualDriver:
             host.launcher = self
 
     def stream(self, purpose: str) -> random.Random:
-        """Return a new generator fixed by the seed and a purpose, independent of all others."""
+        """Return a new, independent random number generator that is determined by the seed and `purpose`."""
         return random.Random(f"{self.seed}/{purpose}")
 
     def reseed(self, seed: int | str) -> None:
-        """Let the wires and the disks have other luck from now on; what the nodes draw stays theirs."""
+        """Reseed the network and the disks. The nodes' own generators are not affected."""
         self.rng = random.Random(f"{seed}/network")
         self._disk_rng = random.Random(f"{seed}/disk")
 
@@ -152,48 +150,48 @@ class VirtualDriver:
         self._disk_ms = (float(low), float(high))
 
     def slow_disk(self, node_id: NodeId, ms: float) -> None:
-        """Let every write of one node take `ms` longer; 0 ends it."""
+        """Add `ms` to every write of one node; 0 restores its normal speed."""
         self._slow_disks[node_id] = ms / 1000
         self.host.fault("slow_disk", ms, node_id)
 
     def disk_delay_ms(self, node_id: NodeId) -> float:
-        """Return how many milliseconds longer a node's writes take."""
+        """Return the milliseconds that are added to a node's writes."""
         return 1000 * self._slow_disks.get(node_id, 0.0)
 
     # --- moving time ----------------------------------------------------------------------------------
 
     def step(self) -> bool:
-        """Let the next thing happen: one message, write, end of work, scripted call or timer.
+        """Process the next event: a message, a write, the end of a task, a scheduled call or a timer.
 
         Returns
         -------
         bool
-            False if nothing was left to happen.
+            False if no event was left.
         """
         return self._run(math.inf, self.steps + 1)
 
     def run_steps(self, step: int) -> None:
-        """Let things happen until there were `step` of them since the beginning, or nothing is left."""
+        """Process events until the step count reaches `step`, or none is left."""
         self._run(math.inf, step)
 
     def settle(self) -> None:
-        """Let everything happen that was asked of the nodes at this very instant, and nothing else."""
+        """Process the events that are already in the host's queue, without advancing time."""
         while self.host.busy:
             self._run(self.now, self.steps + 1)
 
     def run_for(self, seconds: float) -> None:
-        """Let everything happen that falls within the next `seconds`, and stop at their end."""
+        """Process all events in the next `seconds`, and advance the clock to the end of that time."""
         end = self.now + seconds
         self._run(end)
         self.now = max(self.now, end)
 
     def run_until(self, predicate: Callable[[], Any], limit: float = math.inf) -> bool:
-        """Go step by step until `predicate()` is true, for at most `limit` seconds of virtual time.
+        """Process events one by one until `predicate()` is true, for at most `limit` seconds of virtual time.
 
         Returns
         -------
         bool
-            Whether it became true; False if the limit came first, or nothing was left to happen.
+            Whether the predicate became true before the limit was reached or the events ran out.
         """
         end = self.now + limit
         while not predicate():
@@ -204,54 +202,52 @@ class VirtualDriver:
         return True
 
     def at(self, time: float, fn: Callable[..., Any], *args: Any) -> None:
-        """Call `fn(*args)` at an instant; one that is past counts as now.
+        """Call `fn(*args)` at `time`, or now if that has passed.
 
-        Give it a method and its arguments rather than a closure: then a copy of the driver calls the copy.
+        Pass a bound method and its arguments rather than a closure, so that a copy of the driver calls
+        the copied object.
         """
         self._push(max(time, self.now), _CALL, (fn, args))
 
     def after(self, seconds: float, fn: Callable[..., Any], *args: Any) -> None:
-        """Call `fn(*args)` in so many seconds."""
+        """Call `fn(*args)` after `seconds`."""
         self.at(self.now + seconds, fn, *args)
 
     @property
     def is_settled(self) -> bool:
-        """Whether everything that falls on this instant has happened."""
-        due = min(self._heap[0][0] if self._heap else math.inf, self.host.alarms.next)
+        """Whether all events of the current instant have been processed."""
+        due = min(self._heap[0][0] if self._heap else math.inf, self.host.timers.next)
         return not self.host.busy and due > self.now
 
     @property
     def planned(self) -> int:
-        """How many things were ever planned: a mark to ask `is_due` with."""
-        return self._tie
+        """The number of events ever scheduled, for use with `is_due`."""
+        return self._sequence
 
     def is_due(self, planned: int) -> bool:
-        """Whether work ends some day, or a call comes that was planned before this mark.
+        """Return whether a task is running, or a call is pending that was among the first `planned` events.
 
-        Calls that were planned since are those of somebody who plans the next one each time, for ever.
+        Later calls are ignored, because they may belong to a periodic job that reschedules itself forever.
         """
         return any(
-            (kind == _WORK and data[0] in self._wanted) or (kind == _CALL and tie <= planned)
-            for _, tie, kind, data in self._heap
+            (kind == _WORK and data[0] in self._running_work) or (kind == _CALL and sequence <= planned)
+            for _, sequence, kind, data in self._heap
         )
 
-    # --- messages in the hand -------------------------------------------------------------------------
+    # --- manual control of messages ---------------------------------------------------------------------
 
     def pending(self) -> list[tuple[float, Record]]:
-        """Return the messages on the wires with their times of arrival, the next one first; then those held.
-
-        Held ones arrive at `inf`.
-        """
+        """Return the messages in flight with their arrival times, earliest first. Held ones come last, at `inf`."""
         entries = sorted(entry for entry in self._heap if entry[2] == _MESSAGE)
         return [(entry[0], entry[3]) for entry in entries] + [(math.inf, sent) for sent in self._held]
 
     @property
     def held(self) -> int:
-        """How many messages are held on their wires."""
+        """The number of messages that are being held."""
         return len(self._held)
 
     def take(self, number: int) -> Record | None:
-        """Take one copy of a message off its wire; None if none is under way."""
+        """Remove and return one copy of a message in flight, or None if there is none."""
         for place, sent in enumerate(self._held):
             if sent.message == number:
                 return self._held.pop(place)
@@ -266,7 +262,7 @@ class VirtualDriver:
         return sent
 
     def hold(self, source: NodeId = "", destination: NodeId = "", type: str = "") -> int:  # noqa: A002
-        """Keep the messages of a kind on their wires until they are released; return how many those are now."""
+        """Hold matching messages, now and in future, until they are released. Return how many are held now."""
         pattern = (source, destination, type)
         if pattern not in self._holds:
             self._holds.append(pattern)
@@ -279,7 +275,7 @@ class VirtualDriver:
         return sum(_matches(pattern, sent) for sent in self._held)
 
     def release(self, source: NodeId = "", destination: NodeId = "", type: str = "") -> int:  # noqa: A002
-        """Let the held messages of a kind arrive now, in order, and hold no more of them."""
+        """Deliver the matching held messages now, in order, and stop holding such messages."""
         pattern = (source, destination, type)
         self._holds = [held for held in self._holds if not _covers(pattern, held)]
         free = [sent for sent in self._held if _matches(pattern, sent)]
@@ -289,38 +285,41 @@ class VirtualDriver:
         return len(free)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> VirtualDriver:
-        # Messages under way are records of the trace: frozen, and shared by all copies.
+        # Messages in flight are immutable trace records, which all copies can share.
         memo.update((id(entry[3]), entry[3]) for entry in self._heap if entry[2] == _MESSAGE)
         memo.update((id(sent), sent) for sent in self._held)
-        twin = object.__new__(type(self))
-        memo[id(self)] = twin
-        twin.__dict__.update(copy.deepcopy(self.__dict__, memo))
-        return twin
+        clone = object.__new__(type(self))
+        memo[id(self)] = clone
+        clone.__dict__.update(copy.deepcopy(self.__dict__, memo))
+        return clone
 
     def _run(self, end: float, limit: int = _NO_LIMIT) -> bool:
-        """Let things happen until `end`, or until there were `limit` of them; return whether any did."""
+        """Process events until time `end` or step `limit`, and return whether there were any."""
         before = self.steps
         while True:
-            stop = min(limit, self._look_at)
-            self._let_happen(end, stop)
+            stop = min(limit, self._check_at)
+            self._advance(end, stop)
             if self.steps < stop:
                 break
-            if stop == self._look_at:
-                self._look_at += LOOK_AFTER
-                if self._standstill.look(self.host.trace, self.now, self.last_input):
-                    self.host.give_up(self._standstill.culprit, str(self._standstill))
-                if self._flood.look(len(self._heap), self.last_input):
-                    self._flood.stop(
-                        self.host, [entry[3] for entry in self._heap if entry[2] == _MESSAGE], self.now
-                    )
+            if stop == self._check_at:
+                self._check_at += CHECK_STEPS
+                self._stop_runaways()
             if stop == limit:
                 break
         return self.steps > before
 
-    def _let_happen(self, end: float, limit: int) -> None:
+    def _stop_runaways(self) -> None:
+        """Crash a node whose messages would keep the run from ever ending."""
+        if found := self._chains.check(self.host.trace, self.now, self.last_input):
+            self.host.stop_runaway(*found)
+        messages = (entry[3] for entry in self._heap if entry[2] == _MESSAGE)
+        if found := self._floods.check(len(self._heap), messages, self.now, self.last_input):
+            self.host.stop_runaway(*found)
+
+    def _advance(self, end: float, limit: int) -> None:
         host, dispatcher = self.host, self.host.dispatcher
-        heap, alarms, queue, fresh = self._heap, host.alarms, host.queue, host.fresh
-        marks, waves = alarms.heap, self.waves
+        heap, timers, queue, fresh = self._heap, host.timers, host.queue, host.fresh
+        timer_heap, waves = timers.heap, self.waves
         while self.steps < limit:
             if queue or fresh:
                 self.steps += 1
@@ -331,36 +330,36 @@ class VirtualDriver:
                 if queue or fresh or self.steps >= limit:
                     continue
             time = heap[0][0] if heap else math.inf
-            # No mark is later than its deadline, so what comes before all marks need not know the deadlines.
-            if marks and marks[0][0] < time and alarms.next < time:
-                time = alarms.next
+            # A timer entry is never later than its deadline, so check the cheap top entry first.
+            if timer_heap and timer_heap[0][0] < time and timers.next < time:
+                time = timers.next
                 if time > end:
                     break
                 self.now = max(time, self.now)
                 self.steps += 1
-                host.ring(self.now)
+                host.fire_timer(self.now)
             elif time > end or not heap:
                 break
             else:
                 self.now = time
                 self.steps += 1
                 _, _, kind, data = heappop(heap)
-                self._happen(kind, data)
+                self._process(kind, data)
             if waves:
                 self._gather(self.now)
             dispatcher.turn(self.now)
 
     def _gather(self, time: float) -> None:
-        """Add to the wave whatever else falls on this instant."""
+        """Queue all other events of this instant for the same turn."""
         heap = self._heap
-        last = self._tie
+        last = self._sequence
         while heap and heap[0][0] == time and heap[0][1] <= last:
             _, _, kind, data = heappop(heap)
-            self._happen(kind, data)
-        while self.host.ring(time):
+            self._process(kind, data)
+        while self.host.fire_timer(time):
             pass
 
-    def _happen(self, kind: int, data: Any) -> None:
+    def _process(self, kind: int, data: Any) -> None:
         if kind == _MESSAGE:
             self.host.deliver(data)
         elif kind == _SAVE:
@@ -372,34 +371,35 @@ class VirtualDriver:
             fn(*args)
 
     def _push(self, time: float, kind: int, data: Any) -> None:
-        self._tie += 1
-        heappush(self._heap, (time, self._tie, kind, data))
+        self._sequence += 1
+        heappush(self._heap, (time, self._sequence, kind, data))
 
-    # --- what the host asks of its driver ---------------------------------------------------------------
+    # --- the `Driver` protocol --------------------------------------------------------------------------
 
     def carry(self, message: Record, delay: float) -> None:
-        """Put a message on the wire."""
+        """Schedule the delivery of a message, or hold it."""
         if self._holds and self._is_held(message):
             self._held.append(message)
             return
-        self._tie = tie = self._tie + 1
-        heappush(self._heap, (self.now + delay, tie, _MESSAGE, message))
+        self._sequence = sequence = self._sequence + 1
+        heappush(self._heap, (self.now + delay, sequence, _MESSAGE, message))
 
     def _is_held(self, message: Record) -> bool:
         return any(_matches(pattern, message) for pattern in self._holds)
 
     def load(self, node_id: NodeId, incarnation: int, disk: Disk) -> None:
-        """Read a disk; that takes no time."""
+        """Read a disk, which takes no virtual time."""
         self.host.loaded(node_id, incarnation, load(disk))
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
-        """Start a write; it is durable when its time is over, and lost with a crash before that."""
+        """Start a write. It becomes durable after the disk's delay, and is lost if the node crashes before then."""
         low, high = self._disk_ms
         delay = (low + (high - low) * self._disk_rng.random() if high > low else low) / 1000
         delay += self._slow_disks.get(node_id, 0.0)
         free = self._disk_free.get(node_id, -math.inf)
         time = max(self.now + delay, free)
-        # Whoever is to be done at this very instant may still be waiting for his turn.
+        # An earlier write that is due at this same instant may still be in the heap, and must not be
+        # overtaken.
         if time > self.now or free == self.now:
             self._disk_free[node_id] = time
             self._push(time, _SAVE, (node_id, incarnation, number, disk, write))
@@ -407,9 +407,9 @@ class VirtualDriver:
             self.host.write(node_id, incarnation, number, disk, write)
 
     def wake(self) -> None:
-        """Do nothing: every step looks by itself."""
+        """Do nothing, because every step checks the host's queue."""
 
-    # --- a launcher for virtual time ----------------------------------------------------------------------
+    # --- the `Launcher` protocol ------------------------------------------------------------------------
 
     def launch(
         self,
@@ -419,19 +419,19 @@ class VirtualDriver:
         work: Any,
         done: ReportEnds,
     ) -> None:
-        """Let the work end after its `duration`; only then is it called."""
+        """Schedule the work to be called when its duration has passed."""
         key = (node_id, incarnation, attempt)
-        self._wanted.add(key)
+        self._running_work.add(key)
         self._push(self.now + self.duration_of(work), _WORK, (key, work, done))
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
-        """Let the work never end."""
-        self._wanted.discard((node_id, incarnation, attempt))
+        """Cancel the work, so that it is never called."""
+        self._running_work.discard((node_id, incarnation, attempt))
 
     def _finish(self, key: tuple[NodeId, int, AttemptId], work: Any, done: ReportEnds) -> None:
-        if key not in self._wanted:
+        if key not in self._running_work:
             return
-        self._wanted.discard(key)
+        self._running_work.discard(key)
         try:
             outcome = work() if self.perform is None else self.perform(key[0], key[2], work)
         except Exception as error:

@@ -1,6 +1,6 @@
-"""How a thread waits for what another one will tell it.
+"""Primitives for blocking a thread until another thread signals it.
 
-Law: an interrupt ends the waiting, and nothing that was waited for.
+A keyboard interrupt ends the wait, but does not cancel the operation that was waited for.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from types import TracebackType
 from typing import Protocol
 
 SLICE_SECS = 0.05 if os.name == "nt" else 1.0
-"""On Windows an interrupt does not end the wait for a lock: there it is noticed between two slices."""
+"""The longest single wait. On Windows, waiting for a lock cannot be interrupted, so it is kept short."""
 
-FIRST_LOOK_SECS, LAST_LOOK_SECS = 0.001, 0.05
-"""Between two looks at what nobody signals: short at first, then longer and longer."""
+FIRST_POLL_SECS, LONGEST_POLL_SECS = 0.001, 0.05
+"""The first and the longest pause when polling without a signal."""
 
 
 class Waitable(Protocol):
-    """What one waits at: a `threading.Condition`, or less."""
+    """The subset of `threading.Condition` that `wait_until` uses."""
 
     def __enter__(self) -> bool | None: ...
 
@@ -30,12 +30,12 @@ class Waitable(Protocol):
     ) -> None: ...
 
     def wait(self, timeout: float) -> bool:
-        """Wait to be told of a change."""
+        """Wait for a notification."""
         ...
 
 
 class OneTimeGate:
-    """Keeps one thread waiting until another opens it, once, in three quarters of the time of a `Condition`.
+    """Blocks one thread until another opens the gate, once. It takes a quarter less time than a `Condition`.
 
     Examples
     --------
@@ -52,24 +52,26 @@ class OneTimeGate:
         self._lock.acquire()
 
     def open(self) -> None:
-        """Let the one who waits go on."""
+        """Unblock the waiting thread."""
         self._lock.release()
 
     def wait(self, timeout: float) -> bool:
-        """Wait until it is open."""
+        """Wait until the gate is open, and return False on a timeout."""
         return self._lock.acquire(timeout=timeout)
 
     def __enter__(self) -> None:
-        """Nothing needs to be held: what is waited for is there before it opens."""
+        """Do nothing: no lock is needed, because the result is stored before the gate opens."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Nothing was held."""
+        """Do nothing."""
 
 
 class SignalSafeEvent:
-    """An event that a signal's handler may set: that of `threading` has a lock, which what was interrupted may hold.
+    """An event that a signal handler may set.
+
+    `threading.Event` is not safe for that: the interrupted code may hold its lock.
 
     Examples
     --------
@@ -88,16 +90,16 @@ class SignalSafeEvent:
         self._queue: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def set(self) -> None:
-        """Let all who wait go on."""
+        """Set the event and wake all waiters."""
         self._is_set = True
         self._queue.put(None)
 
     def is_set(self) -> bool:
-        """Whether it was set."""
+        """Return whether the event is set."""
         return self._is_set
 
     def wait(self, timeout: float) -> bool:
-        """Wait until it is set."""
+        """Wait until the event is set, and return False on a timeout."""
         try:
             self._queue.get(timeout=timeout)
         except queue.Empty:
@@ -107,23 +109,23 @@ class SignalSafeEvent:
 
 
 def wait_until(signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
-    """Block until `done()`, for at most `timeout` seconds; give whether it came true.
+    """Block until `done()` is true or `timeout` seconds have passed, and return whether it is true.
 
     Parameters
     ----------
-    signal : Signal or None
-        Where changes are told. Some things nobody tells, such as a worker that has drained: without a
-        signal they are looked at now and then.
+    signal : Waitable or None
+        Notified when `done()` may have changed. With None, `done` is polled; that is for conditions
+        without a notification, such as a worker having drained.
     """
     limit = None if timeout is None else time.monotonic() + timeout
-    pause = FIRST_LOOK_SECS
+    pause = FIRST_POLL_SECS
     if signal is None:
         while not done():
             left = pause if limit is None else limit - time.monotonic()
             if left <= 0:
                 return False
             time.sleep(min(left, pause))
-            pause = min(2 * pause, LAST_LOOK_SECS)
+            pause = min(2 * pause, LONGEST_POLL_SECS)
         return True
     with signal:
         while not done():

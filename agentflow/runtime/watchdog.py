@@ -1,45 +1,56 @@
-"""The thread that looks at running callbacks, and the way to raise an exception in another thread.
+"""The watchdog thread, and its operations on other threads: reading their frames and interrupting them.
 
-Law: there is at most one such thread in a process, and it ends when no callback has run for a moment. Where Python has no
-threads, nothing is watched.
+A process has at most one watchdog thread, which exits shortly after the last callback has run. Where Python has no threads,
+nothing is watched.
+
+`sys._current_frames`, `f_back` and `f_locals` hold a pointer into the other thread's stack while they allocate or release
+objects. If a finalizer runs at that point and lets the thread continue, the pointer dangles and the interpreter crashes
+(compare CPython's gh-106883). Read another thread's frames only through `stack_of` and `variables_in`.
 """
 
 from __future__ import annotations
 
 import _thread
+import contextlib
 import ctypes
 import functools
+import inspect
+import sys
 import threading
-from typing import Final, Protocol
+from types import FrameType
+from typing import Any, Final, Protocol
 
 from agentflow._util.forks import in_children
+from agentflow._util.garbage import gc_paused
 from agentflow.core.callback_guard import Interrupt
 
-__all__ = ["WATCHDOG", "Interruption", "Watched"]
+__all__ = ["WATCHDOG", "Interruption", "Watched", "stack_of", "variables_in"]
+
+_RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 class Watched(Protocol):
-    """What the watchdog looks after."""
+    """The interface of a guard that the watchdog polls."""
 
     is_idle: bool
 
     @property
     def interval_s(self) -> float:
-        """The time between two looks."""
+        """Seconds between two polls."""
 
-    def look(self) -> bool:
-        """Look at the calls in progress; return whether to look again."""
+    def poll(self) -> bool:
+        """Check the calls in progress, and return whether to keep polling."""
 
 
 class Watchdog:
-    """Looks at guards from a thread of its own."""
+    """Polls guards from a background thread."""
 
     def __init__(self) -> None:
         self._watched: set[Watched] = set()
         self._forget()
 
     def _forget(self) -> None:
-        """Begin without a thread, as a forked child must."""
+        """Reset to a state without a thread, as a forked child must."""
         for each in self._watched:
             each.is_idle = True
         self._watched = set()
@@ -47,7 +58,7 @@ class Watchdog:
         self._is_running = False
 
     def watch(self, guard: Watched) -> None:
-        """Look at a guard until it has nothing to look at."""
+        """Poll a guard until it has no calls in progress."""
         with self._lock:
             guard.is_idle = False
             if not self._is_running:
@@ -60,11 +71,11 @@ class Watchdog:
             self._watched.add(guard)
 
     def _run(self) -> None:
-        pause = threading.Event()  # unlike `time.sleep`, nobody replaces this in a test
+        pause = threading.Event()  # tests may patch `time.sleep`
         try:
             while watched := self._still_watched():
                 pause.wait(min(each.interval_s for each in watched))
-                done = [each for each in watched if not each.look()]
+                done = [each for each in watched if not each.poll()]
                 with self._lock:
                     self._watched -= {each for each in done if each.is_idle}
         except BaseException:
@@ -78,22 +89,52 @@ class Watchdog:
 
 
 class Interruption:
-    """Raises `Interrupt` in a thread, and again whenever the thread catches and drops it, until `end`."""
+    """Raises `Interrupt` in a thread, and again whenever the thread swallows it, until `end` is called."""
 
     def __init__(self, thread: int) -> None:
         self._kind = type("Interrupt", (Interrupt,), {})
         self.send = functools.partial(
             ctypes.pythonapi.PyThreadState_SetAsyncExc, ctypes.c_ulong(thread), ctypes.py_object(self._kind)
         )
-        """Raise it when the thread next runs Python code."""
-        # A loop around `try: time.sleep(1)` and a bare `except:` would catch every interrupt sent from outside. This one
-        # is sent from the `except` clause. It has no Python frame, in which it would be raised and ignored.
+        """Raise the exception when the thread next runs Python code."""
+        # A loop with a bare `except:` around `time.sleep(1)` would catch every interrupt from another thread.
+        # The exception's finalizer therefore sends the next one, from inside the `except` clause. The
+        # finalizer must not be Python code, or the interrupt would be raised and ignored in its frame.
         self._kind.__del__ = staticmethod(self.send)  # type: ignore[attr-defined]
 
     def end(self) -> None:
-        """Send no more."""
+        """Stop resending the interrupt."""
         self._kind.__del__ = staticmethod(object)  # type: ignore[attr-defined]
 
 
 WATCHDOG: Final = Watchdog()
 in_children(WATCHDOG._forget)
+
+
+def _no_collection() -> contextlib.AbstractContextManager[None]:
+    """Keep allocations from triggering a garbage collection, which they do before Python 3.12."""
+    return gc_paused() if sys.version_info < (3, 12) else contextlib.nullcontext()
+
+
+def stack_of(thread: int) -> list[FrameType]:
+    """Return the frames of another thread, the outermost first."""
+    stack = []
+    with _no_collection():
+        frame = sys._current_frames().get(thread)
+        while frame is not None:
+            stack.append(frame)
+            frame = frame.f_back
+    return stack[::-1]
+
+
+def variables_in(frame: FrameType) -> dict[str, Any]:
+    """Return a copy of a frame's local variables. Keep it until the frame has been read again or has returned.
+
+    Before Python 3.13 a frame keeps the values of the previous read and releases them during the next
+    one; the copy keeps their finalizers from running then. Generator frames are not read, because there
+    is no telling when they are next seen.
+    """
+    if frame.f_code.co_flags & _RESUMABLE:
+        return {}
+    with _no_collection():
+        return dict(frame.f_locals)

@@ -361,7 +361,7 @@ def test_who_gives_up_a_question_stops_all_that_was_asked_for_its_sake(home):
 def test_a_request_can_be_cancelled_by_its_id_and_leaves_nothing_behind(home):
     a, b = home.agents("a", "b")
     b.on("task_request")(never := Never())
-    open_before = len(a._bus.host.questions._open)
+    open_before = len(a._bus.host.requests._open)
     calls = [a.request("b", timeout_ms=10_000_000) for _ in range(20)]
     assert home.until(lambda: never.begun == 1 and len(a.get_history()) == 20)
     for letter in reversed(
@@ -372,7 +372,7 @@ def test_a_request_can_be_cancelled_by_its_id_and_leaves_nothing_behind(home):
         with pytest.raises(asyncio.CancelledError):
             call.result(60)
     assert home.until(lambda: b.stats().dead_letters == {"cancelled": 20})
-    assert (never.begun, len(a._bus.host.questions._open)) == (1, open_before)
+    assert (never.begun, len(a._bus.host.requests._open)) == (1, open_before)
 
 
 class Never:

@@ -21,7 +21,7 @@ from agentflow.core.machine import (
 )
 from agentflow.errors import InvalidConfig, PeerDown
 from agentflow.runtime.host import Host
-from agentflow.runtime.ports import StableDisk
+from agentflow.runtime.stable import StableDisk
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.storage import MemoryDisk

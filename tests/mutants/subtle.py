@@ -411,8 +411,8 @@ mutant(
     "gives a node what its earlier life had waited for",
     (
         "agentflow.runtime.dispatch",
-        "seat.machine is None or incarnation not in (-1, seat.incarnation):\n            if",
-        "seat.machine is None:\n            if",
+        "node.machine is None or incarnation not in (-1, node.incarnation):\n            if",
+        "node.machine is None:\n            if",
     ),
     killers=["tests/runtime/test_host.py::test_nothing_of_a_life_that_ended_reaches_the_next"],
 )
@@ -422,8 +422,8 @@ mutant(
     "finishes the writes of a node that crashed",
     (
         "agentflow.runtime.host",
-        "        if seat is None or seat.machine is None or seat.incarnation != incarnation:\n            return\n        reason = ",
-        "        if seat is None:\n            return\n        reason = ",
+        "        if node is None or node.machine is None or node.incarnation != incarnation:\n            return\n        reason = ",
+        "        if node is None:\n            return\n        reason = ",
     ),
     killers=["tests/runtime/test_host.py::test_nothing_of_a_life_that_ended_reaches_the_next"],
 )
@@ -466,7 +466,7 @@ mutant(
     "lets a paused node act on what had touched it",
     (
         "agentflow.runtime.dispatch",
-        "            if machine is None or seat.paused:\n                continue\n            try:\n",
+        "            if machine is None or node.paused:\n                continue\n            try:\n",
         "            if machine is None:\n                continue\n            try:\n",
     ),
     killers=[

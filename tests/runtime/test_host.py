@@ -551,7 +551,7 @@ def test_who_may_wait_is_woken_with_who_may_not(kit, deadlines, expected):
         machine.deadline, machine.slack = deadline, 0.25 if "patient" in node else 0.0
         host.add(node, lambda *_, machine=machine: machine)
     host.turn(0.0)
-    assert host.alarms.shared == expected
+    assert host.timers.shared == expected
 
 
 def test_the_write_of_a_dead_life_does_not_release_the_next_ones_messages(kit):

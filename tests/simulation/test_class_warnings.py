@@ -266,7 +266,7 @@ def test_a_callback_that_asks_for_input_is_told_of_on_local():
             sys.stdin.readline()
 
     found = warnings_of(Asks)
-    assert ["its user speaks to it in on_local" in str(each.message) for each in found] == [True, True]
+    assert ["it receives requests in on_local" in str(each.message) for each in found] == [True, True]
 
 
 def test_a_method_called_sleep_and_a_sleep_outside_callbacks_get_no_warning():

@@ -338,8 +338,8 @@ class PassesOnOnce(PassesOn):
 
 
 def test_messages_that_multiply_without_end_are_an_error_that_names_them(monkeypatch):
-    monkeypatch.setattr("agentflow.runtime.flood.MOST", 1_000)
-    monkeypatch.setattr("agentflow.runtime.virtual.LOOK_AFTER", 200)
+    monkeypatch.setattr("agentflow.runtime.runaway.MIN_FLOOD", 1_000)
+    monkeypatch.setattr("agentflow.runtime.virtual.CHECK_STEPS", 200)
     sim = Simulation(seed=1, nodes=4 * [PassesOn])
     sim.tell("n1", "hello")
     with pytest.raises(RuntimeError, match=r"messages multiply without end: .* 'NEWS' from n. to n."):
@@ -349,8 +349,8 @@ def test_messages_that_multiply_without_end_are_an_error_that_names_them(monkeyp
 
 
 def test_a_crowd_of_messages_that_shrinks_is_no_flood(monkeypatch):
-    monkeypatch.setattr("agentflow.runtime.flood.MOST", 1_000)
-    monkeypatch.setattr("agentflow.runtime.virtual.LOOK_AFTER", 200)
+    monkeypatch.setattr("agentflow.runtime.runaway.MIN_FLOOD", 1_000)
+    monkeypatch.setattr("agentflow.runtime.virtual.CHECK_STEPS", 200)
     sim = Simulation(seed=1, nodes=60 * [PassesOnOnce])
     sim.tell("n1", "hello")
     assert sim.run_for(1).check()
@@ -358,8 +358,8 @@ def test_a_crowd_of_messages_that_shrinks_is_no_flood(monkeypatch):
 
 
 def test_many_requests_one_after_another_are_no_endless_loop(monkeypatch):
-    monkeypatch.setattr("agentflow.runtime.standstill.LONGEST", 100)
-    monkeypatch.setattr("agentflow.runtime.virtual.LOOK_AFTER", 200)
+    monkeypatch.setattr("agentflow.runtime.runaway.MAX_CHAIN", 100)
+    monkeypatch.setattr("agentflow.runtime.virtual.CHECK_STEPS", 200)
 
     class Echo:
         def on_local(self, msg, ctx):
@@ -378,8 +378,8 @@ def test_many_requests_one_after_another_are_no_endless_loop(monkeypatch):
 
 @pytest.mark.parametrize("listeners", ["a", "ab"])
 def test_agents_that_answer_at_once_for_ever_are_named(listeners, monkeypatch):
-    monkeypatch.setattr("agentflow.runtime.standstill.LONGEST", 100)
-    monkeypatch.setattr("agentflow.runtime.virtual.LOOK_AFTER", 200)
+    monkeypatch.setattr("agentflow.runtime.runaway.MAX_CHAIN", 100)
+    monkeypatch.setattr("agentflow.runtime.virtual.CHECK_STEPS", 200)
     sim = Simulation(masters=0, seed=1, network=Network(latency_ms=0))
     agents = [sim.agent(name) for name in listeners]
     for agent in agents:

@@ -8,8 +8,7 @@ import time
 
 import pytest
 
-from agentflow.runtime.loops import LoopThread
-from agentflow.runtime.wakeup import LoopWaker
+from agentflow.runtime.loops import LoopThread, LoopWaker
 
 
 @pytest.fixture
@@ -125,7 +124,7 @@ def test_a_descriptor_that_was_closed_is_not_written_to(loops):
     thread.start()
     assert ringing.wait(60)
     reader, writer = os.pipe()
-    number = one._counter
+    number = one._eventfd
     loops.call(one.close)
     os.dup2(writer, number)  # somebody else gets the number
     thread.join()

@@ -3,7 +3,7 @@ from collections import deque
 
 import pytest
 
-from agentflow.runtime.ordered_writes import QUICK_WRITES, SLOW_SECS, SLOW_WRITES, OrderedWrites
+from agentflow.runtime.networked import QUICK_WRITES, SLOW_SECS, SLOW_WRITES, OrderedWrites
 
 
 class Places:
