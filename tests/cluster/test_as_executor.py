@@ -47,7 +47,7 @@ def test_a_graph_of_dask_runs_on_a_cluster(anywhere):
     with anywhere.as_executor() as pool:
         assert dask.delayed(sum)([double(each) for each in range(10)]).compute(scheduler=pool) == 90
     with pytest.raises(
-        af.InvalidConfig, match=r"is a graph of Dask.* its compute\(scheduler=cluster.as_executor\(\)\)"
+        af.InvalidConfig, match=r"is a Dask graph.* its compute\(scheduler=cluster.as_executor\(\)\)"
     ):
         anywhere.submit(double(1))
 

@@ -1,9 +1,10 @@
-"""Workflows, and the parts of a scheduler that also work without a cluster: graph, queue, registry of workers.
+"""Workflows, and the scheduler components that work without a cluster: dependency graph, queue and worker registry.
 
-Nothing here starts a thread or opens anything. The time is an argument (`now=`), or comes from a `clock=`. A cluster
-takes its workflows from here and places their tasks with `core.control`; `core.policy` has the numbers of both.
+Nothing here starts a thread. Time comes from a `now=` argument or a `clock=`. A cluster takes its
+workflows from this
+package and schedules their tasks with `core.control`; `core.policy` holds the constants that both use.
 
-A few lines run a workflow in order of priority:
+These lines run a workflow in order of priority:
 
 >>> flow = Workflow("sums")
 >>> two = flow.add(sum, [1, 1], id="two")
@@ -19,18 +20,21 @@ A few lines run a workflow in order of priority:
 >>> results
 {'two': 2, 'total': 5}
 
-From a function to a ready task:
+The path from a function to a ready task:
 
-1. `Workflow.add` looks the function up (`signatures.look_at`) and refuses a call that it cannot take.
-2. `find_handles` searches the arguments. Each handle becomes a dependency, and `Call` keeps function and arguments.
-3. `GivenOptions.node` makes the `TaskNode`, which checks every setting by `check_settings`.
-4. `check_graph.link` turns names into positions, and refuses missing dependencies and circles.
-5. `TaskDependencyGraph.update_task_state` takes the report of an end. `GraphStates.change` decides which tasks it makes
-   READY and which SKIPPED.
+1. `Workflow.add` inspects the function with `signatures.inspect_function` and rejects arguments that do not fit.
+2. `find_handles` searches the arguments. Each handle becomes a dependency, and a `Call` stores function
+   and arguments.
+3. `GivenOptions.node` creates the `TaskNode`, which validates its settings with `check_settings`.
+4. `check_graph.link` converts ids to positions, and rejects missing dependencies and cycles.
+5. `TaskDependencyGraph.update_task_state` records that a task has finished, and `GraphStates.change` marks its
+   dependents as READY or SKIPPED.
 
-Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which do not need one another.
-`memory_order` is the order in which a cluster starts a graph's tasks, and `map_items` reads a map's items.
-`workflow_formats` lists the formats that a workflow can be read from: plain data, tables, recorded traces, networkx.
+Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which are independent
+of each other.
+`memory_order` computes the order in which a cluster starts tasks, and `map_items` reads the items of a
+map. The file
+formats are in `read_tasks` (lists and tables), `workflow_dict`, `wfformat` and `networkx_graphviz`.
 """
 
 from agentflow.core.scheduling.critical_path import CriticalPath

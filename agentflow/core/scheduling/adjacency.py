@@ -1,10 +1,11 @@
-"""Which task waits for which, as integers in flat arrays.
+"""A dependency graph stored as integers in flat arrays (compressed sparse rows).
 
-Law: tasks are positions in order of submission; `flat[start[i]:start[i + 1]]` is what task i waits for. A
-million tasks with two million dependencies take some tens of megabytes, and nothing here recurses.
+Tasks are numbered in order of submission, and `flat[start[i]:start[i + 1]]` holds the dependencies of
+task i. A million
+tasks with two million dependencies take a few tens of megabytes, and no algorithm here recurses.
 
-Large graphs are taken in whole ranks with numpy where their shape allows it, small and narrow ones task by
-task; both give the same answer to the last bit.
+Large, wide graphs are processed one level at a time with NumPy, and others one task at a time. Both give
+identical results.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ if TYPE_CHECKING:
     Ints = npt.NDArray[np.int32]
 
 LARGE: Final = 20_000
-"""From this many tasks on numpy is worth its import."""
+"""The number of tasks from which NumPy is worth importing."""
 
 NARROW: Final = 50
-"""Below this many tasks a rank, on average, loops are faster than numpy."""
+"""With fewer tasks per level than this on average, plain loops are faster than NumPy."""
 
 TABLE_ENTRIES: Final = 1 << 24
-"""How large a table of addresses may be: 64 MB, for as long as a graph is built."""
+"""The maximum size of the temporary address table in `positions_of`: 64 MB."""
 
 
 class Links:
@@ -37,9 +38,9 @@ class Links:
     Parameters
     ----------
     counts : sequence of int
-        How many dependencies each task has.
+        The number of dependencies of each task.
     flat : iterable of int or array
-        All of them, task after task.
+        The dependencies of all tasks, concatenated.
 
     Examples
     --------
@@ -72,11 +73,11 @@ class Links:
         return len(self.start) - 1
 
     def before(self, task: int) -> array[int]:
-        """The tasks that a task waits for."""
+        """Return the dependencies of a task."""
         return self.flat[self.start[task] : self.start[task + 1]]
 
     def after(self, task: int) -> Sequence[int]:
-        """The tasks that wait for a task, in order of submission."""
+        """Return the dependents of a task, in order of submission."""
         if self._after is None:
             self._invert()
             assert self._after is not None
@@ -87,9 +88,9 @@ class Links:
         return [*found, *late] if late else found
 
     def append(self, before: Sequence[int]) -> int:
-        """Add a task that waits for earlier ones; return its position."""
+        """Add a task that depends on existing ones, and return its position."""
         task = len(self)
-        assert all(0 <= other < task for other in before), "a new task waits for those that are there"
+        assert all(0 <= other < task for other in before), "a new task depends on existing ones"
         self.flat.extend(before)
         self.start.append(len(self.flat))
         if self._after is not None:
@@ -102,7 +103,7 @@ class Links:
 
     @property
     def in_order(self) -> bool:
-        """Whether every task waits only for earlier ones: then there is no circle."""
+        """Whether every task depends only on earlier ones, which rules out cycles."""
         if self._in_order is None:
             start, flat = self.start, self.flat
             if len(flat) >= LARGE:
@@ -114,7 +115,7 @@ class Links:
 
     @property
     def is_acyclic(self) -> bool:
-        """Whether no tasks wait for one another in a circle."""
+        """Whether the graph has no cycle."""
         if self.in_order:
             return True
         if (ranks := self._ranks()) is not None:
@@ -122,9 +123,9 @@ class Links:
         return len(self.order()) == len(self)
 
     def order(self) -> Sequence[int]:
-        """Tasks in topological order; where several may come next, the earliest submitted does.
+        """Return the tasks in topological order, breaking ties by order of submission.
 
-        Tasks in a circle, and those that wait for it, are missing.
+        Tasks that are in a cycle or depend on one are omitted.
         """
         if self._order is None:
             if self.in_order:
@@ -133,12 +134,12 @@ class Links:
         return self._order
 
     def _sorted(self) -> list[int]:
-        # Kahn 1962, as one sweep over the positions: what becomes ready ahead of the sweep is met by it
-        # later, and only what becomes ready behind it needs a heap, all of which goes first.
+        # Kahn's algorithm (1962) as one sweep over the positions. The sweep will reach a task that becomes
+        # ready ahead of it. Only tasks that become ready behind it need a heap, and they go first.
         if self._after is None:
             self._invert()
             assert self._after is not None
-        # Arrays rather than lists: a small integer made anew costs less than one fetched from far away.
+        # Arrays are faster than lists here: creating an integer costs less than a cache miss.
         start, waiting = self._after_start, self._counts()
         after, late = self._after, self._late
         known = len(start) - 1
@@ -165,7 +166,7 @@ class Links:
         return found
 
     def levels(self) -> list[Sequence[int]]:
-        """Tasks by rank: how many tasks the longest chain before them has."""
+        """Return the tasks grouped by level, which is the length of the longest chain of dependencies before them."""
         if (ranks := self._ranks()) is not None:
             return [rank.tolist() for rank in ranks]
         start, flat, rank_of = self.start, self.flat, [0] * len(self)
@@ -182,7 +183,7 @@ class Links:
         return cast("list[Sequence[int]]", found)
 
     def _ranks(self) -> list[Ints] | None:
-        """The same with numpy, rank after rank; None if the graph is too small or too narrow for that."""
+        """Compute the levels with NumPy. Return None if the graph is too small or too narrow for that."""
         size = len(self)
         if size < LARGE or self._late:
             return None
@@ -215,7 +216,7 @@ class Links:
     # --- longest paths ------------------------------------------------------------------------------------
 
     def finish_times(self, durations: Sequence[float]) -> Sequence[float]:
-        """When each task would end if nothing but its dependencies held it back."""
+        """Return the time at which each task would finish with unlimited slots."""
         if (ranks := self._ranks()) is not None:
             import numpy as np
 
@@ -235,11 +236,11 @@ class Links:
         return found
 
     def tail_times(self, durations: Sequence[float]) -> Sequence[float]:
-        """How long the longest chain is that begins with each task: its rank in list scheduling."""
+        """Return the duration of the longest chain that starts at each task: its rank in list scheduling."""
         if (ranks := self._ranks()) is not None:
             import numpy as np
 
-            assert self._after is not None, "ranks were found by it"
+            assert self._after is not None, "_ranks has built the dependents"
             after, first_of = _view(self._after), _view(self._after_start)
             counts = np.diff(first_of)
             tails = np.array(durations, dtype=np.float64)
@@ -261,7 +262,7 @@ class Links:
     # --- reach --------------------------------------------------------------------------------------------
 
     def reach(self, task: int, step: Callable[[int], Iterable[int]]) -> list[int]:
-        """Every task that can be reached from one by steps, in order of submission, without itself."""
+        """Return the other tasks reachable from a task through `step`, in order of submission."""
         seen, stack = {task}, [task]
         while stack:
             for other in step(stack.pop()):
@@ -282,7 +283,7 @@ class Links:
         return np.repeat(np.arange(len(self), dtype=np.int32), np.diff(_view(self.start)))
 
     def _invert(self) -> None:
-        """Turn "waits for" around; what waits for a task stays in order of submission."""
+        """Build the arrays of dependents, each in order of submission."""
         size = len(self)
         self._late = {}
         if size >= LARGE:
@@ -305,11 +306,11 @@ class Links:
 
 
 def positions_of(ids: Sequence[str], names: Iterable[str], count: int) -> Ints | None:
-    """Find many names among many ids by identity; None if one of them is not the very object.
+    """Look up many names among many ids by identity. Return None unless every name is one of the id objects.
 
-    A dictionary of a million texts costs several cache misses a look-up. Names that come from handles, or
-    from the list of ids itself, are the same objects as the ids, and where an object is can be looked up
-    in a table.
+    A lookup in a dict of a million strings costs several cache misses. Names that come from handles, or
+    from the list of
+    ids itself, are the same objects as the ids, so their addresses can index a table instead.
     """
     import numpy as np
 
@@ -337,7 +338,7 @@ def _view(values: array[int]) -> Ints:
 
 
 def _ranges(starts: Ints, sizes: Ints) -> npt.NDArray[np.int64]:
-    """The integers of many ranges, one range after the other."""
+    """Return the concatenation of many integer ranges."""
     import numpy as np
 
     ends = np.cumsum(sizes)

@@ -1,8 +1,12 @@
-"""Finds objects of some classes, as handles, inside the arguments of tasks.
+"""Finds instances of given classes, such as handles, inside the arguments of tasks.
 
-Law: a search runs none of the user's code, and consumes no iterator. It goes to any depth into lists, tuples, sets,
-dicts, records (dataclasses, attrs classes, Structs, ...), closures and defaults of functions, and objects of the
-user's own classes. It does not go into objects of libraries, which may refer to anything.
+The search descends to any depth into lists, tuples, sets, dicts, records (dataclasses, attrs classes,
+Structs, ...), the
+closures and defaults of functions, and instances of the user's classes. It does not enter library
+objects, which may
+refer to anything.
+
+Invariant: a search runs no user code and consumes no iterator.
 """
 
 from __future__ import annotations
@@ -19,32 +23,33 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.user_code import is_library_module
 
-Place: TypeAlias = tuple[Any, Any]
-"""An object that was found, and the object that holds it if that is not a list, tuple, set or dict."""
+Match: TypeAlias = tuple[Any, Any]
+"""An object that was found, and the object that contains it unless that is a list, tuple, set or dict."""
 
 Parts: TypeAlias = Callable[[Any], Iterable[Any]]
 
 ATOMS: Final = frozenset({int, float, str, bool, bytes, type(None), complex, bytearray})
 REBUILT: Final = (list, tuple, set, frozenset, dict)
-"""Containers that can be built again with another object in one place."""
+"""Containers that can be rebuilt with one element replaced."""
 
 LONG: Final = 256
-"""A container with more parts is searched once, not again for each task that takes it."""
+"""A container with more elements is searched once, and the result is cached for all tasks that use it."""
 
 _RECORDS: Final = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "__pydantic_fields__")
 _ITERATORS: Final = ("builtins", "itertools")
 
 
 def can_rebuild(kind: type) -> bool:
-    """Whether such a container can be built again with another object in one place."""
+    """Return whether a container of this type can be rebuilt with one element replaced."""
     return kind in REBUILT or (issubclass(kind, tuple) and hasattr(kind, "_make"))
 
 
 class ArgumentSearch:
-    """Finds objects of some classes in arguments, and remembers what long arguments hold.
+    """Finds instances of given classes in arguments, and caches the results for long arguments.
 
-    A long argument may have changed since it was searched: `is_unsure` says that such an answer was given, and
-    `refresh` searches again, once for each long argument.
+    An argument may change after it was searched. `is_unsure` is set whenever a cached result is returned,
+    and `refresh`
+    searches each long argument once more.
 
     Parameters
     ----------
@@ -58,24 +63,24 @@ class ArgumentSearch:
         self.wanted = wanted
         self._wanted = frozenset(wanted)
         self.is_unsure = False
-        # By identity, each with the object itself: so no other can come to have the same.
-        self._known: dict[int, tuple[Any, list[Place]]] = {}
+        # The cache is keyed by id. Each entry references its object, so that the id cannot be reused.
+        self._known: dict[int, tuple[Any, list[Match]]] = {}
         self._parts: dict[type, Parts | None] = {
             **_COMMON,
             types.FunctionType: functools.partial(_held_by, wanted),
         }
 
     def __reduce__(self) -> tuple[type[ArgumentSearch], tuple[Any, ...]]:
-        return ArgumentSearch, (self.wanted,)  # In another process nothing is where it was.
+        return ArgumentSearch, (self.wanted,)  # The cached ids are meaningless in another process.
 
-    def find(self, value: Any) -> list[Place]:
-        """Find objects of the wanted classes, in order."""
+    def find(self, value: Any) -> list[Match]:
+        """Return the instances of the wanted classes in a value, in order."""
         kind = type(value)
         if kind in ATOMS:
             return []
         if (kind is list or kind is tuple) and len(value) <= LONG:
-            # The common case at the least cost: nothing but handles and plain values.
-            places: list[Place] = []
+            # Fast path: a short sequence of handles and scalars.
+            places: list[Match] = []
             for part in value:
                 if type(part) in self._wanted:
                     places.append((part, None))
@@ -87,13 +92,13 @@ class ArgumentSearch:
         if known is not None and known[0] is value:
             self.is_unsure = True
             return known[1]
-        found, work = self._look(value, 0)
+        found, work = self._scan(value, 0)
         if work > LONG:
             self._known[id(value)] = (value, found)
         return found
 
     def refresh(self) -> bool:
-        """Search long arguments again; return whether one holds more than before."""
+        """Search the long arguments again, and return whether any of them contains new instances."""
         before, self._known, self.is_unsure = self._known, {}, False
         more = False
         for value, found in before.values():
@@ -106,19 +111,20 @@ class ArgumentSearch:
         self.is_unsure = False
         return more
 
-    def _look(self, value: Any, depth: int) -> tuple[list[Place], int]:
-        """Search an object; return the places, and how many parts were looked at."""
-        found: list[Place] = []
+    def _scan(self, value: Any, depth: int) -> tuple[list[Match], int]:
+        """Search an object. Return the instances found and the number of elements visited."""
+        found: list[Match] = []
         seen: set[int] = set()
         work = 0
-        stack: list[Place] = [(value, None)]
+        stack: list[Match] = [(value, None)]
         while stack:
             each, inside = stack.pop()
             kind = type(each)
             if issubclass(kind, self.wanted):
                 found.append((each, inside))
                 continue
-            # By identity, so that a list that contains itself ends; `value` keeps them all alive.
+            # Tracking ids stops the search in a list that contains itself. `value` keeps all these objects
+            # alive.
             parts_of = self._parts_of(kind)
             if parts_of is None or id(each) in seen:
                 continue
@@ -140,27 +146,27 @@ class ArgumentSearch:
                 stack += [(part, holder) for part in reversed(parts) if type(part) in holding]
         return found, work
 
-    def _long(self, each: Any, depth: int) -> list[Place]:
-        """Search a long container inside another, unless that was done before."""
+    def _long(self, each: Any, depth: int) -> list[Match]:
+        """Search a long nested container, using the cache."""
         known = self._known.get(id(each))
         if known is not None and known[0] is each:
             self.is_unsure = True
             return known[1]
-        self._known[id(each)] = (each, [])  # for what contains itself
-        found, _ = self._look(each, depth + 1)
+        self._known[id(each)] = (each, [])  # in case it contains itself
+        found, _ = self._scan(each, depth + 1)
         self._known[id(each)] = (each, found)
         return found
 
     def _parts_of(self, kind: type) -> Parts | None:
-        """How to list the parts of a class's objects; None if they are not searched."""
+        """Return the function that lists the elements of this type's instances, or None if they are not searched."""
         try:
             return self._parts[kind]
         except KeyError:
-            found = self._parts[kind] = _way_into(kind)
+            found = self._parts[kind] = _parts_function(kind)
             return found
 
 
-def _way_into(kind: type) -> Parts | None:
+def _parts_function(kind: type) -> Parts | None:
     for base in REBUILT:
         if issubclass(kind, base):
             return _COMMON[base]
@@ -184,7 +190,7 @@ def _referents(each: Any) -> list[Any]:
 
 
 def attributes(each: Any) -> list[Any]:
-    """The values of an object's attributes, read without running its code."""
+    """Return the values of an object's attributes without running its code."""
     found = [getattr(each, name, None) for name in getattr(type(each), "__struct_fields__", ())]
     for part in () if found else gc.get_referents(each):
         if type(part) is dict:
@@ -195,7 +201,7 @@ def attributes(each: Any) -> list[Any]:
 
 
 def _objects_of(each: Any) -> list[Any]:
-    """The Python objects in an array or a column; numbers and dates are not stored as such."""
+    """Return the Python objects in an array or a column. Numeric and date types contain none."""
     if not getattr(getattr(each, "dtype", None), "hasobject", False):
         return []
     found = each.tolist()
@@ -203,20 +209,20 @@ def _objects_of(each: Any) -> list[Any]:
 
 
 def _cells_of(each: Any) -> list[Any]:
-    """The objects in a table."""
+    """Return the Python objects in a DataFrame."""
     columns = [each.iloc[:, at] for at, dtype in enumerate(each.dtypes) if str(dtype) == "object"]
     return [part for column in columns for part in column.tolist()]
 
 
 def used_by(fn: types.FunctionType) -> list[tuple[str, Any]]:
-    """What a function uses besides its arguments, by name: defaults, closure variables and globals."""
+    """Return the names and values of the defaults, closure variables and globals that a function uses."""
     code = fn.__code__
     found = list((fn.__kwdefaults__ or {}).items())
     if fn.__defaults__:
         last = code.co_argcount
         found += zip(code.co_varnames[last - len(fn.__defaults__) : last], fn.__defaults__, strict=True)
     for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
-        with contextlib.suppress(ValueError):  # nothing is in it yet
+        with contextlib.suppress(ValueError):  # the cell is still empty
             found.append((name, cell.cell_contents))
     space = fn.__globals__
     if any(type(space.get(name)) not in _LEAVES for name in _names_in(code)):
@@ -232,13 +238,13 @@ def _names_in(code: types.CodeType) -> Iterator[str]:
 
 
 def _globals_of(code: types.CodeType) -> set[str]:
-    """The names that code looks up among the globals; `co_names` has those of attributes too."""
+    """Return the global names that code loads. `co_names` would include attribute names too."""
     found = {each.argval for each in dis.get_instructions(code) if each.opname == "LOAD_GLOBAL"}
     return found.union(*(_globals_of(each) for each in code.co_consts if isinstance(each, types.CodeType)))
 
 
 def _held_by(wanted: tuple[type, ...], fn: types.FunctionType) -> list[Any]:
-    """The wanted objects that a function uses, and lists and dicts that may hold some."""
+    """Return the wanted objects that a function uses, and the containers that may hold some."""
     kinds = (*wanted, *REBUILT)
     return [value for _, value in used_by(fn) if isinstance(value, kinds)]
 

@@ -1,6 +1,6 @@
-"""Checks that a graph can be run: no dependency is missing, and there is no circle.
+"""Checks a graph for missing dependencies and cycles.
 
-Law: the error names the missing dependency and the task that needs it, or the whole circle in order.
+An error names the missing dependency and the task that needs it, or lists the cycle in order.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from agentflow.errors import CycleInWorkflow, MissingDependency
 from agentflow.ids import TaskId
 
 COMPARED: Final = 2000
-"""With more tasks no similar name is suggested: the search would take a second."""
+"""With more tasks than this, no similar name is suggested, because the search would take a second."""
 
 
 def link(ids: Sequence[TaskId], dependencies: Sequence[Sequence[TaskId]]) -> Links:
-    """Turn names into positions; refuse a missing dependency, or a circle.
+    """Convert ids to positions. Raise `MissingDependency` or `CycleInWorkflow` if the graph is invalid.
 
     Parameters
     ----------
     ids : sequence of str
         The tasks.
     dependencies : sequence
-        What each of them waits for, in the same order.
+        The dependencies of each task, in the same order.
 
     Examples
     --------
@@ -55,19 +55,19 @@ def link(ids: Sequence[TaskId], dependencies: Sequence[Sequence[TaskId]]) -> Lin
                     if not isinstance(name, str) or name not in position:
                         raise missing(task, name, ids) from None
             raise
-    check_circles(links, ids)
+    check_acyclic(links, ids)
     return links
 
 
-def check_circles(links: Links, ids: Sequence[TaskId]) -> None:
-    """Refuse tasks that wait for one another in a circle."""
+def check_acyclic(links: Links, ids: Sequence[TaskId]) -> None:
+    """Raise `CycleInWorkflow` if the graph has a cycle."""
     if not links.is_acyclic:
         cycle = find_cycle([links.before(task) for task in range(len(links))])
-        raise in_a_circle([ids[task] for task in cycle])
+        raise cycle_error([ids[task] for task in cycle])
 
 
 def missing(task: TaskId, dependency: object, ids: Sequence[TaskId] = ()) -> MissingDependency:
-    """Make the error for a task that waits for one that does not exist."""
+    """Return the error for a dependency that does not exist."""
     near = nearest(dependency, ids) if len(ids) <= COMPARED else None
     return MissingDependency(
         f"{task!r} waits for {dependency!r}, and there is no such task; "
@@ -77,8 +77,8 @@ def missing(task: TaskId, dependency: object, ids: Sequence[TaskId] = ()) -> Mis
     )
 
 
-def in_a_circle(cycle: Sequence[TaskId]) -> CycleInWorkflow:
-    """Make the error for tasks that wait for one another in a circle."""
+def cycle_error(cycle: Sequence[TaskId]) -> CycleInWorkflow:
+    """Return the error for a cycle."""
     shown = [*cycle[:20], "..."] if len(cycle) > 20 else cycle
     if len(cycle) == 1:
         text = f"{cycle[0]!r} waits for itself; remove that dependency"
@@ -91,12 +91,12 @@ def in_a_circle(cycle: Sequence[TaskId]) -> CycleInWorkflow:
 
 
 def find_cycle(before: Sequence[Sequence[int]]) -> list[int]:
-    """Find a circle among tasks given by position, each before the one that waits for it.
+    """Find a cycle, given each task's dependencies by position. Each task in it precedes its dependent.
 
     Returns
     -------
     list of int
-        The circle, from its earliest task; empty if there is none.
+        The cycle, starting at its earliest task. Empty if there is none.
 
     Examples
     --------

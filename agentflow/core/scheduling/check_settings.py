@@ -1,7 +1,8 @@
-"""Reads and checks settings: numbers, durations, names.
+"""Validates and normalizes task settings: numbers, durations and names.
 
-Law: every accepted form of a setting becomes the one that is stored. A bad value is refused with its field, the value
-and what is allowed. Text that holds a number counts as a number: tables and hand-written files have such text.
+An error names the field, the value and what is allowed. Unlike `_util.validate`, these functions accept
+numbers written
+as text, which occur in tables and hand-written files.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from agentflow._util.numeric import is_blank, number, seconds, whole
+from agentflow._util.text import short_repr
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 
@@ -38,40 +40,39 @@ SPELLINGS: Final = {
     "trigger_rule": "when",
     "prio": "priority",
 }
-"""Other words for a task's settings, used by `Workflow.add`, other engines and hand-written files."""
+"""Aliases of task settings, as used by `Workflow.add`, other workflow engines and hand-written files."""
 
 
 _PLAIN: Final = (int, float)
 
 
 def refuse(field: str, value: Any, why: str) -> NoReturn:
-    """Refuse the value of a setting; `why` says what it must be."""
+    """Raise `InvalidConfig` for a setting. `why` states the requirement."""
     raise InvalidConfig(f"{field}={brief(value)}: {field.partition('[')[0]} {why}", field=field, value=value)
 
 
-def respelt(error: InvalidConfig, word: str) -> str:
-    """Repeat a message with the word under which its field was given."""
+def with_alias(error: InvalidConfig, word: str) -> str:
+    """Return an error's message with its field replaced by the alias that the user wrote."""
     return str(error).replace(getattr(error, "field", ""), word) if word else str(error)
 
 
 def brief(value: Any) -> str:
-    """Write a value into a message, the middle left out where it is long."""
-    text = repr(value)
-    return text if len(text) <= 200 else f"{text[:120]} ... {text[-60:]}"
+    """Return the repr of a value for an error message, shortened in the middle if it is long."""
+    return short_repr(value, 200, keep_end=True)
 
 
 def real(field: str, value: Any, reason: str, *, least: float = 0.0, infinite: bool = False) -> float:
-    """Read a number; refuse what is not one, infinite unless that is meant, or too small."""
+    """Validate a number of at least `least`. It must be finite unless `infinite` is set."""
     if type(value) in _PLAIN and least <= value < math.inf:
         return value  # type: ignore[no-any-return]
-    return _checked(field, value, number(spelled(value)), "must be a number", reason, least, infinite)
+    return _checked(field, value, number(parse_number(value)), "must be a number", reason, least, infinite)
 
 
 def duration(field: str, value: Any, reason: str, *, infinite: bool = False) -> float:
-    """Read seconds: a number of them, or a duration of Python, numpy or pandas."""
+    """Validate a duration: a number of seconds, or a timedelta of Python, NumPy or pandas."""
     if type(value) in _PLAIN and 0 <= value < math.inf:
         return value  # type: ignore[no-any-return]
-    found = seconds(spelled(value))
+    found = seconds(parse_number(value))
     return _checked(field, value, found, "must be a number of seconds or a timedelta", reason, 0.0, infinite)
 
 
@@ -88,18 +89,18 @@ def _checked(
 
 
 def count(field: str, value: Any) -> int:
-    """Read a whole number ≥ 0."""
+    """Validate a whole number ≥ 0."""
     if type(value) is int and value >= 0:
         return value
-    given = spelled(value)
+    given = parse_number(value)
     found = int(given) if type(given) is float and given.is_integer() else whole(given)
     if found is None or found < 0:
         refuse(field, value, "must be a whole number ≥ 0")
     return found
 
 
-def spelled(value: Any) -> Any:
-    """Read a number that is written as text; return anything else unchanged."""
+def parse_number(value: Any) -> Any:
+    """Parse text as a number if possible, and return any other value unchanged."""
     if isinstance(value, str):
         for read in (int, float):
             try:
@@ -110,7 +111,7 @@ def spelled(value: Any) -> Any:
 
 
 def names(field: str, given: Any) -> tuple[str, ...]:
-    """Read a list of names, each once. A set is sorted, so that every process has the same order."""
+    """Validate a list of names and remove duplicates. A set is sorted, so that all processes agree on the order."""
     if isinstance(given, str) or not isinstance(given, Iterable):
         refuse(field, given, f"must be a list of names; write {[] if is_blank(given) else [given]!r}")
     found = tuple(sorted(given, key=str)) if isinstance(given, set | frozenset) else tuple(given)
@@ -128,12 +129,12 @@ def names(field: str, given: Any) -> tuple[str, ...]:
 
 
 def check_id(task: Any) -> TaskId:
-    """Refuse an id that a task cannot have."""
+    """Validate a task id and return it as a plain `str`."""
     return check_name("a task's id", task, field="id")
 
 
 def check_name(what: str, name: Any, field: str = "name") -> str:
-    """Refuse a name that is not text or is empty; return it as a plain `str`."""
+    """Validate a non-empty string and return it as a plain `str`."""
     if not isinstance(name, str) or not name:
         raise InvalidConfig(f"{what} must be a non-empty string, not {brief(name)}", field=field, value=name)
     return name if type(name) is str else str.__str__(name)
@@ -157,13 +158,13 @@ def nearest(word: Any, known: Iterable[str]) -> str | None:
 
 
 def hint(word: Any, known: Iterable[str]) -> str:
-    """End a sentence, with a suggestion if a known name is like the misspelt one."""
+    """Return the end of a sentence: a suggestion if a known name is similar to `word`, and otherwise a full stop."""
     found = nearest(word, known)
     return "." if found is None else f"; did you mean {found!r}?"
 
 
 def check_fields(what: str, given: Iterable[Any], known: Sequence[str], *, field: str) -> None:
-    """Refuse the first key of a dict that is not a known field, with a suggestion."""
+    """Raise `InvalidConfig`, with a suggestion, for the first key that is not a known field."""
     for word in given:
         if word not in known:
             raise InvalidConfig(

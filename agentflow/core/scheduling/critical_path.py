@@ -1,7 +1,8 @@
-"""How long a graph takes: its longest chain, lower bounds, and list schedules.
+"""The duration of a graph: its critical path, lower bounds, and list schedules.
 
-Law: no schedule on so many equal slots is shorter than `max(longest chain, work / slots)`; a list schedule
-takes less than twice that (Graham 1966).
+No schedule on identical slots is shorter than `max(critical path, work / slots)`, and a list schedule
+takes less than
+twice that (Graham 1966).
 """
 
 from __future__ import annotations
@@ -11,29 +12,31 @@ from heapq import heapify, heappop, heappush
 
 import msgspec
 
-from agentflow._util.numeric import whole
+from agentflow._util import validate
+from agentflow._util.text import plural
 from agentflow.core.scheduling.adjacency import Links
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 
 
 class CriticalPath(msgspec.Struct, frozen=True):
-    """The chain of tasks that takes longest, and how long the workflow takes because of it.
+    """The longest chain of tasks in a workflow, and the bounds that it puts on the workflow's duration.
 
     Attributes
     ----------
     tasks : list of str
-        The chain, first task first.
+        The chain, from first to last.
     length_secs : float
-        How long it takes: no schedule is shorter.
+        The duration of the chain. No schedule is shorter.
     work_secs : float
-        How long all tasks take together.
+        The total duration of all tasks.
     slots : int or None
-        How many tasks can run at once, if it was given.
+        The number of tasks that can run at once, if it was given.
     lower_bound_secs : float
-        No schedule on these slots is shorter; without slots, `length_secs`.
+        No schedule on these slots is shorter. Without slots, it equals `length_secs`.
     makespan_secs : float
-        Length of a list schedule on these slots that prefers the longest remaining chain; without slots,
+        The duration of a list schedule on these slots that prefers the longest remaining chain. Without
+        slots, it equals
         `length_secs`.
     """
 
@@ -49,7 +52,7 @@ class CriticalPath(msgspec.Struct, frozen=True):
         text = f"{self.length_secs:.6g} s: {' -> '.join(shown) or 'no tasks'}"
         if self.slots is not None:
             text += (
-                f"; on {self.slots} slot{'s' if self.slots > 1 else ''} at least {self.lower_bound_secs:.6g} s, "
+                f"; on {plural(self.slots, 'slot')} at least {self.lower_bound_secs:.6g} s, "
                 f"list schedule {self.makespan_secs:.6g} s"
             )
         return f"<CriticalPath {text}>"
@@ -58,8 +61,8 @@ class CriticalPath(msgspec.Struct, frozen=True):
 def critical_path(
     links: Links, ids: Sequence[TaskId], durations: Sequence[float], slots: int | None = None
 ) -> CriticalPath:
-    """Find the longest chain; with slots, also the lower bound and a list schedule."""
-    slots = None if slots is None else checked_slots(slots)
+    """Find the longest chain and, if `slots` is given, the lower bound and the makespan of a list schedule."""
+    slots = None if slots is None else validate.integer("slots", slots, minimum=1)
     ends = links.finish_times(durations)
     length = max(ends, default=0.0)
     chain = _trace(links, ends, length)
@@ -72,7 +75,7 @@ def critical_path(
 
 
 def _trace(links: Links, ends: Sequence[float], length: float) -> list[int]:
-    """Walk back from the task that ends last; of equals the earliest submitted is taken."""
+    """Walk back from the task that finishes last. Ties go to the earliest submitted."""
     if not ends:
         return []
     chain = [ends.index(length)]
@@ -91,24 +94,23 @@ def list_schedule(
     Parameters
     ----------
     policy : {"longest", "queued", "submitted"}
-        Which of the ready tasks goes first: the one with the longest remaining chain (Hu 1961's level, in
-        seconds); the one that became ready first, and of equals the one with the longest chain; or the earliest
-        submitted. Ties go to the earliest submitted.
+        Which ready task goes first; see `TaskDependencyGraph.schedule`. "longest" is the rule of Hu (1961), with levels in
+        seconds. Ties go to the earliest submitted.
 
     Returns
     -------
     starts : list of float
-        When each task begins.
+        The start time of each task.
     makespan : float
-        When the last one ends.
+        The time at which the last task finishes.
     """
-    slots = checked_slots(slots)
+    slots = validate.integer("slots", slots, minimum=1)
     if policy not in ("longest", "queued", "submitted"):
         raise InvalidConfig(
             f"policy must be 'longest', 'queued' or 'submitted', not {policy!r}", field="policy"
         )
     size = len(links)
-    # The order in which they would go if all were ready: a heap of places is faster than one of pairs.
+    # Rank all tasks in advance, because a heap of integers is faster than a heap of pairs.
     order: Sequence[int] = range(size)
     if policy != "submitted":
         tails = links.tail_times(durations)
@@ -128,7 +130,7 @@ def list_schedule(
             starts[task] = now
             heappush(running, (now + durations[task], task))
         if policy == "queued" and running[0][0] > now:
-            base += size  # whatever becomes ready from here on comes after all that is
+            base += size  # tasks that become ready later sort after those that are ready now
         now = running[0][0]
         while running and running[0][0] == now:
             for other in links.after(heappop(running)[1]):
@@ -136,11 +138,3 @@ def list_schedule(
                 if not waiting[other]:
                     heappush(ready, base + place[other])
     return starts, now
-
-
-def checked_slots(slots: int) -> int:
-    """Refuse a number of slots that is not a whole number ≥ 1."""
-    count = whole(slots)
-    if count is None or count < 1:
-        raise InvalidConfig(f"slots must be a whole number ≥ 1, not {slots!r}", field="slots")
-    return count

@@ -1,6 +1,6 @@
-"""Cron expressions, evaluated by `cronsim` as Debian's cron does.
+"""Cron expressions, evaluated by `cronsim` with the semantics of Debian's cron.
 
-Law: nothing here reads a clock. The next time is always after the one that was asked about.
+This module reads no clock. The next time is always strictly after the given one.
 """
 
 from __future__ import annotations
@@ -28,21 +28,23 @@ _SOME_DAY: Final = dt.datetime(2000, 1, 1)
 
 
 class Cron:
-    """A line of cron: minute, hour, day of the month, month, day of the week.
+    """A cron expression: minute, hour, day of the month, month, day of the week.
 
-    Each is `*`, a number, a range `1-5`, a list `1,15` or a step `*/10`; months and weekdays also have names. If both
-    days are given, one of them suffices, as in every cron. `L` is the last day of the month, `5L` its last Friday, and
-    `mon#2` its second Monday.
+    Each field is `*`, a number, a range `1-5`, a list `1,15` or a step `*/10`. Months and weekdays may be
+    given by name. If
+    both day fields are restricted, a day needs to match only one of them. `L` is the last day of the
+    month, `5L` its last
+    Friday, and `mon#2` its second Monday.
 
     Parameters
     ----------
     line : str
-        Five fields, or a word such as `@daily`.
+        Five fields, or an alias such as `@daily`.
 
     Raises
     ------
     InvalidConfig
-        If it cannot be read, or no day is ever like that.
+        If the expression is invalid or matches no date.
 
     Examples
     --------
@@ -60,7 +62,7 @@ class Cron:
         parts = _SHORT.get(line.strip().lower(), line).split() if isinstance(line, str) else []
         if len(parts) != len(_FIELDS):
             raise InvalidConfig(
-                f"a line of cron has five fields, as in '30 6 * * mon-fri' for 6:30 on weekdays, not {line!r}",
+                f"a cron expression has five fields, as in '30 6 * * mon-fri' for 6:30 on weekdays, not {line!r}",
                 field="cron",
                 value=line,
             )
@@ -69,12 +71,13 @@ class Cron:
             for part in text.split(","):
                 if not _is_valid(field, part):
                     raise InvalidConfig(
-                        f"{line!r} has no valid {_FIELDS[field][0]}: {_flaw_of(field, part)}", field="cron"
+                        f"{line!r} has no valid {_FIELDS[field][0]}: {_describe_error(field, part)}",
+                        field="cron",
                     )
         self.after(_SOME_DAY)
 
     def after(self, moment: dt.datetime) -> dt.datetime:
-        """Return the next time that it names, in the time zone of `moment` if that has one.
+        """Return the next matching time after `moment`, in its time zone if it has one.
 
         When the clocks change, a fixed time such as `30 2 * * *` comes once: at 3:00 if 2:30 is skipped. An expression
         whose minute or hour begins with `*` follows the clock, also through a repeated hour.
@@ -96,7 +99,7 @@ class Cron:
 
 
 def _is_valid(field: int, text: str) -> bool:
-    """Whether cronsim accepts a text in one field."""
+    """Return whether cronsim accepts this text in one field."""
     try:
         CronSim(" ".join(text if each == field else "*" for each in range(len(_FIELDS))), _SOME_DAY)
     except CronSimError:
@@ -104,8 +107,8 @@ def _is_valid(field: int, text: str) -> bool:
     return True
 
 
-def _flaw_of(field: int, part: str) -> str:
-    """Say what is wrong with an item of a field; cronsim names only the field."""
+def _describe_error(field: int, part: str) -> str:
+    """Describe what is wrong with one item of a field. cronsim's own error names only the field."""
     _, least, most = _FIELDS[field]
     span, _, step = part.partition("/")
     if _is_valid(field, span):

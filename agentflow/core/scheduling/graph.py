@@ -1,7 +1,8 @@
-"""The graph of a workflow: which tasks may run, in which order, and how long the whole takes.
+"""The dependency graph of a workflow: which tasks may run, in which order, and how long they take.
 
-Law: the caller reports what becomes of the tasks it runs; which others become READY or SKIPPED follows from that
-(`graph_states`). A task that has ended stays as it is.
+The caller reports the states of the tasks that it runs, and `graph_states` derives which other tasks
+become READY or
+SKIPPED. A finished task never changes state.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any
 from agentflow._util.clock import Clock, default
 from agentflow.core.scheduling import critical_path
 from agentflow.core.scheduling.adjacency import Links
-from agentflow.core.scheduling.check_graph import check_circles, link
+from agentflow.core.scheduling.check_graph import check_acyclic, link
 from agentflow.core.scheduling.critical_path import CriticalPath
 from agentflow.core.scheduling.graph_states import (
     ALLOWED,
@@ -34,19 +35,19 @@ from agentflow.ids import TaskId
 
 
 class TaskDependencyGraph:
-    """A workflow's graph: which tasks may run, in which order, and what the longest chain is.
+    """The dependency graph of a workflow: tracks task states, and computes execution order and critical path.
 
     Parameters
     ----------
     tasks : iterable, dict, DataFrame, networkx graph or Workflow, optional
-        As for `Workflow`: `("id", [ids it waits for])`, a `TaskNode`, or an id; or a dict of these pairs.
+        As for `Workflow`: `("id", [dependencies])`, a `TaskNode`, or an id; or a dict of these pairs.
     clock : callable, optional
-        Gives the time, for measured durations; agentflow's monotonic clock by default.
+        Returns the time in seconds, for measuring durations. The default is a monotonic clock.
 
     Raises
     ------
     CycleInWorkflow, MissingDependency, DuplicateTask
-        If the graph cannot be run.
+        If the graph is invalid.
 
     Notes
     -----
@@ -73,16 +74,23 @@ class TaskDependencyGraph:
 
     @classmethod
     def from_workflow(cls, workflow: Workflow, *, clock: Clock | None = None) -> TaskDependencyGraph:
-        """Take the graph of a workflow.
+        """Create the graph of a workflow.
 
-        Tasks whose node has ended keep that state; all others start anew. The workflow itself is not changed.
+        Tasks whose `TaskNode` has a final state keep it, and all others start from the beginning. The
+        workflow is not modified.
 
         Raises
         ------
         CycleInWorkflow
-            If tasks wait for one another in a circle; `cycle` names them, each before the one that waits for it.
+            If the dependencies form a cycle. Its `cycle` attribute lists the tasks, each before its dependent.
         MissingDependency
-            If a task waits for one that does not exist.
+            If a task depends on one that does not exist.
+
+        Examples
+        --------
+        >>> flow = Workflow("ci", tasks=["build", ("test", ["build"])])
+        >>> TaskDependencyGraph.from_workflow(flow).get_execution_order()
+        ['build', 'test']
         """
         if not isinstance(workflow, Workflow):
             raise InvalidConfig(
@@ -102,14 +110,14 @@ class TaskDependencyGraph:
         *,
         clock: Clock | None = None,
     ) -> TaskDependencyGraph:
-        """Make the graph of tasks that know each other by position.
+        """Create a graph from dependencies that are given by position.
 
         Parameters
         ----------
         ids : sequence of str
             The tasks' names.
         dependencies : sequence of sequences of int
-            For each task the positions of those it waits for.
+            For each task, the positions of its dependencies.
         durations : sequence of float, optional
             Estimated seconds; 1 each by default.
 
@@ -127,7 +135,7 @@ class TaskDependencyGraph:
             )
         if links.flat and not 0 <= min(links.flat) <= max(links.flat) < size:
             raise MissingDependency(f"a dependency must be a position from 0 to {size - 1}")
-        check_circles(links, ids)
+        check_acyclic(links, ids)
         self._start(list(ids), links, clock)
         if len(self._position) < size:
             twice = next(task for at, task in enumerate(ids) if self._position[task] != at)
@@ -174,35 +182,76 @@ class TaskDependencyGraph:
         self._measured: dict[int, float] = {}
         self._known_states: GraphStates | None = None
 
-    # --- questions ----------------------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------------------
 
     def get_ready_tasks(self) -> list[TaskId]:
-        """The READY tasks, which may run and do not yet, in order of submission."""
+        """Return the tasks that may run and have not started, in order of submission.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", "b", ("c", ["a"])]).get_ready_tasks()
+        ['a', 'b']
+        """
         return [self._ids[task] for task in sorted(self._states.ready)]
 
     def can_execute_task(self, task: TaskId) -> bool:
-        """Whether the task is READY: it may run and does not yet."""
+        """Return whether a task is READY: it may run and has not started.
+
+        Examples
+        --------
+        >>> graph = TaskDependencyGraph(["a", ("b", ["a"])])
+        >>> graph.can_execute_task("a"), graph.can_execute_task("b")
+        (True, False)
+        """
         return self._at(task) in self._states.ready
 
     def is_workflow_completed(self) -> bool:
-        """Whether every task has ended; `progress()` says how."""
+        """Return whether every task has finished, successfully or not. See `progress` for the outcomes.
+
+        Examples
+        --------
+        >>> graph = TaskDependencyGraph(["a"])
+        >>> _ = graph.update_task_state("a", "failed")
+        >>> graph.is_workflow_completed()
+        True
+        """
         return sum(self._states.counts[code] for code in ENDS) == len(self._ids)
 
     def progress(self) -> Progress:
-        """Count the tasks in each state."""
+        """Count the tasks in each state.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"])]).progress()
+        <Progress 0/2 (0 %): 1 ready, 1 pending>
+        """
         return Progress(len(self._ids), *self._states.counts)
 
     def state(self, task: TaskId) -> TaskState:
-        """The state of a task."""
+        """Return the state of a task.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"])]).state("b").name
+        'PENDING'
+        """
         return STATES[self._states.codes[self._at(task)]]
 
     def root_cause(self, task: TaskId) -> TaskId | None:
-        """The failed or cancelled task because of which this one never ran, through any depth."""
+        """Return the failed or cancelled task, at any distance upstream, that caused a task to be skipped.
+
+        Examples
+        --------
+        >>> graph = TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])])
+        >>> _ = graph.update_task_state("a", "failed")
+        >>> graph.root_cause("c"), graph.root_cause("a")
+        ('a', None)
+        """
         root = self._states.roots.get(self._at(task))
         return None if root is None else self._ids[root]
 
     def get_execution_order(self) -> list[TaskId]:
-        """All tasks, each after its dependencies; where several may come next, the earliest submitted does.
+        """Return all tasks in topological order, breaking ties by order of submission.
 
         Examples
         --------
@@ -213,7 +262,7 @@ class TaskDependencyGraph:
         return ids.copy() if self._links.in_order else [ids[task] for task in self._links.order()]
 
     def levels(self) -> list[list[TaskId]]:
-        """Tasks by rank: the tasks of one rank could run at the same time.
+        """Return the tasks grouped by depth. The tasks of one level could run at the same time.
 
         Examples
         --------
@@ -224,29 +273,60 @@ class TaskDependencyGraph:
         return [[ids[task] for task in rank] for rank in self._links.levels()]
 
     def dependencies(self, task: TaskId) -> list[TaskId]:
-        """The tasks that a task waits for."""
+        """Return the direct dependencies of a task.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).dependencies("c")
+        ['b']
+        """
         return [self._ids[other] for other in self._links.before(self._at(task))]
 
     def dependents(self, task: TaskId) -> list[TaskId]:
-        """The tasks that wait for a task, in order of submission."""
+        """Return the direct dependents of a task, in order of submission.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).dependents("a")
+        ['b']
+        """
         return [self._ids[other] for other in self._links.after(self._at(task))]
 
     def ancestors(self, task: TaskId) -> list[TaskId]:
-        """All tasks that a task waits for, directly or not, in order of submission."""
+        """Return the direct and indirect dependencies of a task, in order of submission.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).ancestors("c")
+        ['a', 'b']
+        """
         return [self._ids[other] for other in self._links.reach(self._at(task), self._links.before)]
 
     def descendants(self, task: TaskId) -> list[TaskId]:
-        """All tasks that wait for a task, directly or not, in order of submission."""
+        """Return the direct and indirect dependents of a task, in order of submission.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).descendants("a")
+        ['b', 'c']
+        """
         return [self._ids[other] for other in self._links.reach(self._at(task), self._links.after)]
 
     # --- time ---------------------------------------------------------------------------------------------
 
     def get_critical_path(self) -> list[TaskId]:
-        """The chain of tasks with the longest estimated time; of equal chains the earliest submitted."""
+        """Return the chain of tasks with the longest estimated duration. Ties go to the earliest submitted.
+
+        Examples
+        --------
+        >>> slow = TaskNode("slow", estimated_duration_secs=60)
+        >>> TaskDependencyGraph(["fast", slow, ("end", ["fast", "slow"])]).get_critical_path()
+        ['slow', 'end']
+        """
         return self.critical_path().tasks
 
     def critical_path(self, slots: int | None = None, *, measured: bool = False) -> CriticalPath:
-        """Return the longest chain of tasks; with `slots`, also how long the workflow takes on so many.
+        """Return the longest chain of tasks and, if `slots` is given, the workflow's duration on that many slots.
 
         Parameters
         ----------
@@ -254,7 +334,7 @@ class TaskDependencyGraph:
             How many tasks can run at once. Then the result also has the lower bound `max(longest chain,
             work / slots)` and the makespan of a list schedule that prefers the longest remaining chain.
         measured : bool
-            Use measured durations, from RUNNING to the end, in place of estimates where they exist.
+            Use measured durations, from RUNNING to the end, instead of estimates where they exist.
 
         Examples
         --------
@@ -265,22 +345,39 @@ class TaskDependencyGraph:
         return critical_path.critical_path(self._links, self._ids, self._times(measured), slots)
 
     def schedule(self, slots: int, *, policy: str = "longest", measured: bool = False) -> dict[TaskId, float]:
-        """Simulate a list schedule; return the instant at which each task begins.
+        """Simulate a list schedule and return the start time of each task.
 
         Parameters
         ----------
         slots : int
-            How many tasks can run at once.
+            The number of tasks that can run at once.
         policy : {"longest", "queued", "submitted"}
-            Which of the ready tasks goes first: the one with the longest remaining chain; the one that became
-            ready first, and of equals the one with the longest chain, as in a cluster's queue; or the earliest
-            submitted.
+            Which ready task goes first. "longest" takes the one with the longest remaining chain.
+            "queued" takes the one that
+            became ready first and breaks ties by the longest chain, as a cluster does. "submitted" takes
+            the earliest submitted.
+        measured : bool
+            Use measured durations instead of estimates where they exist.
+
+        Examples
+        --------
+        >>> TaskDependencyGraph(["a", "b", ("c", ["b"])]).schedule(slots=1)
+        {'a': 1.0, 'b': 0.0, 'c': 2.0}
         """
         starts, _ = critical_path.list_schedule(self._links, self._times(measured), slots, policy)
         return dict(zip(self._ids, starts, strict=True))
 
     def duration(self, task: TaskId) -> float | None:
-        """Seconds from RUNNING to the end, once both were reported."""
+        """Return the seconds from a task's RUNNING state to its final one, or None unless both were reported.
+
+        Examples
+        --------
+        >>> graph = TaskDependencyGraph(["a"])
+        >>> _ = graph.update_task_state("a", "running", now=1.0)
+        >>> _ = graph.update_task_state("a", "completed", now=3.5)
+        >>> graph.duration("a")
+        2.5
+        """
         return self._measured.get(self._at(task))
 
     def _times(self, measured: bool) -> Sequence[float]:
@@ -305,19 +402,19 @@ class TaskDependencyGraph:
         state : TaskState or str
             Its new state. Reporting the same state again changes nothing.
         now : float, optional
-            The instant, in seconds; by default the clock is read.
+            The time in seconds. By default the clock is read.
 
         Returns
         -------
         list of str
-            Tasks that became READY by it, in order of submission.
+            The tasks that became READY as a result, in order of submission.
 
         Raises
         ------
         NoSuchTask
             If there is no such task.
         InvalidTransition
-            If the task cannot enter this state: it still waits for others, or has ended. Nothing was changed.
+            If the task cannot enter this state: it has unfinished dependencies, or has finished.
 
         Examples
         --------
@@ -338,19 +435,19 @@ class TaskDependencyGraph:
         return [self._ids[other] for other in self._states.change(at, code)]
 
     def add_task(self, task: TaskNode | TaskId, dependencies: Iterable[TaskId] = ()) -> bool:
-        """Add a task while others run; return whether it is READY at once.
+        """Add a task, possibly while others are running, and return whether it is READY at once.
 
         Parameters
         ----------
         task : TaskNode or str
             The task, or its id.
         dependencies : iterable of str
-            The tasks it waits for, if only an id is given.
+            Its dependencies, if only an id is given.
 
         Raises
         ------
         DuplicateTask, MissingDependency
-            If its id is taken, or it waits for a task that does not exist yet.
+            If its id is taken, or it depends on a task that does not exist yet.
 
         Examples
         --------
@@ -381,7 +478,7 @@ class TaskDependencyGraph:
 
     @property
     def _states(self) -> GraphStates:
-        """Made when it is first needed: a graph that is only ordered or measured does without."""
+        """The task states. They are created on first use, because ordering and timing a graph do not need them."""
         if self._known_states is None:
             self._known_states = GraphStates(self._links, self._rules, self._ended)
         return self._known_states
@@ -409,10 +506,10 @@ class TaskDependencyGraph:
             wanted=STATES[code],
         )
 
-    # --- the rest -----------------------------------------------------------------------------------------
+    # --- helpers --------------------------------------------------------------------------------------------
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two changes."""
+        """Assert the invariants that hold between any two changes."""
         self._states.check_invariants()
 
     @property

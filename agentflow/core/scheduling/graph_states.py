@@ -1,7 +1,8 @@
-"""Where each task of a graph stands, by position, and how the end of one decides on the tasks behind it.
+"""The states of a graph's tasks, their allowed transitions, and how a finished task affects its dependents.
 
-Law: a task becomes READY once, when its trigger rule is met. A task whose rule can no longer be met is SKIPPED,
-and remembers the failure that was the root of it. Nothing recurses.
+Invariant: a task leaves PENDING for READY when its trigger rule is met. If the rule can no longer be met,
+the task is
+SKIPPED and records the failure that caused it. A finished task never changes state.
 """
 
 from __future__ import annotations
@@ -33,8 +34,7 @@ NEXT_STATES: Final[Mapping[TaskState, frozenset[TaskState]]] = {
     TaskState.CANCELLED: frozenset(),
     TaskState.SKIPPED: frozenset(),
 }
-"""The states that may be reported for a task in each state. The first READY is never reported: it follows from
-the dependencies."""
+"""The states that a caller may report for a task in each state. Only the graph moves PENDING to READY."""
 
 ALLOWED: Final = tuple(frozenset(CODE[after] for after in NEXT_STATES[state]) for state in STATES)
 ENDS: Final = frozenset({COMPLETED, FAILED, CANCELLED, SKIPPED})
@@ -42,7 +42,7 @@ FAILURES: Final = frozenset({FAILED, CANCELLED})
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How many tasks of a workflow are in each state.
+    """The number of a workflow's tasks in each state.
 
     Examples
     --------
@@ -62,17 +62,17 @@ class Progress(msgspec.Struct, frozen=True):
 
     @property
     def settled(self) -> int:
-        """Tasks that have ended, in whatever way."""
+        """The number of tasks that have finished, with any outcome."""
         return self.completed + self.failed + self.cancelled + self.skipped
 
     @property
     def fraction(self) -> float:
-        """The share of tasks that have ended; 1 for an empty workflow."""
+        """The fraction of tasks that have finished; 1 for an empty workflow."""
         return self.settled / self.total if self.total else 1.0
 
     @property
     def percent(self) -> float:
-        """The same in percent."""
+        """The percentage of tasks that have finished."""
         return 100.0 * self.fraction
 
     def __repr__(self) -> str:
@@ -83,7 +83,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class SettledCounts(msgspec.Struct):
-    """How a task's settled dependencies ended; kept where its trigger rule is not the default."""
+    """The outcomes of a task's settled dependencies. It is kept only for tasks with a non-default trigger rule."""
 
     succeeded: int = 0
     failed: int = 0
@@ -91,16 +91,16 @@ class SettledCounts(msgspec.Struct):
 
 
 class GraphStates:
-    """The states of tasks 0 to n - 1, as codes of `states.STATES`.
+    """The states of tasks 0 to n - 1, as indexes into `STATES`.
 
     Parameters
     ----------
     links : Links
-        What each task waits for.
+        The dependencies of each task.
     rules : dict
-        Position to trigger rule, for tasks with another rule than ALL_SUCCESS.
+        The trigger rules other than ALL_SUCCESS, by position.
     ended : iterable of (int, int)
-        Positions and codes of tasks that have ended already.
+        Positions and codes of tasks that have already finished.
 
     Attributes
     ----------
@@ -111,7 +111,7 @@ class GraphStates:
     ready : set of int
         The READY tasks.
     roots : dict
-        Skipped task to the failed or cancelled one that was the root of it.
+        For each skipped task, the failed or cancelled task that caused the skip.
     """
 
     __slots__ = ("_links", "_rules", "_settled", "_waiting", "codes", "counts", "ready", "roots")
@@ -129,7 +129,7 @@ class GraphStates:
         self._waiting = array("i", [hi - lo for lo, hi in pairwise(links.start)])
         for at, code in ended:
             self._move(at, code)
-        # A task comes after everything it waits for, so these have their states by then.
+        # In topological order, a task's dependencies already have their states.
         for at in links.order():
             self._begin(at)
 
@@ -144,7 +144,7 @@ class GraphStates:
         self._begin(at)
 
     def change(self, at: int, code: int) -> list[int]:
-        """Set the state of a task; return the tasks that become READY by it, in order of submission."""
+        """Set the state of a task, and return the tasks that become READY as a result, in order of submission."""
         self._move(at, code)
         if code not in ENDS:
             return []
@@ -163,7 +163,7 @@ class GraphStates:
         return sorted(found)
 
     def _begin(self, at: int) -> None:
-        """Decide on a task that has not counted the ends of its dependencies yet."""
+        """Set the initial state of a task from the dependencies that have already finished."""
         before = self._links.before(at)
         if self.codes[at] == PENDING and (not before or self._rules.get(at) is TriggerRule.ALWAYS):
             self._move(at, READY)
@@ -197,10 +197,10 @@ class GraphStates:
             self._move(at, READY)
         elif decision is Decision.SKIP:
             self._move(at, SKIPPED)
-            self._blame(at, settled)
+            self._record_root_cause(at, settled)
 
-    def _blame(self, at: int, settled: int) -> None:
-        """Note the root of a skip. ALL_FAILED skips because a dependency did not fail: then there is no root."""
+    def _record_root_cause(self, at: int, settled: int) -> None:
+        """Record the root cause of a skip. ALL_FAILED skips because a dependency did not fail, so it has none."""
         if self._rules.get(at) is TriggerRule.ALL_FAILED:
             return
         for other in (settled, *self._links.before(at)):
@@ -221,11 +221,11 @@ class GraphStates:
             self.ready.discard(at)
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two changes."""
+        """Assert the invariants that hold between any two changes."""
         for code, state in enumerate(STATES):
-            assert self.counts[code] == self.codes.count(code), f"the count of {state.name} is true"
+            assert self.counts[code] == self.codes.count(code), f"the count of {state.name} is correct"
         assert self.ready == {at for at, code in enumerate(self.codes) if code == READY}, (
-            "the ready are READY"
+            "`ready` holds the READY tasks"
         )
         for at, code in enumerate(self.codes):
             unsettled = sum(self.codes[other] not in ENDS for other in self._links.before(at))

@@ -1,7 +1,8 @@
-"""Handles, which stand for results that do not exist yet, and calls that take them as arguments.
+"""Handles, which are placeholders for future results, and the calls that take them as arguments.
 
-Law: a handle in a call's arguments, however deep in lists, tuples, dicts and sets, is a dependency. When the call is
-made, the value takes the handle's place; an argument without handles is passed on unchanged.
+A handle in a call's arguments is a dependency, however deeply it is nested in lists, tuples, dicts and
+sets. When the
+call runs, each handle is replaced by its value. Arguments without handles are passed unchanged.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ W = TypeVar("W", bound=WorkflowLike)
 
 
 class Ordered:
-    """What can be put into an order with `>>`: the handles of tasks and maps, and lists of them.
+    """The base of task and map handles. `a >> b` makes `b` run after `a`, like `after=`; either may be a list.
 
     Examples
     --------
@@ -86,16 +87,16 @@ class Ordered:
 
     @property
     def _order_ids(self) -> tuple[TaskId, ...]:
-        """The tasks that it stands for."""
+        """The ids of the tasks that the handle refers to."""
         raise NotImplementedError
 
     def __rshift__(self, later: T) -> T:
-        """Let one or several tasks run after this one; return them."""
+        """Make one or several tasks run after this one, and return them."""
         _put_in_order([self], later if isinstance(later, list | tuple) else [later])
         return later
 
     def __rrshift__(self, earlier: Any) -> Any:
-        """Let this one run after several tasks; return it."""
+        """Make this task run after several others, and return it."""
         if not isinstance(earlier, list | tuple):
             return NotImplemented
         _put_in_order(earlier, [self])
@@ -103,7 +104,7 @@ class Ordered:
 
 
 def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
-    """Let all of the one wait for all of the other."""
+    """Make every task in `later` depend on every task in `earlier`."""
     first, then = list(earlier), list(later)
     for each in (several := (*first, *then)):
         if not isinstance(each, Ordered):
@@ -112,7 +113,7 @@ def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
             )
         if each.flow is not several[0].flow:
             raise InvalidConfig(
-                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for one of its own",
+                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for tasks of the same workflow",
                 field="after",
             )
     before = [task for each in first for task in each._order_ids]
@@ -123,11 +124,13 @@ def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
 
 
 class TaskHandle(Ordered, Advising):
-    """Stands for a task of a workflow, and for its result among the arguments of another.
+    """A reference to a task of a workflow. Pass it as an argument to give another task its result.
 
-    Made by `Workflow.add`, `Workflow.task` and `workflow["id"]`. It can be called like the task's function:
-    that runs the function at once, outside the workflow. `handle["key"]` stands for a part of the result, and
-    `first >> second` lets a task run after another.
+    `Workflow.add`, `Workflow.task` and `workflow["id"]` return handles. `handle["key"]` refers to a part
+    of the result, and
+    `first >> second` makes one task run after another. Calling a handle runs the task's function
+    immediately, outside the
+    workflow.
 
     Examples
     --------
@@ -149,20 +152,41 @@ class TaskHandle(Ordered, Advising):
 
     @property
     def node(self) -> TaskNode:
-        """The task's settings."""
+        """The task's settings, as a `TaskNode`.
+
+        Examples
+        --------
+        >>> from agentflow import Workflow
+        >>> Workflow().add(abs, -1, retries=2).node.retries
+        2
+        """
         return self.flow.tasks[self.id]
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Call the task's function at once, outside any run."""
+        """Call the task's function immediately, outside any run.
+
+        Examples
+        --------
+        >>> from agentflow import Workflow
+        >>> Workflow().add(abs, -1)(-5)
+        5
+        """
         call = self.flow.calls.get(self.id)
         if call is None:
             raise TypeError(f"task {self.id!r} has no function to call")
         return call.fn(*args, **kwargs)
 
-    __iter__ = None  # nobody knows yet how many parts there are
+    __iter__ = None  # the length of the result is unknown, so do not iterate through __getitem__
 
     def __getitem__(self, key: Any) -> TaskHandle:
-        """Stand for a part of the result: one more task takes it out."""
+        """Return a handle to `result[key]`, adding a task that extracts it.
+
+        Examples
+        --------
+        >>> from agentflow import Workflow
+        >>> Workflow("parts").add(divmod, 7, 2)[0]
+        <TaskHandle 'divmod[0]' of 'parts'>
+        """
         flow, stem = self.flow, f"{self.id}[{brief(key)}]"
         for count in itertools.count(1):
             task = stem if count == 1 else f"{stem}-{count}"
@@ -173,7 +197,10 @@ class TaskHandle(Ordered, Advising):
         return flow.add(operator.getitem, self, key, id=task)
 
     def _has_part(self, task: TaskId, key: Any) -> bool:
-        """Whether a task takes out this part. Of arrays and the like nobody knows: two of them may look the same."""
+        """Return whether a task extracts this key.
+
+        Only scalar keys are compared: different arrays can share a repr.
+        """
         call = self.flow.calls.get(task)
         if type(key) not in ATOMS or call is None or call.fn is not operator.getitem:
             return False
@@ -195,10 +222,11 @@ class TaskHandle(Ordered, Advising):
 
 
 class MapHandle(Ordered, Advising):
-    """Stands for a map, which is one task per item; as an argument, for the list of their results.
+    """A reference to a map, which has one task per item. As an argument, it becomes the list of their results.
 
-    A map over existing items is `static`: it has a length, and holds a `TaskHandle` for each item. A map over
-    the result of another task, its `source`, expands when that result exists.
+    A map over existing items is `static`: it has a length and holds a `TaskHandle` for each item. A map
+    over the result of
+    another task, its `source`, expands into tasks when that result exists.
 
     Examples
     --------
@@ -226,12 +254,19 @@ class MapHandle(Ordered, Advising):
 
     @property
     def static(self) -> bool:
-        """Whether its items are known already."""
+        """Whether the items are already known."""
         return self.source is None
 
     @property
     def items(self) -> tuple[TaskHandle, ...]:
-        """The items' tasks."""
+        """The handles of the items' tasks. Only a static map has them.
+
+        Examples
+        --------
+        >>> from agentflow import Workflow
+        >>> [handle.id for handle in Workflow().map(abs, [1, -2]).items]
+        ['abs[0]', 'abs[1]']
+        """
         if self.source is not None:
             raise InvalidConfig(
                 f"{self.id!r} has no items yet: it expands when {self.source.id!r} has its result; "
@@ -272,16 +307,16 @@ class MapHandle(Ordered, Advising):
 
 
 class RunOutput:
-    """Stands for the result of a task of a run, among the arguments of a task of another.
+    """A reference to the result of a task in one run, for use as an argument in another run.
 
     Parameters
     ----------
     home : object
-        The cluster on which that run is.
+        The cluster of the run.
     run, task : str
-        Which.
+        The ids of the run and the task.
     holds : object, optional
-        The run itself, whose values stay as long as somebody has it.
+        The run itself. This reference keeps its values from being released.
     """
 
     __slots__ = ("holds", "home", "run", "task")
@@ -297,12 +332,12 @@ class RunOutput:
 
 
 class HasOutput:
-    """A run, which may be passed to a task in place of its result."""
+    """The interface of a run, which may be passed to a task in place of its result."""
 
     __slots__ = ()
 
     def output(self, task: Any = None) -> RunOutput | list[RunOutput]:
-        """Return what stands for its result."""
+        """Return a reference to the run's result."""
         raise NotImplementedError
 
 
@@ -310,10 +345,11 @@ Handle: TypeAlias = TaskHandle | MapHandle
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A function and its arguments, handles left in place.
+    """A function and its arguments, which may contain handles.
 
-    For a map over a handle the first argument is that handle; the function is called with each of its
-    items and the remaining arguments. `is_async` marks a coroutine function: what it returns is awaited.
+    For a map over a handle, the first argument is that handle, and the function is called with each of
+    its items followed by
+    the remaining arguments. `is_async` marks a coroutine function, whose result is awaited.
     """
 
     fn: Callable[..., Any]
@@ -324,29 +360,29 @@ class Call(msgspec.Struct, frozen=True):
 
 
 def call_of(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
-    """Make a `Call`; find out whether it has handles, and whether its result is awaited."""
+    """Create a `Call`, detecting whether it has handles and whether its function is a coroutine function."""
     found = any(find_handles(value) for value in (*args, *kwargs.values()))
     return Call(fn, args, kwargs, found, inspect.iscoroutinefunction(fn))
 
 
-STANDING: Final = (TaskHandle, MapHandle, RunOutput, HasOutput)
-"""What stands for a result among a task's arguments."""
+HANDLE_TYPES: Final = (TaskHandle, MapHandle, RunOutput, HasOutput)
+"""The types that refer to a result when they occur in a task's arguments."""
 
 
 def find_handles(value: Any, search: ArgumentSearch | None = None) -> list[Handle]:
-    """List the handles and runs in an argument, each once, in order.
+    """Return the handles and runs in an argument, in order and without duplicates.
 
     Parameters
     ----------
     value : Any
         The argument.
     search : ArgumentSearch, optional
-        Remembers what long arguments hold.
+        A search whose cache of long arguments is reused.
 
     Raises
     ------
     InvalidConfig
-        If an object that holds one cannot be built again with the value in its place.
+        If a handle is inside an object that cannot be rebuilt with the value in its place.
 
     Examples
     --------
@@ -358,15 +394,15 @@ def find_handles(value: Any, search: ArgumentSearch | None = None) -> list[Handl
     """
     if type(value) in ATOMS:
         return []
-    places = (search or ArgumentSearch(STANDING)).find(value)
+    places = (search or ArgumentSearch(HANDLE_TYPES)).find(value)
     if not places:
         return []
-    found = [each for each, inside in places if inside is None or _is_lost(each, inside)]
+    found = [each for each, inside in places if inside is None or _check_nested(each, inside)]
     return list(dict.fromkeys(found)) if len(found) > 1 else found
 
 
-def _is_lost(handle: Any, inside: Any) -> bool:
-    """Refuse a handle that cannot be replaced by its value; False if the holder wants the handle itself."""
+def _check_nested(handle: Any, inside: Any) -> bool:
+    """Raise if a handle cannot be replaced by its value. Return False if its container needs the handle itself."""
     if not isinstance(handle, TaskHandle | MapHandle):
         if not isinstance(inside, Collection):
             return False  # A function or an object may keep a run to call its methods.
@@ -375,7 +411,8 @@ def _is_lost(handle: Any, inside: Any) -> bool:
         names = [name for name, value in used if value is handle]
         call = handle.flow.calls.get(handle.id)
         own = getattr(call.fn, "__name__", None) if call is not None else None
-        # `clean = flow.add(clean)` and `@flow.task` leave the handle under the function's name: it can be called.
+        # `clean = flow.add(clean)` and `@flow.task` bind the handle to the function's name, and other
+        # functions may call it.
         if any(value is handle.flow for _, value in used) or (names and set(names) == {own}):
             return False
         what = (
@@ -388,17 +425,17 @@ def _is_lost(handle: Any, inside: Any) -> bool:
             task=handle.id,
         )
     elif any(part is handle.flow for part in attributes(inside)):
-        return False  # An object that has the workflow too is building it, and needs its handles.
+        return False  # An object that also holds the workflow is building it.
     raise InvalidConfig(
         f"a handle inside a {type(inside).__name__} cannot be replaced by its value; "
-        f"use a list, tuple, dict or set, or give the handle as an argument of its own",
+        f"use a list, tuple, dict or set, or pass the handle as a separate argument",
         field="args",
         task=getattr(handle, "id", None) or getattr(handle, "task", None),
     )
 
 
 def replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> Any:
-    """Replace results of other runs in an argument by handles."""
+    """Replace references to other runs' results in an argument with handles."""
     if any(isinstance(each, RunOutput | HasOutput) for each in find_handles(value)):
         return _replace_outputs(value, handle_of)
     return value
@@ -419,7 +456,7 @@ def _replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> An
 
 
 def substitute(value: Any, lookup: Callable[[Handle], Any]) -> Any:
-    """Replace the handles in an argument by values.
+    """Replace the handles in an argument with their values.
 
     Parameters
     ----------

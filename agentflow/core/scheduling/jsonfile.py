@@ -1,6 +1,6 @@
-"""Reads a JSON file: a path, an open file or its bytes, compressed or not, in any Unicode encoding.
+"""Reads JSON from a path, an open file or bytes, optionally compressed, in any Unicode encoding.
 
-Law: an error names the file and the reason. A file that does not exist raises Python's own error.
+Errors name the file and the reason. A missing file raises `FileNotFoundError`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def read_json(source: Any) -> tuple[Any, str]:
     Parameters
     ----------
     source : path, open file, bytes, text or dict
-        The file, or what is in it; `~` is the home folder. A dict is what it is.
+        The file or its contents. `~` is expanded, and a dict is returned unchanged.
 
     Examples
     --------
@@ -78,7 +78,9 @@ def _bytes_of(source: Any) -> tuple[bytes, str]:
         if source.lstrip("\ufeff \t\r\n").startswith(("{", "[")):
             return source.encode("utf-8", "surrogatepass"), "the text"
     if not isinstance(source, str) and not hasattr(source, "__fspath__"):
-        raise InvalidConfig(f"{brief(source)} is not a path, an open file, or what is in one", field="path")
+        raise InvalidConfig(
+            f"{brief(source)} is not a path, an open file, or the contents of one", field="path"
+        )
     path = Path(source).expanduser()
     if path.is_dir():
         raise InvalidConfig(f"{path} is a folder; name the file in it", field="path")
@@ -86,7 +88,7 @@ def _bytes_of(source: Any) -> tuple[bytes, str]:
 
 
 def _as_saved(text: str, encoding: str | None) -> bytes:
-    """Encode the text of an open file. `open` on Windows reads UTF-8 as a code page, which this undoes."""
+    """Encode the text of an open file, undoing the code page with which `open` misreads UTF-8 on Windows."""
     with contextlib.suppress(UnicodeError):  # The file is not UTF-8, so the code page was right.
         if encoding is not None and not codecs.lookup(encoding).name.startswith("utf"):
             text = text.encode(encoding).decode("utf-8")
@@ -98,7 +100,7 @@ def _stem(path: Path) -> str:
 
 
 def _unpacked(data: bytes, label: str) -> bytes:
-    """Decompress data that begins like a compressed file, whatever its name."""
+    """Decompress data if it starts with a known magic number, regardless of the file name."""
     unpack: Callable[[bytes], bytes]
     if data.startswith(b"\x1f\x8b"):
         from gzip import decompress as unpack
@@ -116,7 +118,7 @@ def _unpacked(data: bytes, label: str) -> bytes:
         return data
     try:
         return unpack(data)
-    except Exception as error:  # each packer has errors of its own
+    except Exception as error:  # each library raises its own exception types
         raise InvalidConfig(
             f"{label} is compressed, and cannot be decompressed: {error}", field="path"
         ) from None

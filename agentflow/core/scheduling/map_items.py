@@ -1,7 +1,8 @@
-"""The items of a map, as a list.
+"""Reads the items of a map into a list.
 
-Law: each item is what it was when the iterable yielded it. An iterable that never ends is refused before it fills the
-memory.
+Invariant: each item has the value that it had when the iterable yielded it, even if the iterable mutates
+it later. An
+infinite iterable is rejected before it exhausts memory.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ from agentflow.errors import InvalidConfig
 __all__ = ["MAX_BYTES", "MAX_ITEMS", "is_stored", "items_of", "read_all", "with_group_read"]
 
 MAX_ITEMS: Final = 10_000_000
-"""The most tasks of one map, and the most items that are read from an iterable without a length."""
+"""The maximum number of tasks in a map, and of items read from an iterable without a length."""
 
 MAX_BYTES: Final = 4 << 30
-"""About how many bytes of items are read from an iterable without a length."""
+"""The approximate maximum size of the items read from an iterable without a length."""
 
 _EMPTY: Final[tuple[Any, ...]] = (
     [],
@@ -43,18 +44,18 @@ _STORED: Final = frozenset(
     {range, *map(type, _EMPTY), *(type(iter(each)) for each in (range(0), *_EMPTY))}
     | {itertools.repeat, itertools.count, itertools.product, itertools.combinations, itertools.permutations}
 )
-"""Iterables that run no code of the user's between two items, so that no item can change meanwhile."""
+"""Iterables that run no user code between items, so that no item can change during iteration."""
 
 _GROUP: Final = type(next(itertools.groupby([0]))[1])
 
 
 def items_of(value: Any, per_task: int = 1) -> list[Any]:
-    """List the items of a map in which each task takes so many of them.
+    """Return the items of a map in which each task takes `per_task` items.
 
     Raises
     ------
     InvalidConfig
-        If the value is not iterable, is text, which would make a task of each letter, or has too many items.
+        If the value is not iterable, has too many items, or is text, which would become one task per character.
 
     Examples
     --------
@@ -90,26 +91,26 @@ def items_of(value: Any, per_task: int = 1) -> list[Any]:
 
 
 def read_all(iterator: Iterator[Any]) -> list[Any]:
-    """List the items of an iterator, however many there are, each as it was when it was yielded."""
+    """Return all items of an iterator, without a limit, each as it was when it was yielded."""
     reader = _Reader()
     return reader.restore(list(reader.read(iterator)))
 
 
 def is_stored(value: Any) -> bool:
-    """Whether all items of an iterable exist already, as those of a list or of a `zip` of lists."""
+    """Return whether all items of an iterable already exist, as in a list or a `zip` of lists."""
     kind = type(value)
     if kind in (zip, enumerate, islice):
         parts = [
             each for part in gc.get_referents(value) for each in (part if type(part) is tuple else [part])
         ]
         return all(is_stored(part) for part in parts if isinstance(part, Iterator))
-    if (kind.__module__, kind.__name__) == ("builtins", "iterator"):  # that of an array
+    if (kind.__module__, kind.__name__) == ("builtins", "iterator"):  # the iterator of an array
         return all(map(is_stored, gc.get_referents(value)))
     return kind in _STORED or kind is getattr(sys.modules.get("numpy"), "ndarray", None)
 
 
 class _Reader:
-    """Reads an iterator that may change the items that it has yielded."""
+    """Reads an iterator that may mutate the items that it has yielded."""
 
     def __init__(self) -> None:
         self._snapshots = Snapshots()
@@ -119,11 +120,11 @@ class _Reader:
 
     @property
     def copied_bytes(self) -> int:
-        """The size of the snapshots that may stay."""
+        """The size of the snapshots that may be retained."""
         return self._snapshots.copied_bytes
 
     def read(self, iterator: Iterator[Any]) -> Iterator[Any]:
-        """Yield the items themselves, and record what each is now unless nobody else can change it."""
+        """Yield the items, and take a snapshot of each one that other code could still mutate."""
         rows, taken = self._rows, self._taken
         last: list[Any] = []
         at = -1
@@ -150,7 +151,7 @@ class _Reader:
         yield from last
 
     def restore(self, items: list[Any]) -> list[Any]:
-        """Replace the items that have changed since they were read by what they were."""
+        """Replace the items that have changed since they were read with their snapshots."""
         for at, row in self._rows.items():
             if not has_same_items(items[at], row):
                 items[at] = row
@@ -161,7 +162,7 @@ class _Reader:
 
 
 def with_group_read(item: Any) -> Any:
-    """Read a group of `itertools.groupby`, which is empty as soon as the next one is yielded."""
+    """Materialize a group of `itertools.groupby`, which becomes empty when the next group is yielded."""
     if type(item) is _GROUP:
         return iter(list(item))
     if type(item) is tuple and _GROUP in map(type, item):
@@ -177,7 +178,7 @@ def _length(value: Iterable[Any]) -> int | None:
 
 
 def _read(iterator: Iterator[Any], copied_bytes: Callable[[], int] = int) -> list[Any]:
-    """Read an iterator in growing steps, and estimate its size from the last item of each."""
+    """Read an iterator in growing chunks, estimating the total size from the last item of each chunk."""
     items, size = list[Any](), 0
     while step := list(islice(iterator, min(len(items) // 8 + 1, MAX_ITEMS + 1 - len(items)))):
         items += step

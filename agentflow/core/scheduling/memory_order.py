@@ -1,6 +1,6 @@
 """An order of a graph's tasks in which few results are live at a time.
 
-Law: the order is topological, and depends only on the graph.
+Invariant: the order is topological, and depends only on the graph.
 
 A result is live from the end of its task until its last reader has run. Finding the order with the lowest peak is NP-hard,
 so this is a greedy search with three rules:
@@ -32,7 +32,7 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
     Parameters
     ----------
     dependencies : sequence of sequences of int
-        For each task, the positions of the tasks that it waits for.
+        For each task, the positions of its dependencies.
 
     Examples
     --------
@@ -67,7 +67,7 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
             while missing[task]:
                 inputs = unvisited.get(task)
                 if inputs is None:
-                    # A stack: the most work is on top, and of equals the first dependency.
+                    # A stack: the most work is on top, and ties go to the first dependency.
                     inputs = unvisited[task] = sorted(dependencies[task], key=work.__getitem__, reverse=True)
                     inputs.reverse()
                 while is_done[task := inputs[-1]]:
@@ -91,17 +91,18 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
             ):
                 urgent.append(reader)
             else:
-                # Readers that take nothing else split the result into `count` new ones, which is worth putting off.
+                # Readers with no other input would turn one result into `count` new ones, so defer them.
                 splits = len(dependencies[reader]) == 1
                 heappush(goals, (count * count if splits else count, -len(order), reader))
     return order
 
 
 def _work(readers: Sequence[Sequence[int]], missing: list[int]) -> tuple[list[int], list[int]]:
-    """Estimate the number of tasks that each task needs, itself included; `missing` is used up.
+    """Estimate how many tasks each task depends on, including itself. `missing` is overwritten.
 
-    An ancestor counts once for each path to it. Returns the estimates limited to the size of the graph, and for each task
-    one more than the sum of its dependencies' limited estimates.
+    An ancestor counts once per path to it. Return the estimates, capped at the size of the graph, and for
+    each task one plus
+    the sum of its dependencies' capped estimates.
     """
     size = len(readers)
     work, total = [1] * size, [1] * size

@@ -1,6 +1,6 @@
-"""What other tools call the parts of a workflow and the options of a task.
+"""Names from other workflow tools, mapped to their agentflow equivalents for error messages.
 
-Law: whatever is named here is there.
+Every equivalent named here must exist.
 """
 
 from __future__ import annotations
@@ -67,4 +67,4 @@ OF_OPTIONS: Final = by_other_name(
         "af.NotYet(wait_secs=...), raised by the function": "countdown eta not_before poke_interval start_after",
     }
 )
-"""Options of other tools, with what does the same here."""
+"""Task options of other tools, with their equivalents."""

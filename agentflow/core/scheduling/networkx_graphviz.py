@@ -1,7 +1,4 @@
-"""Workflows from and to networkx graphs, and as drawings for Graphviz.
-
-Law: an edge goes from a task to one that waits for it.
-"""
+"""Exports workflows to NetworkX and Graphviz. Edges point from a task to its dependents."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ _FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name not i
 
 
 def to_networkx(flow: WorkflowLike) -> nx.DiGraph[str]:
-    """Return the graph for networkx, with every setting as a node attribute, but without functions.
+    """Return a NetworkX graph with every setting as a node attribute. Functions are not included.
 
     Examples
     --------
@@ -44,7 +41,7 @@ def to_networkx(flow: WorkflowLike) -> nx.DiGraph[str]:
 
 
 def to_graphviz(flow: WorkflowLike) -> graphviz.Digraph:
-    """Return the graph for Graphviz, the critical path in bold, priorities other than MEDIUM by name.
+    """Return a Graphviz drawing, with the critical path in bold and priorities other than MEDIUM labelled.
 
     Examples
     --------
@@ -89,7 +86,7 @@ def to_graphviz(flow: WorkflowLike) -> graphviz.Digraph:
 
 
 def _as_label(lines: Iterable[str]) -> str:
-    r"""Write text so that DOT shows it as it is, whatever it looks like.
+    r"""Escape text so that DOT displays it literally.
 
     Examples
     --------
@@ -101,6 +98,6 @@ def _as_label(lines: Iterable[str]) -> str:
     text = "\n".join(lines)
     text = "".join(each if each.isprintable() or each in "\n\t" else "\ufffd" for each in text)
     text = re.sub(r"&(?=#?\w+;)", "&amp;", text).replace("\\", "\\\\").replace("\n", "\\n")
-    # Marked last: a label that was put together of marked ones is plain text again, and `<...>` would be HTML.
+    # Apply `nohtml` last: string operations drop the mark, and `<...>` would then be read as HTML.
     found: str = graphviz.nohtml(text)
     return found

@@ -1,16 +1,17 @@
-"""A queue of tasks by priority, in which waiting counts and repeated failure costs.
+"""A priority queue of tasks, in which waiting raises a task's score and retries lower it.
 
-Law (order): the task with the highest unrounded score is served first, ties in order of enqueueing. All
-tasks age at one rate, so the order of two tasks is fixed when they enter, however long they wait.
+Order: the task with the highest unrounded score is served first, and ties go to the first enqueued. All
+tasks age at the
+same rate, so the order of two tasks is fixed when they enter.
 
-Law (no starvation): with equal retries a LOW task is overtaken only by URGENT tasks that entered less than
-75 s after it; 75 s of waiting are worth the distance from LOW to URGENT.
+No starvation: with equal retries, a LOW task is overtaken by URGENT tasks only if they enter less than 75
+s after it.
 
-Tasks that differ only in when they entered wait in one lane, first in, first out; a small heap chooses
-among the heads of the lanes. So no operation depends on how many tasks wait, except moving one to another
-priority, which takes a heap's logarithm.
+Tasks with the same priority and retries wait in one FIFO lane, and a small heap chooses among the heads
+of the lanes.
+Operations therefore take constant time in the number of tasks, except `reprioritize`, which is logarithmic.
 
-A cluster serves its tasks in the same order from a queue of its own: `core.control.placement.ReadyQueue`.
+A cluster serves tasks in the same order from its own queue, `core.control.placement.ReadyQueue`.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
+from agentflow._util import validate
 from agentflow._util.clock import Clock, default
-from agentflow._util.numeric import whole
 from agentflow._util.views import Viewable
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, Meter, QueueStats
@@ -39,30 +40,31 @@ if TYPE_CHECKING:
 READY: Final = TaskState.READY
 
 ANY_GROUP: Final = "any"
-"""What statistics call tasks that may run in any group."""
+"""The group under which statistics count tasks that may run in any group."""
 
 
 class TaskQueue(Viewable):
-    """Tasks that wait for a worker, the most urgent first.
+    """A queue of tasks that serves the most urgent first.
 
-    The score people see is `base + 10 * whole seconds waited - 50 * retry_count`, with base 250, 500, 750
-    or 1000 from LOW to URGENT. The queue serves by the same score unrounded.
+    A task's score is `base + 10 * whole seconds waited - 50 * retry_count`, where the base is 250, 500,
+    750 or 1000 from LOW
+    to URGENT. The order of service uses the same score without rounding.
 
-    Every method that depends on the time takes `now=`, an instant in seconds; by default it reads the clock.
+    Every method that depends on the time accepts `now=` in seconds, and reads the clock by default.
 
     Parameters
     ----------
     limit : int, optional
-        How many tasks may wait. Retries always find room: a task that was admitted is not refused later.
+        The maximum number of queued tasks. Retries are exempt, so an accepted task is never rejected later.
     clock : callable, optional
-        Gives the time; agentflow's monotonic clock by default.
+        Returns the time in seconds. The default is a monotonic clock.
     rng : random.Random, optional
-        Draws the jitter of back-off; by default it follows from the task's id and retry, so that the same
-        queue always behaves the same.
+        The source of backoff jitter. By default the jitter is a hash of the task's id and retry count, which makes
+        the queue deterministic.
 
     Notes
     -----
-    The queue can be copied and pickled; a copy goes on where the original stood.
+    The queue can be copied and pickled, with all of its state.
 
     Examples
     --------
@@ -80,33 +82,30 @@ class TaskQueue(Viewable):
     def __init__(
         self, *, limit: int | None = None, clock: Clock | None = None, rng: Random | None = None
     ) -> None:
-        size = whole(limit)
-        if limit is not None and (size is None or size < 1):
-            raise InvalidConfig(f"limit={limit!r}: it must be a whole number ≥ 1", field="limit")
-        self.limit = size
+        self.limit = None if limit is None else validate.integer("limit", limit, minimum=1)
         self._clock = default if clock is None else clock
         self._order = self._places = 0
         self._entries: dict[TaskId, QueueEntry] = {}
         self._lanes: dict[tuple[TaskPriority, int], QueueLane] = {}
-        # One entry for each lane's head, and stale ones that are dropped when they come up: higher score
-        # first, of equals the one that entered first.
+        # A heap of the lanes' heads, by highest score and then by order of entry. Stale entries are dropped
+        # when they reach the top.
         self._heads: list[tuple[float, int, int, QueueEntry, QueueLane]] = []
         self._failed = FailedTasks(rng)
         self._by_priority = [0] * 5
         self._by_group: dict[str, int] = {}
         self._meter = Meter()
 
-    # --- in and out ---------------------------------------------------------------------------------------
+    # --- adding and removing --------------------------------------------------------------------------------
 
     def enqueue(self, task: TaskNode, *, now: float | None = None) -> None:
-        """Add a task; its waiting time counts from now.
+        """Add a task. Its waiting time starts now.
 
         Raises
         ------
         QueueFull
-            If `limit` tasks wait already.
+            If the queue already holds `limit` tasks.
         DuplicateTask
-            If a task of this id waits already.
+            If a task with this id is already queued.
 
         Examples
         --------
@@ -141,9 +140,17 @@ class TaskQueue(Viewable):
         self._place(task, at, self._order, task.priority, task.retry_count)
 
     def dequeue(self, *, now: float | None = None) -> TaskNode | None:
-        """Take the task with the highest score out of the queue; None if none waits.
+        """Remove and return the task with the highest score, or None if there is none.
 
-        A task that backs off is not taken before it is due.
+        A task that is backing off is not returned before it is due.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.enqueue(TaskNode("report"))
+        >>> queue.enqueue(TaskNode("alert", priority="urgent"))
+        >>> queue.dequeue().id, len(queue)
+        ('alert', 1)
         """
         at = self._clock() if now is None else now
         if self._failed.delayed:
@@ -171,19 +178,34 @@ class TaskQueue(Viewable):
         return task
 
     def peek(self, *, now: float | None = None) -> TaskNode | None:
-        """Return the task that `dequeue` would take, and leave it in the queue."""
+        """Return the task that `dequeue` would return, without removing it.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.enqueue(TaskNode("a"))
+        >>> queue.peek().id, len(queue)
+        ('a', 1)
+        """
         if self._failed.delayed:
             self._enter_due(self._clock() if now is None else now)
         lane = self._best()
         return None if lane is None or lane.first is None else lane.first.task
 
     def remove(self, task_id: TaskId) -> TaskNode:
-        """Take a task out, whether it waits or backs off.
+        """Remove and return a task, whether it is waiting or backing off.
 
         Raises
         ------
         NoSuchTask
             If it is not in the queue.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.enqueue(TaskNode("a"))
+        >>> queue.remove("a").id, len(queue)
+        ('a', 0)
         """
         if (delayed := self._failed.delayed.pop(task_id, None)) is not None:
             return delayed[1]
@@ -192,9 +214,9 @@ class TaskQueue(Viewable):
     # --- order --------------------------------------------------------------------------------------------
 
     def calculate_priority_score(self, task: TaskNode | TaskId, *, now: float | None = None) -> int:
-        """The score people see: base + 10 for each whole second waited - 50 for each retry.
+        """Return a task's score: its base, plus 10 per whole second waited, minus 50 per retry.
 
-        For a `TaskNode` that is not in the queue it is the score with which it would enter.
+        For a `TaskNode` that is not in the queue, this is the score with which it would enter.
 
         Examples
         --------
@@ -216,12 +238,21 @@ class TaskQueue(Viewable):
         return priority_score(task.priority, 0.0, task.retry_count)
 
     def reprioritize(self, task_id: TaskId, priority: PriorityLike) -> None:
-        """Give a task another priority; it keeps the time it has waited.
+        """Change a task's priority. It keeps the time that it has waited.
 
         Raises
         ------
         NoSuchTask
             If it is not in the queue.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.enqueue(TaskNode("a"))
+        >>> queue.enqueue(TaskNode("b"))
+        >>> queue.reprioritize("b", "urgent")
+        >>> queue.peek().id
+        'b'
         """
         priority = TaskPriority.of(priority)
         if (delayed := self._failed.delayed.get(task_id)) is not None:
@@ -241,20 +272,19 @@ class TaskQueue(Viewable):
     # --- failures -----------------------------------------------------------------------------------------
 
     def retry(self, task: TaskNode, error: Any = None, *, now: float | None = None) -> float | None:
-        """Report a failed attempt: the task returns to the queue after its back-off, or becomes a dead letter.
+        """Report a failed attempt. The task is queued again after its backoff, or becomes a dead letter.
 
         Parameters
         ----------
         task : TaskNode
             The task, as it was dequeued. Its `retry_count` goes up by one.
         error : Any
-            The reason of the failure; it is kept until the task is `done`.
+            The reason for the failure. It is kept until `done` is called.
 
         Returns
         -------
         float or None
-            The instant at which it enters the queue again; None if it has no retries left and is now
-            among the dead letters.
+            The time at which it enters the queue again, or None if it has no retries left and has become a dead letter.
 
         Examples
         --------
@@ -286,26 +316,59 @@ class TaskQueue(Viewable):
         return due
 
     def done(self, task_id: TaskId) -> None:
-        """Forget the errors of a task that has succeeded."""
+        """Discard the recorded failures of a task that has succeeded.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> _ = queue.retry(TaskNode("a", retries=1), "timeout")
+        >>> queue.done(queue.dequeue().id)
+        >>> queue.failures("a")
+        ()
+        """
         self._failed.forget(task_id)
 
     def failures(self, task_id: TaskId) -> tuple[Failure, ...]:
-        """The failed attempts at a task so far."""
+        """Return the failed attempts of a task.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> _ = queue.retry(TaskNode("a", retries=1), "timeout", now=5.0)
+        >>> queue.failures("a")
+        (Failure(attempt=1, error='timeout', at=5.0),)
+        """
         return self._failed.failures(task_id)
 
     def dead_letters(self) -> list[DeadLetter]:
-        """Tasks that used up their retries, the first to die first."""
+        """Return the tasks that have exhausted their retries, oldest first.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.retry(TaskNode("a"), "disk full")
+        >>> [(letter.task.id, letter.errors) for letter in queue.dead_letters()]
+        [('a', ('disk full',))]
+        """
         return list(self._failed.dead.values())
 
     def revive(self, task_id: TaskId, *, now: float | None = None) -> None:
-        """Put a dead letter back into the queue, with all its retries.
+        """Put a dead letter back into the queue and reset its retries.
 
         Raises
         ------
         NoSuchTask
-            If it is not among the dead letters.
+            If it is not a dead letter.
         QueueFull, DuplicateTask
-            As in `enqueue`; it then remains a dead letter.
+            As in `enqueue`. The task then remains a dead letter.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.retry(TaskNode("a"), "disk full")
+        >>> queue.revive("a")
+        >>> queue.peek().id, queue.dead_letters()
+        ('a', [])
         """
         letter = self._failed.dead.get(task_id)
         if letter is None:
@@ -319,10 +382,10 @@ class TaskQueue(Viewable):
         del self._failed.dead[task_id]
 
     def due(self) -> float:
-        """The instant at which the next task that backs off enters the queue; `inf` if none does."""
+        """Return the time at which the next backoff ends, or `inf` if no task is backing off."""
         return self._failed.due()
 
-    # --- looking ------------------------------------------------------------------------------------------
+    # --- inspection -----------------------------------------------------------------------------------------
 
     def stats(self, *, now: float | None = None) -> QueueStats:
         """Return depths, counts, waiting times and rates.
@@ -350,7 +413,16 @@ class TaskQueue(Viewable):
         )
 
     def tasks(self, *, now: float | None = None) -> list[TaskNode]:
-        """Every task that waits, in the order in which they would be served."""
+        """Return the waiting tasks in the order in which they would be served.
+
+        Examples
+        --------
+        >>> queue = TaskQueue()
+        >>> queue.enqueue(TaskNode("a", priority="low"))
+        >>> queue.enqueue(TaskNode("b"))
+        >>> [task.id for task in queue.tasks()]
+        ['b', 'a']
+        """
         self._enter_due(self._clock() if now is None else now)
         entries = [
             (lane.handicap - AGEING_PER_SECOND * e.at, e) for lane in self._lanes.values() for e in lane
@@ -390,10 +462,10 @@ class TaskQueue(Viewable):
         self._by_priority[priority] += 1
         self._by_group[group] = self._by_group.get(group, 0) + 1
         if lane.put(entry):
-            self._lead(lane)
+            self._push_head(lane)
 
-    def _lead(self, lane: QueueLane) -> None:
-        """Put the head of a lane among the heads."""
+    def _push_head(self, lane: QueueLane) -> None:
+        """Push the head of a lane onto the heap, and rebuild the heap if it is mostly stale."""
         head = lane.first
         if head is not None:
             key = AGEING_PER_SECOND * head.at - lane.handicap
@@ -401,10 +473,10 @@ class TaskQueue(Viewable):
             if len(self._heads) > 64 + 4 * len(self._lanes):
                 self._heads = []
                 for each in self._lanes.values():
-                    self._lead(each)
+                    self._push_head(each)
 
     def _best(self) -> QueueLane | None:
-        """The lane whose first task is served next. Stale heads are dropped on the way."""
+        """Return the lane that is served next, dropping stale heads on the way."""
         heads = self._heads
         while heads:
             head = heads[0]
@@ -415,7 +487,7 @@ class TaskQueue(Viewable):
         return None
 
     def _take(self, task_id: TaskId) -> TaskNode:
-        """Take a waiting task out of the middle; its place stays until it comes up."""
+        """Remove a task from anywhere in its lane, leaving an empty entry behind."""
         entry = self._entries.pop(task_id, None)
         if entry is None:
             raise self._unknown(task_id)
@@ -427,11 +499,11 @@ class TaskQueue(Viewable):
         self._by_group[entry.group] -= 1
         lane.vacate(entry)
         if led:
-            self._lead(lane)
+            self._push_head(lane)
         return task
 
     def _enter_due(self, now: float) -> None:
-        """Let tasks whose back-off is over enter the queue; their waiting counts from then."""
+        """Enqueue the tasks whose backoff has ended. Their waiting time starts when it ended."""
         for at, task in self._failed.take_due(now):
             self._meter.enter(now)
             self._enter(task, at)
@@ -440,13 +512,13 @@ class TaskQueue(Viewable):
         return NoSuchTask(f"{task_id!r} is not in the queue", task=task_id)
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two operations."""
+        """Assert the invariants that hold between any two operations."""
         standing = {
             entry.task.id for lane in self._lanes.values() for entry in lane if entry.task is not None
         }
-        assert standing == set(self._entries), "every waiting task stands in a lane"
-        assert sum(self._by_priority) == len(self._entries), "the depth by priority is true"
-        assert sum(self._by_group.values()) == len(self._entries), "the depth by group is true"
+        assert standing == set(self._entries), "every waiting task is in a lane"
+        assert sum(self._by_priority) == len(self._entries), "the depth by priority is correct"
+        assert sum(self._by_group.values()) == len(self._entries), "the depth by group is correct"
         assert not self._entries.keys() & self._failed.delayed.keys(), "a task waits once"
         self._failed.check_invariants()
         listed = {id(entry) for _, _, _, entry, _ in self._heads}
@@ -457,11 +529,11 @@ class TaskQueue(Viewable):
 
 
 PriorityTaskQueue = TaskQueue
-"""The same class, under the name that it had here in release 0.4."""
+"""An alias of `TaskQueue`, which had this name in release 0.4."""
 
 
 def priority_score(priority: TaskPriority, waited_secs: float, retry_count: int) -> int:
-    """The score people see.
+    """Return the score of a task that has waited and been retried this much, counting whole seconds.
 
     Examples
     --------
@@ -472,10 +544,7 @@ def priority_score(priority: TaskPriority, waited_secs: float, retry_count: int)
 
 
 class QueueEntry(msgspec.Struct, gc=False):
-    """A task in the queue, or the empty place of one that has left.
-
-    `place` numbers the places ever taken, so that no two entries compare as equal.
-    """
+    """A queued task, or the empty entry of one that was removed. `place` is unique, to break all ties."""
 
     at: float
     order: int
@@ -490,15 +559,17 @@ Moved: TypeAlias = tuple[float, int, int, QueueEntry]
 
 
 class QueueLane:
-    """Tasks of one priority and number of retries, by when they entered.
+    """The tasks with one priority and retry count, in order of entry.
 
-    Those that entered in order stand in a deque; those that came from another lane, or with a clock that
-    went back, in a heap beside it.
+    Tasks that arrive in order go into a deque. Those that come from another lane, or with an earlier
+    time, go into a heap.
 
     Attributes
     ----------
     first : QueueEntry or None
-        The one that is served next.
+        The entry that is served next.
+    handicap : float
+        The score with which its tasks enter.
     """
 
     __slots__ = ("_empty", "_moved", "_row", "first", "handicap")
@@ -511,7 +582,7 @@ class QueueLane:
         self._empty = 0
 
     def put(self, entry: QueueEntry) -> bool:
-        """Add an entry; return whether it is served next."""
+        """Add an entry, and return whether it is now the first."""
         row, first = self._row, self.first
         if not row or (entry.at >= row[-1].at and entry.order > row[-1].order):
             row.append(entry)
@@ -523,7 +594,7 @@ class QueueLane:
         return False
 
     def take(self) -> QueueEntry | None:
-        """Take the first entry out; return the next one."""
+        """Remove the first entry, and return the new first."""
         row = self._row
         if row and row[0] is self.first:
             row.popleft()
@@ -536,7 +607,7 @@ class QueueLane:
         return self.first
 
     def vacate(self, entry: QueueEntry) -> None:
-        """Empty the place of a task that has left; empty places are removed once they are most of the lane."""
+        """Mark an entry as empty. Empty entries are removed once they make up most of the lane."""
         entry.task = None
         self._empty += 1
         if self._empty > 64 and 2 * self._empty > len(self._row) + len(self._moved):
@@ -547,7 +618,7 @@ class QueueLane:
             self.first = self._find()
 
     def _find(self) -> QueueEntry | None:
-        """The first entry that still waits; empty places are dropped on the way."""
+        """Return the first non-empty entry, dropping empty ones on the way."""
         row, moved = self._row, self._moved
         while row and row[0].task is None:
             row.popleft()
@@ -573,14 +644,15 @@ class QueueLane:
 
 
 class FailedTasks:
-    """What a queue remembers of failed attempts.
+    """A queue's record of failures: the tasks that are backing off, and the dead letters.
 
     Attributes
     ----------
     delayed : dict
-        Id to the instant at which a task is due, and the task.
+        For each task that is backing off, its due time and its node. Due times are absolute, so they
+        survive copying.
     dead : dict
-        Id to `DeadLetter`, the first to die first.
+        The dead letters by id, oldest first.
     """
 
     __slots__ = ("_due", "_failures", "_order", "_rng", "dead", "delayed")
@@ -589,13 +661,13 @@ class FailedTasks:
         self.delayed: dict[TaskId, tuple[float, TaskNode]] = {}
         self.dead: dict[TaskId, DeadLetter] = {}
         self._failures: dict[TaskId, list[Failure]] = {}
-        # Stale entries, of tasks that were removed, are dropped when they come up.
+        # The entries of removed tasks are dropped when they reach the top.
         self._due: list[tuple[float, int, TaskId]] = []
         self._order = 0
         self._rng = rng
 
     def add(self, task: TaskNode, error: Any, at: float) -> float | None:
-        """Note a failed attempt; return when the next one is due, or None if the task has no retries left."""
+        """Record a failed attempt. Return when the next one is due, or None if no retries are left."""
         failures = self._failures.setdefault(task.id, [])
         failures.append(Failure(len(failures) + 1, error, at))
         if task.retry_count >= task.retries:
@@ -613,7 +685,7 @@ class FailedTasks:
         heappush(self._due, (due, self._order, task.id))
 
     def due(self) -> float:
-        """When the next delayed task is due; `inf` if none is delayed."""
+        """Return when the next delayed task is due, or `inf` if there is none."""
         due = self._due
         while due:
             at, _, name = due[0]
@@ -623,12 +695,12 @@ class FailedTasks:
         return math.inf
 
     def take_due(self, now: float) -> Iterator[tuple[float, TaskNode]]:
-        """Let go of the tasks whose back-off is over, each with the instant at which it was due."""
+        """Remove and yield the tasks whose backoff has ended, each with its due time."""
         while self.due() <= now:
             yield self.delayed.pop(heappop(self._due)[2])
 
     def failures(self, task_id: TaskId) -> tuple[Failure, ...]:
-        """Every failed attempt at a task so far."""
+        """Return the failed attempts of a task."""
         if (letter := self.dead.get(task_id)) is not None:
             return letter.failures
         return tuple(self._failures.get(task_id, ()))
@@ -646,5 +718,5 @@ class FailedTasks:
         return task.backoff.delay(task.retry_count) * (1.0 - task.backoff.jitter * drawn)
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two operations."""
+        """Assert the invariants that hold between any two operations."""
         assert not self.dead.keys() & self._failures.keys(), "a dead task's errors are in its letter"

@@ -1,7 +1,7 @@
-"""The statistics of a queue, which cost one comparison an operation.
+"""Queue statistics, collected at the cost of one comparison per operation.
 
-Law: rates cover the last ten seconds and quantiles the last waits, so that a queue that has run for a month shows
-what it does at present.
+Rates cover the last ten seconds and quantiles the most recent waits, so both show a long-running queue's
+current behavior.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ class QueueStats(msgspec.Struct, frozen=True):
     Attributes
     ----------
     depth : int
-        Tasks that wait.
+        The number of waiting tasks.
     by_priority, by_group : dict
-        The same by priority name and by group; `any` are tasks without one.
+        The depth by priority name and by group. Tasks without a group count under `any`.
     enqueued, dequeued, retried : int
-        Since the queue was made; a retried task counts as enqueued again when its back-off is over.
+        Totals since the queue was created. A retried task counts as enqueued again when its backoff ends.
     dead_letters : int
-        Tasks that used up their retries.
+        The number of tasks that have exhausted their retries.
     wait_mean_s : float
-        Mean wait of all tasks taken out.
+        The mean wait of all dequeued tasks.
     wait_p50_s, wait_p99_s : float
         Quantiles of the last 4096 waits.
     oldest_s : float
-        For how long the task that entered first has waited.
+        How long the oldest task has waited.
     rate_in, rate_out : float
-        Tasks a second over the last ten seconds.
+        Tasks per second over the last ten seconds.
     delayed : int
-        Tasks that back off.
+        The number of tasks that are backing off.
     """
 
     depth: int = 0
@@ -60,7 +60,7 @@ class QueueStats(msgspec.Struct, frozen=True):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """One attempt that failed: its number from 1, its exception or what is known of it, and when."""
+    """One failed attempt: its number from 1, its error, and its time."""
 
     attempt: int
     error: Any
@@ -68,7 +68,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class DeadLetter(msgspec.Struct, frozen=True):
-    """A task that used up its retries, with every attempt's error."""
+    """A task that has exhausted its retries, with the error of every attempt."""
 
     task: TaskNode
     failures: tuple[Failure, ...]
@@ -76,7 +76,7 @@ class DeadLetter(msgspec.Struct, frozen=True):
 
     @property
     def errors(self) -> tuple[Any, ...]:
-        """What each attempt failed with."""
+        """The error of each attempt."""
         return tuple(failure.error for failure in self.failures)
 
 
@@ -108,7 +108,7 @@ class Meter:
         self.enqueued += 1
 
     def leave(self, waited: float) -> None:
-        """Count a task that leaves, having waited so long."""
+        """Count a task that leaves after waiting this long."""
         self.dequeued += 1
         if waited < 0.0:
             waited = 0.0
@@ -116,7 +116,7 @@ class Meter:
         self._waits.append(waited)
 
     def mark(self, now: float) -> None:
-        """Begin a new second; due as soon as the time is `next`."""
+        """Record the totals at the start of a new second. Call this once the time reaches `next`."""
         self._marks.append((now, self.enqueued, self.dequeued))
         self.next = now + 1.0
         self._forget(now)
@@ -164,7 +164,7 @@ class Meter:
 
 
 def quantile(ordered: list[float], share: float) -> float:
-    """The smallest value that at least this share does not exceed.
+    """Return the smallest value that is at least as large as this fraction of the sorted values.
 
     Examples
     --------

@@ -1,7 +1,12 @@
-"""Reads descriptions of tasks: lists and dicts written by hand, tables, networkx graphs.
+"""Reads task descriptions from hand-written lists and dicts, tables, and NetworkX graphs.
 
-Law: nothing is guessed, and nothing is dropped silently. An error names the task, the field, the value and what is
-allowed. An empty cell is a setting that was not given.
+Nothing is guessed or silently dropped. An error names the task, the field, the value and what is allowed.
+An empty cell
+means that the setting was not given.
+
+Spreadsheets and pandas turn ids into numbers and add rows that are not tasks. A name that equals an id
+always means that
+task, and a different spelling means a task only if no other task matches it.
 """
 
 from __future__ import annotations
@@ -18,7 +23,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from agentflow._util.numeric import is_blank, number
-from agentflow.core.scheduling.check_settings import SPELLINGS, brief, check_fields, nearest, respelt, spelled
+from agentflow.core.scheduling.check_settings import (
+    SPELLINGS,
+    brief,
+    check_fields,
+    nearest,
+    parse_number,
+    with_alias,
+)
 from agentflow.core.scheduling.tasks import Backoff, TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.ids import TaskId
@@ -31,7 +43,7 @@ if TYPE_CHECKING:
     import networkx as nx
 
 Read = Callable[[Any], Any]
-"""Turns a written value into what it stands for."""
+"""Decodes a stored value."""
 
 FIELDS: Final = frozenset(TaskNode.__struct_fields__)
 CALL: Final = ("fn", "args", "kwargs")
@@ -54,14 +66,14 @@ _WORDS: Final = (
 
 
 class TaskEntry(msgspec.Struct, frozen=True):
-    """A task, and its call as it was written."""
+    """A task and its undecoded call."""
 
     node: TaskNode
     call: Any = None
 
 
 def specs_of(tasks: Any) -> Iterable[Any]:
-    """Turn any description of tasks into nodes, ids, and pairs of an id and its dependencies."""
+    """Convert any description of tasks to nodes, ids, or pairs of an id and its dependencies."""
     if type(tasks) is list and not (tasks and isinstance(tasks[0], Mapping)):
         return tasks
     if tasks is None:
@@ -70,7 +82,7 @@ def specs_of(tasks: Any) -> Iterable[Any]:
         plain = {list, tuple, set, frozenset}.issuperset(map(type, tasks.values()))
         return tasks.items() if plain else _named(tasks)
     if isinstance(tasks, set | frozenset):
-        return sorted(tasks, key=str)  # Its own order is another in each process.
+        return sorted(tasks, key=str)  # A set's order differs between processes.
     if hasattr(tasks, "is_directed") and hasattr(tasks, "nodes"):
         return nodes_of(tasks)
     if (rows := _rows_of(tasks)) is not None:
@@ -90,7 +102,7 @@ def specs_of(tasks: Any) -> Iterable[Any]:
 
 
 def _named(tasks: Mapping[Any, Any]) -> Iterator[Any]:
-    """Read a dict of id to settings, to a node, or to what the task waits for."""
+    """Read a dict that maps each id to its settings, its node, or its dependencies."""
     for task, given in tasks.items():
         if isinstance(given, TaskNode):
             if given.id != task:
@@ -115,7 +127,7 @@ def _without_call(entry: TaskEntry) -> TaskNode:
     return entry.node
 
 
-# --- written by hand, and tables --------------------------------------------------------------------------
+# --- lists, dicts and tables --------------------------------------------------------------------------------
 
 
 def entries_of(tasks: Any, read: Read = lambda value: value) -> Iterator[TaskEntry]:
@@ -126,7 +138,7 @@ def entries_of(tasks: Any, read: Read = lambda value: value) -> Iterator[TaskEnt
     tasks : list, dict or table
         The tasks.
     read : callable, optional
-        Turns the values among the settings into what they stand for.
+        Decodes the values of the settings.
 
     Examples
     --------
@@ -163,7 +175,7 @@ def _rows_of(source: Any) -> list[Row] | None:
 
 
 def _are_rows(tasks: Any) -> bool:
-    """Whether a list holds the rows of a csv file or a DataFrame. What `to_dict` writes is read verbatim."""
+    """Return whether a list holds the rows of a CSV file or DataFrame, as opposed to the output of `to_dict`."""
     if not isinstance(tasks, list | tuple) or not tasks or type(tasks[0]) is not dict:
         return False
     keys = tasks[0].keys() - {None}
@@ -174,12 +186,12 @@ def _are_rows(tasks: Any) -> bool:
         return False
     has_gap = any(cell is None or cell == "" or cell != cell for cell in cells)
     if all(field_of(key) not in (None, "id") for key in keys):
-        return False  # Tasks without ids, which are refused one by one.
+        return False  # Tasks without ids get a specific error later.
     return has_gap or not keys <= FIELDS or any(None in row for row in tasks)
 
 
 def _fit(table: Table) -> Fit:
-    """Judge a reading of a table by whether its tasks are valid and their dependencies exist."""
+    """Rate one interpretation of a table by whether its tasks are valid and their dependencies exist."""
     try:
         nodes = [entry.node for entry in entries_of(_joined(table))]
     except InvalidConfig:
@@ -214,7 +226,7 @@ def _listed(names: Any) -> list[Any]:
 
 
 class Row(dict[str, Any]):
-    """A task's settings by field name, and the words under which they were given."""
+    """A task's settings by field name. `words` holds the alias under which each was given."""
 
     __slots__ = ("words",)
 
@@ -224,15 +236,15 @@ class Row(dict[str, Any]):
 
 
 class Single(str):
-    """One name where several may stand, as `after: load`; or several, as a cell has them: `load, clean`."""
+    """A string given in place of a list of names. It may hold one name (`load`) or several (`load, clean`)."""
 
     __slots__ = ()
 
 
 def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
-    """Return a task's settings by field name, without the empty ones.
+    """Return a task's non-empty settings by field name.
 
-    With `cells` they are those of a table, whose lists are text and whose names may have become numbers.
+    With `cells`, the row comes from a table, where lists are text and names may have been converted to numbers.
     """
     if type(row) is Row:
         return row
@@ -250,7 +262,7 @@ def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
         field = field_of(word)
         if field is None:
             raise InvalidConfig(
-                f"{_who(row, place)} has no field {word!r}{_advice(word)}",
+                f"{_task_label(row, place)} has no field {word!r}{_advice(word)}",
                 field=word,
                 value=value,
                 task=row.get("id"),
@@ -259,7 +271,7 @@ def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
             continue
         if field in found:
             raise InvalidConfig(
-                f"{_who(row, place)} has both {found.words[field]!r} and {word!r}, which are the same; leave one out",
+                f"{_task_label(row, place)} has both {found.words[field]!r} and {word!r}, which are the same; leave one out",
                 field=word,
             )
         if field == "dependencies" and (cells or word != field) and _is_one(value):
@@ -279,8 +291,8 @@ def _settings_of(row: Any, at: int, *, cells: bool = False) -> Row:
     return found
 
 
-def _who(row: Mapping[Any, Any], place: str) -> str:
-    """Name a task that is not read yet, by its place if it has no id."""
+def _task_label(row: Mapping[Any, Any], place: str) -> str:
+    """Return how to refer to an unparsed task in an error: by its id, or else by its position."""
     return next((f"task {row[each]!r}" for each in ("id", "task") if each in row), place)
 
 
@@ -297,7 +309,7 @@ def _advice(word: Any) -> str:
 
 @functools.lru_cache(maxsize=256)
 def field_of(word: Any) -> str | None:
-    """Find the setting that a word means.
+    """Return the setting that a key or column heading refers to, or None.
 
     Examples
     --------
@@ -324,7 +336,7 @@ _LAYOUT: Final = Layout(
 
 
 def name_in(value: Any, place: str) -> TaskId:
-    """Read a task's name in a table or a file, where one of digits has become a number."""
+    """Read a task name from a table or file, where a name made of digits may have become a number."""
     if isinstance(value, str):
         return str.__str__(value)
     found = number(value)
@@ -363,14 +375,14 @@ def _entry(settings: Row, ids: TaskNames, read: Read) -> TaskEntry:
             settings["backoff"] = _backoff(settings["backoff"])
         if isinstance(settings.get("retry_on"), str):
             settings["retry_on"] = _exception(settings["retry_on"])
-        # A key may hold a comma, so that it cannot be told whether that parts two.
+        # A lock key may contain a separator, so such text is ambiguous and is left for validation to reject.
         if isinstance(locks := settings.get("locks"), str) and not re.search(r"[,;|\n]", locks):
             settings["locks"] = (locks,)
         if "name" in settings and not isinstance(settings["name"], str):
             settings["name"] = str(settings["name"])
         return TaskEntry(TaskNode(**settings), call)
     except InvalidConfig as error:
-        text = respelt(error, settings.words.get(getattr(error, "field", ""), ""))
+        text = with_alias(error, settings.words.get(getattr(error, "field", ""), ""))
         named = "" if getattr(error, "task", None) == task else f"task {task!r}: "
         raise InvalidConfig(f"{named}{text}", **{**vars(error), "task": task}) from None
 
@@ -397,13 +409,13 @@ _TOTAL: Final = re.compile(
 
 
 class TaskNames:
-    """Finds the tasks that a cell of dependencies names."""
+    """Resolves the text in a cell of dependencies to task ids."""
 
     def __init__(self, ids: Iterable[TaskId]) -> None:
         self._ids = set(ids)
 
     def read(self, text: str) -> list[TaskId]:
-        """Read one name, or several with separators between them: the ids of the tasks decide.
+        """Parse one name, or several with separators. The known ids decide between the interpretations.
 
         Examples
         --------
@@ -414,7 +426,7 @@ class TaskNames:
         if text in self._ids:
             return [str(text)]
         if not text.strip("[](){} "):
-            return []  # a list without anything in it, written into a cell
+            return []  # an empty list written into a cell
         for between in (r"[,;|\[\]()'\"\n]+", r"[\s,;|\[\]()'\"]+"):
             parts = [self._id_of(part.strip()) for part in re.split(between, text) if part.strip()]
             if parts and self._ids.issuperset(parts):
@@ -436,13 +448,13 @@ class TaskNames:
 
 
 def _plain(name: str) -> str:
-    """Return a name without what a spreadsheet adds or removes: `01` and `1.0` are `1`."""
+    """Normalize a name by undoing spreadsheet formatting: `01` and `1.0` both become `1`."""
     whole = re.fullmatch(r"0*(\d+)(\.0+)?", name := folded(name))
     return whole[1] if whole else name
 
 
 def check_task_table(table: Table, layout: Layout) -> None:
-    """Refuse a table without ids, with ids that were damaged, or with a row that is probably not a task."""
+    """Reject a table with missing or corrupted ids, or with a row that is probably not a task."""
     if "id" not in table.columns:
         if table.labels or (table.columns and not any(map(layout.name_of, table.columns))):
             headings = list(table.headings.values())
@@ -467,14 +479,14 @@ def check_task_table(table: Table, layout: Layout) -> None:
 
 
 def _check_floats(table: Table, layout: Layout) -> None:
-    """Refuse ids that became equal or were rounded when they were read as floats."""
+    """Reject ids that collided or were rounded when they were parsed as floats."""
     advice = "because ids were read as numbers; read the file with dtype=str"
     ids = Counter(cell for cell in table.columns["id"] if isinstance(cell, float))
     for cell in (*ids, *table.columns.get("dependencies", ())):
         if isinstance(cell, float) and abs(cell) > 2**53:
             layout.refuse(f"has the id {cell!r}, which has lost digits {advice}")
     texts = {task for task in table.columns["id"] if isinstance(task, str)}
-    spellings = Counter(found for task in texts if not isinstance(found := spelled(task), str))
+    spellings = Counter(found for task in texts if not isinstance(found := parse_number(task), str))
     for cell in table.columns.get("dependencies", ()):
         if number(cell) is not None and spellings[number(cell)] > 1:
             layout.refuse(f"has several tasks that the dependency {cell!r} can mean, {advice}")
@@ -490,7 +502,7 @@ def _settings_in(table: Table, at: int) -> dict[str, Any]:
 
 
 def _is_total(table: Table, at: int) -> bool:
-    """Whether every setting of a row is the sum of the column above it, and no task waits for it."""
+    """Return whether each setting of a row is the sum of its column and no task depends on the row."""
     if any(table.columns["id"][at] in str(cell) for cell in table.columns.get("dependencies", ())):
         return False
     settings = _settings_in(table, at)
@@ -509,7 +521,7 @@ def _is_total(table: Table, at: int) -> bool:
 
 
 def nodes_of(graph: nx.DiGraph[Any]) -> list[TaskNode]:
-    """Read a graph of networkx: an edge goes from a task to one that waits for it."""
+    """Read a NetworkX graph whose edges point from a task to its dependents."""
     if not (hasattr(graph, "is_directed") and hasattr(graph, "nodes")):
         raise InvalidConfig(
             f"{brief(graph)} is not a graph of networkx; networkx.DiGraph(edges) makes one", field="graph"
@@ -520,7 +532,7 @@ def nodes_of(graph: nx.DiGraph[Any]) -> list[TaskNode]:
             "networkx.DiGraph, or create_using=networkx.DiGraph, with edges from a task to one that waits for it",
             field="graph",
         )
-    # A graph made from a table of edges has a node that stands for the empty cells.
+    # A graph built from an edge table has a node for the empty cells.
     ids = {node: _id_of(node) for node in graph if not is_blank(node)}
     seen: dict[str, Any] = {}
     for node, task in ids.items():
@@ -544,7 +556,7 @@ def nodes_of(graph: nx.DiGraph[Any]) -> list[TaskNode]:
 
 
 def _id_of(node: Any) -> str:
-    # A column of whole numbers with an empty cell is one of floats: 1.0 is the task 1.
+    # An integer column with an empty cell becomes a float column, so 1.0 means task 1.
     return str(node) if number(node) is None else name_in(node, "a node")
 
 
@@ -570,7 +582,7 @@ def _node(task: TaskId, attributes: Mapping[Any, Any], before: list[TaskId]) -> 
     except InvalidConfig as error:
         word = {field: word for word, field in words.items()}.get(getattr(error, "field", ""), "")
         raise InvalidConfig(
-            f"{respelt(error, word)}. An attribute of a node that is called like a setting of a task is that setting; rename it "
+            f"{with_alias(error, word)}. An attribute of a node that is called like a setting of a task is that setting; rename it "
             f"if it means something else",
             **vars(error),
         ) from None

@@ -1,10 +1,11 @@
-"""The workers: which are there, what they have left, and which should get the next task.
+"""The worker registry: tracks workers, their health and free resources, and chooses one for each task.
 
-Law: a worker that is suspected, offline, draining or full gets nothing. Of the workers that can take a task the
-least loaded gets it, ties to the one with the fewest running, then by id. Groups isolate: a task with a
-group goes nowhere else. `core.control.placement.least_loaded` chooses alike among the workers of a cluster.
+A worker that is suspected, offline, draining or full gets no tasks, and a task with a group runs only in
+that group. The
+least loaded eligible worker is chosen. Ties go to the fewest running tasks, then to the lowest id.
+`core.control.placement.least_loaded` makes the same choice in a cluster.
 
-Law: silence is only judged when the registry is asked; between two calls nothing happens by itself.
+The registry has no timers: health is evaluated when a method is called.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 import msgspec
 
 from agentflow._util.clock import Clock, default
+from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.core.control.placement import TOLERANCE
 from agentflow.core.scheduling.tasks import Attribute, TaskNode
@@ -30,16 +32,16 @@ from agentflow.ids import NodeId, TaskId
 
 
 class WorkerRegistry(Viewable):
-    """Workers by id.
+    """A registry of workers that tracks their health and load.
 
-    Every method that depends on the time takes `now=`, an instant in seconds; by default it reads the clock.
+    Every method that depends on the time accepts `now=` in seconds, and reads the clock by default.
 
     Parameters
     ----------
     config : HealthCheckConfig, optional
-        After how much silence a worker is suspected, and given up.
+        The timeouts after which a silent worker is suspected or offline.
     clock : callable, optional
-        Gives the time; agentflow's monotonic clock by default.
+        Returns the time in seconds. The default is a monotonic clock.
 
     Examples
     --------
@@ -68,7 +70,12 @@ class WorkerRegistry(Viewable):
     def register(self, worker: WorkerInfo, *, now: float | None = None) -> WorkerInfo:
         """Add a worker, and return it as registered.
 
-        A worker that registers again under its id starts anew, without its tasks.
+        Registering an existing id replaces that worker and forgets its tasks.
+
+        Examples
+        --------
+        >>> WorkerRegistry().register(WorkerInfo("w1"), now=5.0).registered_at
+        5.0
         """
         if not isinstance(worker, WorkerInfo):
             raise InvalidConfig(f"a worker registers with its WorkerInfo, not {worker!r}", field="worker")
@@ -82,7 +89,16 @@ class WorkerRegistry(Viewable):
         return registered.describe(at, self.config)
 
     def unregister(self, worker_id: NodeId) -> list[TaskId]:
-        """Forget a worker; return the tasks it still ran, which must go elsewhere."""
+        """Remove a worker, and return its unfinished tasks so that they can be reassigned.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> _ = registry.assign("w1", "build")
+        >>> registry.unregister("w1")
+        ['build']
+        """
         worker = self._worker(worker_id)
         del self._workers[worker_id]
         return list(worker.running)
@@ -94,22 +110,30 @@ class WorkerRegistry(Viewable):
         *,
         now: float | None = None,
     ) -> WorkerInfo:
-        """Note that a worker was heard, and which resources it reports.
+        """Record a worker's heartbeat and the resources that it reports.
 
-        An offline worker is back with its first heartbeat, unless it drains. If `take_lost` or
-        `mark_unhealthy` gave it up, its tasks have gone elsewhere.
+        A heartbeat brings an offline worker back online. It does not undo `drain`, and does not restore
+        the tasks that
+        `take_lost` or `mark_unhealthy` returned.
 
         Parameters
         ----------
         worker_id : str
             The worker.
         resources : WorkerResources or dict, optional
-            Its present resources: all of them, or the fields that changed.
+            Its current resources: all of them, or a dict of the fields that changed.
 
         Raises
         ------
         NoSuchNode
-            If it is not registered; it must register first.
+            If the worker is not registered.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> registry.update_heartbeat("w1", {"concurrent_tasks": 4}).status.name
+        'BUSY'
         """
         worker = self._worker(worker_id)
         info = worker.info
@@ -124,21 +148,36 @@ class WorkerRegistry(Viewable):
         return worker.describe(at, self.config)
 
     def mark_unhealthy(self, worker_id: NodeId, error: Any) -> list[TaskId]:
-        """Treat a worker as offline until its next heartbeat; return the tasks it ran, which must go elsewhere.
+        """Mark a worker as offline until its next heartbeat, and return its tasks for reassignment.
 
         Parameters
         ----------
         worker_id : str
             The worker.
         error : Any
-            The reason, kept as the worker's `error`.
+            The reason, which is stored as the worker's `error`.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> registry.mark_unhealthy("w1", "disk full"), registry.get_worker("w1").status.name
+        ([], 'OFFLINE')
         """
         worker = self._worker(worker_id)
         worker.info = msgspec.structs.replace(worker.info, error=str(error) or type(error).__name__)
         return worker.give_up()
 
     def drain(self, worker_id: NodeId, *, now: float | None = None) -> WorkerInfo:
-        """Let a worker finish its tasks and give it no new ones; see `is_drained`."""
+        """Stop giving a worker new tasks, and let it finish its current ones. See `is_drained`.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> registry.drain("w1").status.name, registry.is_drained("w1"), registry.resume("w1").status.name
+        ('DRAINING', True, 'ACTIVE')
+        """
         worker = self._worker(worker_id)
         worker.draining = True
         return worker.describe(self._now(now), self.config)
@@ -150,12 +189,12 @@ class WorkerRegistry(Viewable):
         return worker.describe(self._now(now), self.config)
 
     def is_drained(self, worker_id: NodeId) -> bool:
-        """Whether a draining worker has finished its tasks: it can be unregistered."""
+        """Return whether a draining worker has finished its tasks and can be unregistered."""
         worker = self._worker(worker_id)
         return worker.draining and not worker.count()
 
     def take_lost(self, *, now: float | None = None) -> dict[NodeId, list[TaskId]]:
-        """Give up workers that have been silent for too long; return each once, with the tasks it ran.
+        """Return the workers that have timed out since the last call, each with the tasks to reassign.
 
         Examples
         --------
@@ -173,7 +212,15 @@ class WorkerRegistry(Viewable):
         }
 
     def cleanup_offline(self, timeout_secs: float, *, now: float | None = None) -> list[NodeId]:
-        """Forget workers that are offline and have been silent for so many seconds; return their ids."""
+        """Remove the offline workers that have been silent for `timeout_secs`, and return their ids.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"), now=0.0)
+        >>> registry.cleanup_offline(60, now=30.0), registry.cleanup_offline(60, now=90.0)
+        ([], ['w1'])
+        """
         if not timeout_secs >= 0:
             raise InvalidConfig(f"timeout_secs={timeout_secs!r}: it must be ≥ 0", field="timeout_secs")
         at = self._now(now)
@@ -205,7 +252,7 @@ class WorkerRegistry(Viewable):
         requires : dict, optional
             Attributes that the worker must have: custom ones, or capabilities as `{"cuda": True}`.
         resources : dict, optional
-            What it must have free: `cpu`, `gpu`, `memory_mb`, or a custom attribute that is a number.
+            Resources that it must have free: `cpu`, `gpu`, `memory_mb`, or a custom attribute that is a number.
 
         Examples
         --------
@@ -220,11 +267,11 @@ class WorkerRegistry(Viewable):
         """
         at = self._now(now)
         best: tuple[float, int, NodeId] | None = None
-        picky = group_name is not None or bool(requires)
+        has_constraints = group_name is not None or bool(requires)
         for worker_id, worker in self._workers.items():
             if not worker.takes_tasks(at, self.config):
                 continue
-            if picky and not worker.meets(group_name, requires or {}):
+            if has_constraints and not worker.meets(group_name, requires or {}):
                 continue
             if resources and any(
                 amount > worker.free(name) + TOLERANCE for name, amount in resources.items()
@@ -237,7 +284,15 @@ class WorkerRegistry(Viewable):
         return None if best is None else self._workers[best[2]].describe(at, self.config)
 
     def find_worker(self, task: TaskNode, *, now: float | None = None) -> WorkerInfo | None:
-        """Return the worker that should get this task, by its group, `requires` and `resources`; None if none can."""
+        """Return the least loaded worker that meets a task's group, `requires` and `resources`, or None.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1", group_name="gpu"))
+        >>> registry.find_worker(TaskNode("train", group="gpu")).id
+        'w1'
+        """
         return self.get_least_loaded_worker(
             task.group, requires=task.requires, resources=task.resources, now=now
         )
@@ -250,7 +305,7 @@ class WorkerRegistry(Viewable):
         *,
         now: float | None = None,
     ) -> WorkerInfo:
-        """Note that a worker got a task; the resources it takes are not free until its `release`.
+        """Record that a worker has been given a task. The task's resources stay in use until `release`.
 
         Parameters
         ----------
@@ -259,14 +314,22 @@ class WorkerRegistry(Viewable):
         task : TaskNode or str
             The task, or its id.
         resources : dict, optional
-            What the task takes; by default the resources of its node, and nothing for an id alone.
+            The resources that the task uses. The default is those of its `TaskNode`, or none for an id.
 
         Raises
         ------
         Refused
-            If the worker cannot take it now.
+            If the worker cannot accept the task now.
         DuplicateTask
-            If it runs it already.
+            If the worker is already running it.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> _ = registry.assign("w1", "build", {"cpu": 1})
+        >>> registry.running("w1")
+        ['build']
         """
         worker, at = self._worker(worker_id), self._now(now)
         name = task.id if isinstance(task, TaskNode) else task
@@ -288,7 +351,16 @@ class WorkerRegistry(Viewable):
         return worker.describe(at, self.config)
 
     def release(self, worker_id: NodeId, task_id: TaskId, *, now: float | None = None) -> WorkerInfo:
-        """Note that a worker has finished a task."""
+        """Record that a worker has finished a task, and free the task's resources.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> _ = registry.assign("w1", "build")
+        >>> registry.release("w1", "build").resources.concurrent_tasks
+        0
+        """
         worker = self._worker(worker_id)
         if task_id not in worker.running:
             raise NoSuchTask(f"{worker_id} does not run {task_id!r}", task=task_id)
@@ -296,24 +368,50 @@ class WorkerRegistry(Viewable):
         return worker.describe(self._now(now), self.config)
 
     def running(self, worker_id: NodeId) -> list[TaskId]:
-        """Tasks that a worker was given and has not finished, in that order."""
+        """Return a worker's unfinished tasks, in order of assignment."""
         return list(self._worker(worker_id).running)
 
-    # --- looking ------------------------------------------------------------------------------------------
+    # --- inspection -----------------------------------------------------------------------------------------
 
     def get_worker(self, worker_id: NodeId, *, now: float | None = None) -> WorkerInfo:
-        """Return a worker with its present status."""
+        """Return a worker with its current status.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"), now=0.0)
+        >>> registry.get_worker("w1", now=60.0).status.name
+        'OFFLINE'
+        """
         return self._worker(worker_id).describe(self._now(now), self.config)
 
     def get_workers(self, group_name: str | None = None, *, now: float | None = None) -> list[WorkerInfo]:
-        """Return all workers, or those of a group, in order of registration."""
+        """Return all workers, or those of one group, in order of registration.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"))
+        >>> _ = registry.register(WorkerInfo("w2", group_name="gpu"))
+        >>> [worker.id for worker in registry.get_workers("gpu")], registry.groups()
+        (['w2'], ['default', 'gpu'])
+        """
         at = self._now(now)
         return [worker.describe(at, self.config) for worker in self._of(group_name)]
 
     def get_healthy_workers(
         self, group_name: str | None = None, *, now: float | None = None
     ) -> list[WorkerInfo]:
-        """Return the ACTIVE and BUSY workers, all or those of a group, without any that is suspected."""
+        """Return the ACTIVE and BUSY workers that are not suspected, optionally only those of one group.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"), now=0.0)
+        >>> _ = registry.register(WorkerInfo("w2"), now=4.0)
+        >>> [worker.id for worker in registry.get_healthy_workers(now=5.0)]
+        ['w2']
+        """
         at = self._now(now)
         return [
             worker.describe(at, self.config)
@@ -322,15 +420,23 @@ class WorkerRegistry(Viewable):
         ]
 
     def groups(self) -> list[str]:
-        """Names of the groups that have workers."""
+        """Return the names of the groups that have workers."""
         return list(dict.fromkeys(worker.info.group_name for worker in self._workers.values()))
 
     def health(self, worker_id: NodeId, *, now: float | None = None) -> WorkerHealth:
-        """Say how long ago a worker was heard, in words."""
+        """Return a worker's health, which follows from the age of its last heartbeat.
+
+        Examples
+        --------
+        >>> registry = WorkerRegistry()
+        >>> _ = registry.register(WorkerInfo("w1"), now=0.0)
+        >>> registry.health("w1", now=4.0).name, registry.heartbeat_age("w1", now=4.0)
+        ('SUSPECTED', 4.0)
+        """
         return self._worker(worker_id).health(self._now(now), self.config)
 
     def heartbeat_age(self, worker_id: NodeId, *, now: float | None = None) -> float:
-        """Seconds since a worker was heard."""
+        """Return the seconds since a worker's last heartbeat."""
         return max(0.0, self._now(now) - self._worker(worker_id).heard_at)
 
     def __len__(self) -> int:
@@ -343,8 +449,7 @@ class WorkerRegistry(Viewable):
         return worker_id in self._workers
 
     def __repr__(self) -> str:
-        count = len(self._workers)
-        return f"<WorkerRegistry: {count} worker{'' if count == 1 else 's'} in {len(self.groups())} groups>"
+        return f"<WorkerRegistry: {plural(len(self), 'worker')} in {len(self.groups())} groups>"
 
     # --- helpers ------------------------------------------------------------------------------------------
 
@@ -365,10 +470,10 @@ class WorkerRegistry(Viewable):
         )
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two calls."""
+        """Assert the invariants that hold between any two calls."""
         for worker_id, worker in self._workers.items():
             assert worker.info.id == worker_id, "a worker is listed under its id"
-            assert not (worker.given_up and worker.running), "a worker that is given up runs nothing"
+            assert not (worker.given_up and worker.running), "a lost worker has no tasks"
             for resource in {name for taken in worker.running.values() for name in taken} - {"memory_mb"}:
                 assert worker.free(resource) >= -1e-6 or resource not in ("cpu", "gpu"), (
                     "no resource is given twice"
@@ -376,37 +481,40 @@ class WorkerRegistry(Viewable):
 
 
 class RegisteredWorker(msgspec.Struct):
-    """A worker's own report, and what the registry has noted beside it."""
+    """A worker's own report, and the registry's bookkeeping for it.
+
+    Invariant: a task's resources stay in use until it is released, whatever the worker reports in the meantime.
+    """
 
     info: WorkerInfo
     heard_at: float
     draining: bool = False
     down: bool = False
     given_up: bool = False
-    """Whether the registry's caller was told that it is offline, and which tasks it ran."""
+    """Whether its loss and its tasks have been reported to the registry's caller."""
     running: dict[TaskId, dict[str, float]] = {}
 
-    # --- how it stands at an instant ----------------------------------------------------------------------
+    # --- health and status ----------------------------------------------------------------------------------
 
     def health(self, at: float, config: HealthCheckConfig) -> WorkerHealth:
-        """How long ago it was heard, in words."""
+        """Return its health at a given time."""
         return WorkerHealth.OFFLINE if self.down else config.health_of(at - self.heard_at)
 
     def is_down(self, at: float, config: HealthCheckConfig) -> bool:
-        """Whether it is offline: reported so, or silent for too long."""
+        """Return whether it was marked as offline or has timed out."""
         return self.down or at - self.heard_at > config.offline_after_secs
 
     def is_healthy(self, at: float, config: HealthCheckConfig) -> bool:
-        """Whether it is heard of and is not draining."""
+        """Return whether its heartbeats are recent and it is not draining."""
         is_suspect = at - self.heard_at > config.suspect_after_secs
         return not (self.down or self.draining or is_suspect)
 
     def takes_tasks(self, at: float, config: HealthCheckConfig) -> bool:
-        """Whether it may get another task."""
+        """Return whether it can accept another task."""
         return self.is_healthy(at, config) and self.count() < self.info.resources.max_tasks
 
     def status(self, at: float, config: HealthCheckConfig) -> WorkerStatus:
-        """Its status."""
+        """Return its status at a given time."""
         if self.is_down(at, config):
             return WorkerStatus.OFFLINE
         if self.draining:
@@ -414,21 +522,21 @@ class RegisteredWorker(msgspec.Struct):
         return WorkerStatus.BUSY if self.count() >= self.info.resources.max_tasks else WorkerStatus.ACTIVE
 
     def describe(self, at: float, config: HealthCheckConfig) -> WorkerInfo:
-        """Everything known of it, with its present status and number of tasks."""
+        """Return its `WorkerInfo` with the current status and number of tasks."""
         info, running = self.info, self.count()
         if running != info.resources.concurrent_tasks:
             resources = msgspec.structs.replace(info.resources, concurrent_tasks=running)
             info = msgspec.structs.replace(info, resources=resources)
         return msgspec.structs.replace(info, status=self.status(at, config))
 
-    # --- what it runs -------------------------------------------------------------------------------------
+    # --- tasks and resources --------------------------------------------------------------------------------
 
     def count(self) -> int:
-        """Tasks it runs: as many as it was given or reports, whichever is more."""
+        """Return its number of tasks: the number assigned or the number it reports, whichever is larger."""
         return max(len(self.running), self.info.resources.concurrent_tasks)
 
     def total(self, resource: str) -> float:
-        """How much it has of a resource when it is idle."""
+        """Return its total amount of a resource."""
         has = self.info.resources
         match resource:
             case "cpu":
@@ -441,12 +549,12 @@ class RegisteredWorker(msgspec.Struct):
         return 0.0 if isinstance(value, str | bool) else float(value)
 
     def free(self, resource: str) -> float:
-        """How much of a resource its tasks have left."""
+        """Return its unused amount of a resource."""
         left = self.total(resource) - sum(taken.get(resource, 0.0) for taken in self.running.values())
         return min(left, self.info.resources.available_memory_mb) if resource == "memory_mb" else left
 
     def meets(self, group: str | None, requires: Mapping[str, Attribute]) -> bool:
-        """Whether it is in the group and has every attribute that a task requires."""
+        """Return whether it is in the group and has every required attribute."""
         if group is not None and group != self.info.group_name:
             return False
         has = self.info.resources.custom_attributes
@@ -458,7 +566,7 @@ class RegisteredWorker(msgspec.Struct):
         return True
 
     def release(self, task: TaskId) -> None:
-        """Free what a task took."""
+        """Free a task's resources."""
         del self.running[task]
         has = self.info.resources
         if has.concurrent_tasks > len(self.running):
@@ -466,7 +574,7 @@ class RegisteredWorker(msgspec.Struct):
             self._set_resources(msgspec.structs.replace(has, concurrent_tasks=has.concurrent_tasks - 1))
 
     def give_up(self) -> list[TaskId]:
-        """Mark it as offline; return the tasks it ran."""
+        """Mark it as offline and return its tasks."""
         tasks = list(self.running)
         self.down = self.given_up = True
         self.running = {}
@@ -478,11 +586,11 @@ class RegisteredWorker(msgspec.Struct):
 
 
 def updated(old: WorkerResources, new: WorkerResources | Mapping[str, Any]) -> WorkerResources:
-    """Give a worker's resources after its report: all of them, or the fields that changed."""
+    """Return a worker's resources after a report, which holds either all fields or the changed ones."""
     if isinstance(new, WorkerResources):
         return new
     unknown = [name for name in new if name not in WorkerResources.__struct_fields__]
     if unknown:
         raise InvalidConfig(f"a worker's resources have no field {unknown[0]!r}", field=unknown[0])
-    # Made anew, because `msgspec.structs.replace` checks its arguments only from 0.21 on.
+    # Call the constructor, because `msgspec.structs.replace` runs validation only from msgspec 0.21 on.
     return WorkerResources(**{**msgspec.structs.asdict(old), **new})

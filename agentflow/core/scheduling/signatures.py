@@ -1,7 +1,7 @@
-"""The parameters of functions, looked up once for all tasks that call them.
+"""Checks the arguments of tasks against their functions' signatures, which are inspected once and cached.
 
-Law: a call is refused only if the function's own signature rules it out. A function without a signature, as some
-builtins, takes any call.
+A call is rejected only if the function's own signature rules it out. Functions without a signature, such as some
+builtins, accept any call.
 """
 
 from __future__ import annotations
@@ -41,29 +41,29 @@ ABOUT_RUNNING: Final = (
 
 MANY: Final = sys.maxsize
 
-MOST_KNOWN: Final = 1000
-"""So many functions are remembered: a program may make new ones for ever."""
+CACHE_SIZE: Final = 1000
+"""The size limit of the cache, because a program may create new functions indefinitely."""
 
 
 class MisspeltOption(UserWarning):
-    """A keyword is passed to the function, and looks like an option of its task."""
+    """Warns that a keyword argument passed to a function looks like a misspelt task option."""
 
 
-class Function(msgspec.Struct, frozen=True):
+class FunctionInfo(msgspec.Struct, frozen=True):
     """The parameters of a function.
 
     Attributes
     ----------
     names : frozenset
-        Its parameters that can be given by name, those of the function that it wraps too.
+        The parameters that can be passed by keyword, including those of a function that it wraps.
     is_async : bool
-        Whether what it returns is awaited.
+        Whether it is a coroutine function.
     least, most : int
-        How many positional arguments it needs, and how many it takes.
+        The minimum and maximum number of positional arguments.
     takes_any : bool
-        Whether it takes keywords of any name, or does not say which.
+        Whether it accepts arbitrary keywords, or its keywords are unknown.
     signature : inspect.Signature, optional
-        Checks the number of arguments.
+        The signature against which arguments are checked.
     """
 
     names: frozenset[str]
@@ -72,28 +72,28 @@ class Function(msgspec.Struct, frozen=True):
     most: int = MANY
     takes_any: bool = True
     signature: inspect.Signature | None = None
-    _good: set[tuple[Any, ...]] = set()
+    _checked: set[tuple[Any, ...]] = set()
 
     def check(
         self, fn: Any, count: int, words: Iterable[str], options: Mapping[str, str], sure: Iterable[str] = ()
     ) -> None:
-        """Refuse a call that the function would refuse; warn of a keyword that is nearly an option.
+        """Reject a call that does not fit the signature, and warn about keywords that resemble task options.
 
         Parameters
         ----------
         fn : callable
             The function.
         count : int
-            How many arguments it gets by position.
+            The number of positional arguments.
         words : iterable of str
-            The keywords that it gets.
+            The keywords passed to the function.
         options : mapping
-            The task's own keywords.
+            The task options, each with its field of `TaskNode`.
         sure : iterable of str
-            Keywords that certainly belong to the function.
+            Further keywords, which were passed in `kwargs=` and so are certainly meant for the function.
         """
         shape = (count, *words, None, *sure)
-        if shape in self._good:
+        if shape in self._checked:
             return
         self._check_names(fn, words, options)
         try:
@@ -107,7 +107,7 @@ class Function(msgspec.Struct, frozen=True):
                 "first, second) takes one of each list",
                 field="args",
             ) from None
-        self._good.add(shape)
+        self._checked.add(shape)
 
     def _check_names(self, fn: Any, words: Iterable[str], options: Mapping[str, str]) -> None:
         for word in words:
@@ -145,39 +145,39 @@ def option_meant(word: str, options: Mapping[str, str]) -> str | None:
     return by_field.get(SPELLINGS.get(word, word)) or nearest(word, options)
 
 
-_known: dict[tuple[CodeType, str | None], Function] = {}
+_known: dict[tuple[CodeType, str | None], FunctionInfo] = {}
 
 
-def look_at(fn: Any) -> Function:
-    """Look up the parameters of a function: once for the same code, because Python takes long for it."""
-    # With defaults, the answer would keep objects of the user's alive.
+def inspect_function(fn: Any) -> FunctionInfo:
+    """Return the parameters of a function. `inspect.signature` is slow, so results are cached by code object."""
+    # A cached signature would keep the user's default values alive.
     if type(fn) is not FunctionType or fn.__dict__ or fn.__defaults__ or fn.__kwdefaults__:
-        return _look_at(fn)
+        return _inspect(fn)
     found = _known.get(key := (fn.__code__, fn.__module__))
     if found is None:
-        if len(_known) >= MOST_KNOWN:
+        if len(_known) >= CACHE_SIZE:
             _known.clear()
-        found = _known[key] = _look_at(fn)
-    return msgspec.structs.replace(found, _good=set())  # each workflow warns for itself
+        found = _known[key] = _inspect(fn)
+    return msgspec.structs.replace(found, _checked=set())  # each workflow issues its own warnings
 
 
-def _look_at(fn: Any) -> Function:
+def _inspect(fn: Any) -> FunctionInfo:
     is_async = inspect.iscoroutinefunction(fn)
     names = keywords_of(fn)
     while isinstance(fn, functools._lru_cache_wrapper):
         fn = fn.__wrapped__
     if hasattr(fn, "__signature__"):
-        return Function(names, is_async)  # It says what to show, which need not be what it takes.
+        return FunctionInfo(names, is_async)  # A custom signature may not match what it accepts.
     try:
-        # Not that of the function inside: a decorator may give arguments of its own, or take some.
+        # Use the wrapper's signature, because a decorator may add or consume arguments.
         signature = signature_of(fn, follow_wrapped=False)
     except (TypeError, ValueError):
-        return Function(names, is_async)
+        return FunctionInfo(names, is_async)
     takes_any = any(each.kind is inspect.Parameter.VAR_KEYWORD for each in signature.parameters.values())
     module = getattr(fn, "__module__", None)
     if not isinstance(fn, functools.partial) and (not isinstance(module, str) or is_library_module(module)):
-        # Libraries' functions say of their keywords what is so; how many arguments they take is for them to say.
-        return Function(names, is_async, takes_any=takes_any)
+        # For library functions, check only the keywords and leave the number of arguments to the library.
+        return FunctionInfo(names, is_async, takes_any=takes_any)
     least, most = 0, 0
     for each in signature.parameters.values():
         if each.kind is inspect.Parameter.VAR_POSITIONAL:
@@ -187,11 +187,11 @@ def _look_at(fn: Any) -> Function:
             least += each.default is each.empty
         elif each.kind is inspect.Parameter.KEYWORD_ONLY and each.default is each.empty:
             least = MANY
-    return Function(names, is_async, least, most, takes_any, signature)
+    return FunctionInfo(names, is_async, least, most, takes_any, signature)
 
 
 def name_of(fn: Any) -> str:
-    """Name a task after its function.
+    """Return the default name of a task that calls this function.
 
     Examples
     --------
@@ -206,7 +206,7 @@ def name_of(fn: Any) -> str:
 
 
 def keywords_of(fn: Any) -> frozenset[str]:
-    """The names of a function's parameters that can be given by name."""
+    """Return the names of the parameters that can be passed by keyword."""
     try:
         parameters = signature_of(fn).parameters.values()
     except (TypeError, ValueError):

@@ -1,7 +1,8 @@
-"""The options of `Workflow.add` and `Workflow.map`, and the task that is made with them.
+"""The options of `Workflow.add` and `Workflow.map`, and the mapping that holds a workflow's tasks.
 
-Law: an option that was not given differs from one that was given as None: only an option that was given can be
-mistaken for an argument of the function.
+An omitted option differs from one passed as None: only an option that was passed can clash with a
+parameter of the
+task's function.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar, cast
 
 from agentflow.core.scheduling.argument_search import ArgumentSearch
-from agentflow.core.scheduling.check_settings import respelt
+from agentflow.core.scheduling.check_settings import with_alias
 from agentflow.core.scheduling.handles import Handle, MapHandle
 from agentflow.core.scheduling.signatures import keywords_of, name_of
 from agentflow.core.scheduling.tasks import TaskNode
@@ -22,8 +23,8 @@ __all__ = [
     "OPTIONS",
     "GivenOptions",
     "Tasks",
-    "done_by",
     "ids_of",
+    "implemented_by",
     "keywords_of",
     "name_of",
 ]
@@ -47,30 +48,30 @@ OPTIONS: Final = {
     "retry_on": "retry_on",
     "kwargs": "kwargs",
 }
-"""Option to field of `TaskNode`."""
+"""The field of `TaskNode` that each option sets."""
 
 _OF_GRAPH: Final = frozenset({"id", "after"})
-"""Options that say where a task stands in the graph, not how it runs."""
+"""Options that determine a task's place in the graph rather than how it runs."""
 
 
 class GivenOptions:
-    """The options that a caller of `Workflow.add` or `Workflow.map` gave for a task.
+    """The keywords of a call to `Workflow.add` or `Workflow.map`, split into options and function arguments.
 
     Parameters
     ----------
     words : dict
-        The keywords of the call.
+        All keywords of the call.
 
     Attributes
     ----------
     given : dict
-        The keywords that are options.
+        The task options.
     keyword_args : dict
-        The others, which are for the function.
+        The other keywords, which are passed to the function.
     kwargs : mapping
-        Further keyword arguments of the function.
+        The value of `kwargs=`: further keyword arguments for the function.
     id, after
-        The id asked for, and the tasks to wait for without taking their results; None where not given.
+        The values of these options, or None.
     """
 
     __slots__ = ("after", "given", "id", "keyword_args", "kwargs")
@@ -88,7 +89,7 @@ class GivenOptions:
         self.after: Any = self.given.get("after")
 
     def entry(self, task: TaskId, dependencies: tuple[TaskId, ...]) -> TaskNode | tuple[TaskId, ...]:
-        """Make what the workflow keeps of a task: its dependencies suffice where no option says how it runs."""
+        """Return what the workflow stores for a task: a node, or only the dependencies if it has default settings."""
         if self.given.keys() <= _OF_GRAPH:
             count = len(dependencies)
             if count < 2 or (count == 2 and dependencies[0] != dependencies[1]):
@@ -97,7 +98,7 @@ class GivenOptions:
         return self.node(task, dependencies)
 
     def node(self, task: TaskId, dependencies: tuple[TaskId, ...]) -> TaskNode:
-        """Make a task with these options."""
+        """Create a `TaskNode` with these options."""
         settings = {OPTIONS[option]: value for option, value in self.given.items() if option not in _OF_GRAPH}
         for option in ("resources", "requires"):
             if option in settings:
@@ -110,14 +111,15 @@ class GivenOptions:
         except InvalidConfig as error:
             field = getattr(error, "field", None)
             word = next((option for option in self.given if OPTIONS[option] == field), "")
-            raise InvalidConfig(respelt(error, word), **vars(error)) from None
+            raise InvalidConfig(with_alias(error, word), **vars(error)) from None
 
 
 class Tasks(Mapping[TaskId, TaskNode]):
     """A workflow's tasks by id, in order of submission.
 
-    A task that was added as a pair becomes a `TaskNode` when it is first read: a graph of a million pairs never
-    holds a million nodes.
+    A task with default settings is stored as a tuple of dependencies and becomes a `TaskNode` on first
+    access, so a graph of
+    a million such tasks does not need a million nodes.
     """
 
     __slots__ = ("_nodes", "_search", "_settle")
@@ -153,11 +155,12 @@ class Tasks(Mapping[TaskId, TaskNode]):
         return f"<Tasks: {', '.join(list(self._nodes)[:8])}{', ...' if len(self._nodes) > 8 else ''}>"
 
 
-def done_by(work: Callable[..., Any]) -> Callable[[F], F]:
-    """Give a declaration, which has signature and text for its readers, the function that does its work.
+def implemented_by(work: Callable[..., Any]) -> Callable[[F], F]:
+    """Return a decorator that keeps a function's signature and docstring but replaces its body with `work`.
 
-    The work takes the options as a dict: to fill in fifteen parameters and find out which of them were given takes
-    longer than the rest of adding a task.
+    `work` takes the options as a dict. Binding fifteen parameters and working out which ones were passed
+    would take longer
+    than the rest of adding a task.
     """
 
     def decorate(declared: F) -> F:
@@ -167,7 +170,7 @@ def done_by(work: Callable[..., Any]) -> Callable[[F], F]:
 
 
 def ids_of(handles: Iterable[Handle]) -> tuple[TaskId, ...]:
-    """The ids of the tasks that handles stand for, each once."""
+    """Return the ids of the tasks that these handles refer to, without duplicates."""
     ids: list[TaskId] = []
     for handle in handles:
         if isinstance(handle, MapHandle) and handle.static:

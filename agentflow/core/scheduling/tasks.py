@@ -1,6 +1,6 @@
-"""A task and its settings.
+"""`TaskNode` and the types of its settings: priorities, states, trigger rules and backoff.
 
-Law: every setting is stored in one form. A bad setting is refused when the task is made, before any graph, queue or cluster has seen it.
+Settings are validated and normalized when a task is created, before any graph, queue or cluster sees it.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from agentflow.core.scheduling.check_settings import (
     duration,
     hint,
     names,
+    parse_number,
     real,
     refuse,
-    spelled,
 )
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
@@ -45,17 +45,17 @@ __all__ = [
 ]
 
 DEFAULT_DURATION_SECS: Final = 1.0
-"""The estimate of a task that has none: a critical path then counts tasks."""
+"""The default estimate. With it, the critical path is the chain with the most tasks."""
 
 RetryOn: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Callable[[BaseException], bool]
-"""The exceptions after which a task is tried again: types, or a function that decides."""
+"""The exceptions that trigger a retry: exception types, or a predicate."""
 
 Attribute: TypeAlias = str | float | bool
 """An attribute of a worker, which a task may require."""
 
 
 class TaskPriority(IntEnum):
-    """How much a task matters; see `PriorityTaskQueue` for what it does to the order.
+    """The priority of a task. See `PriorityTaskQueue` for its effect on the order.
 
     Examples
     --------
@@ -72,12 +72,12 @@ class TaskPriority(IntEnum):
 
     @property
     def base_score(self) -> int:
-        """The score of such a task when it enters the queue."""
+        """The score with which a task of this priority enters the queue."""
         return BASE_SCORE[self]
 
     @classmethod
     def of(cls, value: PriorityLike) -> TaskPriority:
-        """Read a priority, its number or its name.
+        """Convert a priority, its number or its name to a `TaskPriority`.
 
         Raises
         ------
@@ -88,7 +88,7 @@ class TaskPriority(IntEnum):
             return value
         if isinstance(value, str) and (found := _PRIORITIES.get(value.strip().lower())) is not None:
             return found
-        level = spelled(value)
+        level = parse_number(value)
         level = int(level) if type(level) is float and level.is_integer() else whole(level)
         if level not in tuple(cls):
             raise InvalidConfig(
@@ -106,7 +106,7 @@ PriorityLike: TypeAlias = TaskPriority | int | str
 
 
 class TaskState(StrEnum):
-    """The life of a task.
+    """The state of a task.
 
     Examples
     --------
@@ -127,7 +127,7 @@ class TaskState(StrEnum):
 
     @property
     def is_final(self) -> bool:
-        """Whether the task has ended."""
+        """Whether a task in this state has finished."""
         return self in FINAL_STATES
 
     @classmethod
@@ -136,7 +136,7 @@ class TaskState(StrEnum):
 
     @classmethod
     def of(cls, value: TaskState | str) -> TaskState:
-        """Read a state or its name.
+        """Convert a state or its name to a `TaskState`.
 
         Raises
         ------
@@ -159,32 +159,33 @@ FINAL_STATES: Final = frozenset(
 
 
 class TriggerRule(StrEnum):
-    """When a task may run, given how its dependencies ended.
+    """The condition under which a task runs, given the outcomes of its dependencies.
 
-    A rule that can no longer be met skips the task. A dependency that never ran because something before
-    it failed counts as failed; one that a rule skipped without any failure counts as skipped.
+    A task is skipped once its rule can no longer be met. A dependency that was skipped because of an
+    upstream failure counts
+    as failed. One that was skipped for any other reason counts as skipped.
     """
 
     ALL_SUCCESS = "all_success"
     """Every dependency completed (the default)."""
     ALL_DONE = "all_done"
-    """Every dependency has ended, in whatever way."""
+    """Every dependency has finished, with any outcome."""
     ALL_FAILED = "all_failed"
     """Every dependency failed."""
     ONE_SUCCESS = "one_success"
-    """As soon as one completed."""
+    """At least one dependency completed. The task does not wait for the others."""
     ONE_FAILED = "one_failed"
-    """As soon as one failed."""
+    """At least one dependency failed. The task does not wait for the others."""
     NONE_FAILED = "none_failed"
-    """Every dependency has ended and none failed; some may have been skipped."""
+    """Every dependency has finished and none failed. Some may have been skipped."""
     NONE_FAILED_MIN_ONE_SUCCESS = "none_failed_min_one_success"
-    """The same, and at least one completed: for what joins branches of which one may be taken."""
+    """Like NONE_FAILED, and at least one completed. Use it to join conditional branches."""
     ALWAYS = "always"
-    """At once, without waiting for the dependencies."""
+    """The task runs immediately, without waiting for its dependencies."""
 
     @classmethod
     def of(cls, value: TriggerRule | str) -> TriggerRule:
-        """Read a rule or its name.
+        """Convert a rule or its name to a `TriggerRule`.
 
         Raises
         ------
@@ -208,23 +209,23 @@ class TriggerRule(StrEnum):
         return cls(word)
 
 
-assert tuple(TriggerRule) == RULES, "the rules offered are the rules that are kept"
+assert tuple(TriggerRule) == RULES, "the control plane implements exactly these rules"
 
 
 class Backoff(msgspec.Struct, frozen=True):
-    """Seconds to wait before the n-th retry: `min(max_secs, base_secs * factor**(n - 1))`, less some jitter.
+    """Exponential backoff: retry n waits `min(max_secs, base_secs * factor**(n - 1))` seconds, minus jitter.
 
     Parameters
     ----------
     base_secs : float
         The wait before the first retry.
     factor : float
-        By how much each further wait is longer; at least 1.
+        The factor by which each wait exceeds the previous one; at least 1.
     max_secs : float
         No wait is longer than this.
     jitter : float
-        From 0 to 1: the share of the wait that is drawn at random, so that tasks that failed together do
-        not come back together.
+        From 0 to 1: the maximum fraction by which a wait is shortened at random, so that tasks that failed together
+        do not retry together.
 
     Examples
     --------
@@ -250,14 +251,14 @@ class Backoff(msgspec.Struct, frozen=True):
             refuse("jitter", self.jitter, "must be ≤ 1: it is a share of the wait")
 
     def delay(self, retry: int, rng: Random | None = None) -> float:
-        """Return how long to wait before a retry.
+        """Return the seconds to wait before a retry.
 
         Parameters
         ----------
         retry : int
-            Which one, from 1.
+            The number of the retry, from 1.
         rng : random.Random, optional
-            Where the jitter comes from; without one there is none.
+            The source of jitter. Without it, there is no jitter.
         """
         if retry < 1:
             raise InvalidConfig(f"retries are numbered from 1, so there is no retry {retry}", field="retry")
@@ -269,7 +270,7 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 class TaskNode(msgspec.Struct):
-    """A task: a node of a workflow.
+    """A task of a workflow, with its dependencies and settings.
 
     Parameters
     ----------
@@ -280,40 +281,40 @@ class TaskNode(msgspec.Struct):
     priority : TaskPriority, int or str
         MEDIUM by default; `3` and `"high"` mean `TaskPriority.HIGH`.
     dependencies : iterable of str
-        Ids of the tasks it waits for; each counts once.
+        The ids of the tasks that it depends on. Duplicates are removed.
     estimated_duration_secs : float
-        For the critical path, and how long it takes in virtual time.
+        Its estimated duration, used for the critical path and in virtual time.
     group : str, optional
         The only worker group in which it may run.
     resources : dict
-        What it uses of its worker while it runs: `{"gpu": 1, "cpu": 0.5}`.
+        The worker resources that it uses while it runs: `{"gpu": 1, "cpu": 0.5}`.
     requires : dict
         Attributes that its worker must have: `{"arch": "x86_64"}`.
     retries : int
-        How many times it is tried again.
+        The maximum number of retries.
     timeout_secs : float, optional
-        How long one try may take.
+        The time limit of each attempt.
     backoff : Backoff, optional
-        How long to wait between two tries; not at all by default.
+        The delay between attempts; none by default.
     when : TriggerRule or str
-        When it may run, given how its dependencies ended.
+        Its trigger rule: when it runs, given the outcomes of its dependencies.
     locks : iterable of str
-        Keys of the locks that it holds during each try. One task at a time holds a key, in all clusters with the
-        same lock database. The task finds its fencing token in `af.current_task().token`.
+        Keys of the locks that it holds during each attempt. Only one task at a time holds a key, across all
+        clusters that share the lock database. The fencing token is `af.current_task().token`.
     retry_on : exception type, tuple of types, or callable, optional
-        The exceptions after which it is tried again; every `Exception` by default. A try that takes too long
-        counts as `TimedOut`; a function is called with one when the work is submitted.
+        The exceptions that trigger a retry; every `Exception` by default. A timeout counts as `TimedOut`. A callable is
+        called with a `TimedOut` once at submission, to decide whether timeouts are retried.
     retry_count : int
-        How many times it has been tried again so far.
+        The number of retries used so far.
     state : TaskState
         Its state.
     metadata : dict
-        Anything that you want to keep with it.
+        Arbitrary data to keep with the task.
 
     Raises
     ------
     InvalidConfig
-        With the offending `field`.
+        If a setting is invalid. The `field` attribute names it.
 
     Examples
     --------
@@ -373,7 +374,7 @@ class TaskNode(msgspec.Struct):
             raise InvalidConfig(f"task {self.id!r}: {error}", **facts) from None
 
     def _settle(self) -> None:
-        """Bring every given setting into the form that is stored."""
+        """Validate and normalize the settings."""
         if not self.name:
             self.name = self.id
         elif type(self.name) is not str:
@@ -446,7 +447,7 @@ class TaskNode(msgspec.Struct):
 
 
 def _attribute(name: str, value: Any) -> Attribute:
-    """Read an attribute that a worker must have: text, a number or a boolean."""
+    """Validate a required worker attribute: text, a number or a boolean."""
     found = value if isinstance(value, str | bool) else own(value)
     if not isinstance(found, str | int | float):
         refuse(f"requires[{name!r}]", value, "must be text, a number or a boolean")

@@ -1,10 +1,12 @@
-"""Recorded scientific workflows, in WfCommons' WfFormat (schema 1.5 and 1.6, and what came before).
+"""Reads recorded scientific workflows in WfCommons' WfFormat, schema 1.6 and earlier.
 
-Up to schema 1.4 a task was one object, its runtime beside its parents, and others named it by its name; up to
-1.2 tasks were called jobs. From 1.5 on a task has an id, and what was recorded of it stands elsewhere.
+Up to schema 1.4, a task is one object with both its runtime and its parents, and is referenced by name.
+Up to 1.2, tasks
+are called jobs. From 1.5 on, a task has an id and its execution is recorded separately.
 
-Law: ids, dependencies and runtimes are the file's. Recorded cores, memory and priority are metadata, never
-demands: they describe another machine.
+Ids, dependencies and runtimes are taken from the file. Recorded cores, memory and priority become
+metadata rather than
+requirements, because they describe a different machine.
 
 Ferreira da Silva et al., "WfCommons: a framework for enabling scientific workflow research and development",
 FGCS 128, 2022; https://github.com/wfcommons/WfFormat.
@@ -12,7 +14,6 @@ FGCS 128, 2022; https://github.com/wfcommons/WfFormat.
 
 from __future__ import annotations
 
-import math
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
@@ -20,16 +21,15 @@ from difflib import SequenceMatcher
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias
 
-from agentflow._util import clock
+from agentflow._util import clock, validate
 from agentflow._util.clock import Sleep
-from agentflow._util.numeric import number
 from agentflow.core.scheduling.handles import Call, W
 from agentflow.core.scheduling.jsonfile import read_json
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig
 
 RECORDED: Final[tuple[str, ...]] = ("coreCount", "avgCPU", "memoryInBytes", "priority", "machines", "command")
-"""What is kept of a task's execution beside its runtime."""
+"""The fields of a task's execution record that are kept as metadata."""
 
 
 Task: TypeAlias = dict[str, Any]
@@ -51,13 +51,13 @@ def read_trace(
     new_flow : callable
         Creates an empty workflow with a given name.
     source : path, open file, bytes or dict
-        The JSON file, packed or not, or what is in it.
+        The JSON file, optionally compressed, or its contents.
     scale : float
-        A task sleeps its recorded seconds times this.
+        Each task sleeps for its recorded runtime times this factor.
     name : str, optional
         The workflow's name; the trace's by default.
     sleep : callable, optional
-        What a task calls with its seconds.
+        The function that tasks call to sleep.
 
     Raises
     ------
@@ -66,9 +66,7 @@ def read_trace(
     MissingDependency, CycleInWorkflow, DuplicateTask
         If its tasks do not form a graph that can be run.
     """
-    factor = number(scale)
-    if factor is None or not 0 <= factor < math.inf:
-        raise InvalidConfig(f"scale must be a finite number ≥ 0, not {scale!r}", field="scale")
+    factor = validate.number("scale", scale, minimum=0)
     wait = clock.sleep if sleep is None else sleep
     trace, label = read_json(source)
     if not isinstance(trace, Mapping):
@@ -86,7 +84,7 @@ def read_trace(
 
 
 def _parts(trace: Mapping[str, Any], label: str) -> tuple[list[Task], dict[str, Task]]:
-    """The tasks, and what was recorded of each."""
+    """Return the tasks, and their execution records by id."""
     workflow = _object(trace.get("workflow"), "workflow", label)
     _check_spelling([workflow], ("execution",), label)
     if "specification" not in workflow and ("tasks" in workflow or "jobs" in workflow):
@@ -105,7 +103,7 @@ def _parts(trace: Mapping[str, Any], label: str) -> tuple[list[Task], dict[str, 
 
 
 def _check_spelling(objects: Iterable[Mapping[str, Any]], wanted: tuple[str, ...], label: str) -> None:
-    """Refuse a misspelt optional field. The format allows other fields, so it would count as not given."""
+    """Reject a misspelt optional field. The format allows unknown fields, so it would be silently ignored."""
     for keys in dict.fromkeys(map(tuple, objects)):
         for name in wanted:
             near = [key for key in keys if _is_like(key, name)] if name not in keys else []
@@ -120,17 +118,17 @@ def _is_like(key: Any, name: str) -> bool:
 
 
 def _check_recorded(ids: list[str], execution: Mapping[str, Task], label: str) -> None:
-    """Refuse runtimes of unknown tasks while known tasks have none: these would count as 0 seconds."""
+    """Reject runtimes for unknown tasks if known tasks lack one, because those would silently take 0 seconds."""
     known = set(ids)
-    strange = [task for task in execution if task not in known]
-    bare = [task for task in ids if task not in execution]
-    if strange and bare:
+    unknown = [task for task in execution if task not in known]
+    unrecorded = [task for task in ids if task not in execution]
+    if unknown and unrecorded:
         raise InvalidConfig(
-            f"{label}: workflow.execution.tasks records {_some(strange)}, which are not among the tasks, and "
-            f"not {_some(bare)}; write the same ids in both lists",
+            f"{label}: workflow.execution.tasks records {_some(unknown)}, which are not among the tasks, and "
+            f"not {_some(unrecorded)}; write the same ids in both lists",
             field="path",
-            unknown=tuple(strange),
-            unrecorded=tuple(bare),
+            unknown=tuple(unknown),
+            unrecorded=tuple(unrecorded),
         )
 
 
@@ -150,7 +148,7 @@ def _object(part: Any, where: str, label: str) -> Mapping[str, Any]:
 
 
 def _objects(part: Any, where: str, key: str, label: str) -> list[Task]:
-    """Copy a list of objects, each of which is known by the text under `key`."""
+    """Validate and copy a list of objects, each identified by the string under `key`."""
     if not isinstance(part, list | tuple):
         raise InvalidConfig(
             f"{label} is not a WfFormat trace: {where} is {_brief(part)}, and must be a list; "
@@ -172,7 +170,7 @@ def _brief(part: Any) -> str:
 
 
 def _renamed(tasks: list[Task], label: str) -> list[Task]:
-    """The tasks of a trace up to schema 1.4 in today's words; where names repeat, ids tell them apart."""
+    """Convert tasks of schema 1.4 or earlier to the current field names. Ids distinguish tasks with equal names."""
     names = Counter(task["name"] for task in tasks)
     known: dict[str, str] = {}
     for task in tasks:
@@ -185,7 +183,7 @@ def _renamed(tasks: list[Task], label: str) -> list[Task]:
         files = _objects(task.pop("files", None) or [], f"files of {task['id']!r}", "name", label)
         for end, link in (("inputFiles", "input"), ("outputFiles", "output")):
             task[end] = [each["name"] for each in files if str(each.get("link")).lower() == link]
-        # Each edge is written down at one of its ends, or at both.
+        # In these schemas an edge may be listed at only one of its ends.
         task["loose"] = True
         for end in ("parents", "children"):
             others = task.get(end) or []
@@ -199,7 +197,7 @@ def _renamed(tasks: list[Task], label: str) -> list[Task]:
 
 
 def _parents(tasks: list[Task], label: str) -> dict[str, tuple[str, ...]]:
-    """What each task waits for: its parents, and the tasks that list it as a child."""
+    """Return each task's dependencies: its parents, and the tasks that list it as a child."""
     after: dict[str, dict[str, None]] = {task["id"]: {} for task in tasks}
     down = {(each, task["id"]): None for task in tasks for each in _named(task, "parents", label)}
     up = {(task["id"], each): None for task in tasks for each in _named(task, "children", label)}
@@ -218,7 +216,7 @@ def _parents(tasks: list[Task], label: str) -> dict[str, tuple[str, ...]]:
                     "parents and children must agree",
                     field="path",
                 )
-    # Empty lists say that there are no edges; if the lists are missing, the edges follow from the files.
+    # Empty lists mean that there are no edges. If the lists are missing, infer the edges from the files.
     said = any("parents" in task or "children" in task for task in tasks if not task.get("loose"))
     for parent, child in (*down, *up) if down or up or said else _by_files(tasks, label):
         after[child][parent] = None
@@ -226,7 +224,7 @@ def _parents(tasks: list[Task], label: str) -> dict[str, tuple[str, ...]]:
 
 
 def _by_files(tasks: list[Task], label: str) -> list[tuple[str, str]]:
-    """The edges of a trace that lists none: a task waits for the tasks that write the files it reads."""
+    """Infer edges from files: a task depends on the tasks that write its inputs."""
     writer: dict[str, str] = {}
     for task in tasks:
         for file in _named(task, "outputFiles", label):
@@ -240,7 +238,7 @@ def _by_files(tasks: list[Task], label: str) -> list[tuple[str, str]]:
 
 
 def _named(task: Task, key: str, label: str) -> list[str]:
-    """The names in one of a task's lists; a list that is missing or null is empty."""
+    """Return the names in one of a task's lists. A missing or null list is empty."""
     names = task.get(key) or []
     if not isinstance(names, list | tuple) or not all(isinstance(each, str) for each in names):
         raise InvalidConfig(

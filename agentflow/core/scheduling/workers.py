@@ -1,6 +1,6 @@
-"""What a worker reports of itself, and after how much silence it is suspected or given up.
+"""Descriptions of workers for `WorkerRegistry`: resources, status, and health check settings.
 
-Law: impossible numbers are refused when they are given. Zero of everything is allowed: no task fits then.
+Invalid numbers are rejected on construction. A worker with zero of everything is valid, but no task fits on it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.numeric import number, seconds, whole
+from agentflow._util import validate
+from agentflow._util.numeric import number, seconds
 from agentflow.core.policy import MEMORY_WEIGHT, TASKS_WEIGHT
 from agentflow.core.scheduling.check_settings import check_name
 from agentflow.core.scheduling.tasks import Attribute
@@ -24,12 +25,12 @@ DEFAULT_GROUP: Final = "default"
 
 
 class WorkerStatus(StrEnum):
-    """Whether a worker takes tasks, and if not, why."""
+    """Whether a worker accepts tasks, and if not, why."""
 
     ACTIVE = "ACTIVE"
-    """It takes tasks."""
+    """It accepts tasks."""
     BUSY = "BUSY"
-    """It runs as many tasks as it can."""
+    """It is running its maximum number of tasks."""
     OFFLINE = "OFFLINE"
     """It has been silent for too long, or was reported unhealthy."""
     DRAINING = "DRAINING"
@@ -41,39 +42,39 @@ class WorkerStatus(StrEnum):
 
 
 class WorkerHealth(StrEnum):
-    """How long ago a worker was last heard."""
+    """A worker's health, based on the age of its last heartbeat."""
 
     ALIVE = "alive"
     LATE = "late"
     """A heartbeat is overdue."""
     SUSPECTED = "suspected"
-    """It gets no new tasks until it is heard again."""
+    """It gets no new tasks until its next heartbeat."""
     OFFLINE = "offline"
-    """It is given up: what it ran goes elsewhere."""
+    """It is considered lost, and its tasks must be reassigned."""
 
 
 class WorkerResources(msgspec.Struct, frozen=True):
-    """What a worker has.
+    """The resources of a worker and their current use.
 
     Parameters
     ----------
     cpu_cores : float
-        Cores; a share of one is allowed.
+        The number of cores, which may be fractional.
     total_memory_mb, available_memory_mb : float
-        Memory, and how much of it is free; all of it unless said otherwise.
+        The total and the free memory. By default all memory is free.
     gpu_count : float
-        GPUs; a share of one is allowed.
+        The number of GPUs, which may be fractional.
     concurrent_tasks : int
-        Tasks it runs now.
+        The number of tasks that it is running.
     max_tasks : int
-        Tasks it runs at most.
+        The maximum number of concurrent tasks.
     custom_attributes : dict
-        Further attributes. A task can use a share of one that is a number, and can require any of them.
+        Further attributes. A task can require any of them, and can use numeric ones as resources.
 
     Raises
     ------
     InvalidConfig
-        With the offending `field`.
+        If a value is invalid. The `field` attribute names it.
 
     Examples
     --------
@@ -99,11 +100,7 @@ class WorkerResources(msgspec.Struct, frozen=True):
                 raise InvalidConfig(f"{field}={value!r}: it must be a finite number", field=field)
             msgspec.structs.force_setattr(self, field, amount)
         for field in ("concurrent_tasks", "max_tasks"):
-            value = getattr(self, field)
-            count = whole(value)
-            if count is None:
-                raise InvalidConfig(f"{field}={value!r}: it must be a whole number", field=field)
-            msgspec.structs.force_setattr(self, field, count)
+            msgspec.structs.force_setattr(self, field, validate.integer(field, getattr(self, field)))
         for field in RESOURCE_FIELDS:
             if (value := getattr(self, field)) < 0:
                 raise InvalidConfig(f"{field}={value!r}: it must be ≥ 0", field=field)
@@ -115,8 +112,14 @@ class WorkerResources(msgspec.Struct, frozen=True):
             )
         given: dict[Any, Any] = self.custom_attributes
         for name, value in given.items():
-            absurd = not math.isfinite(value) or value < 0 if isinstance(value, int | float) else False
-            if not isinstance(name, str) or not isinstance(value, str | int | float | bool) or absurd:
+            is_out_of_range = (
+                not math.isfinite(value) or value < 0 if isinstance(value, int | float) else False
+            )
+            if (
+                not isinstance(name, str)
+                or not isinstance(value, str | int | float | bool)
+                or is_out_of_range
+            ):
                 raise InvalidConfig(
                     f"custom_attributes[{name!r}]={value!r}: an attribute must be text, a boolean or a "
                     f"number ≥ 0",
@@ -125,15 +128,15 @@ class WorkerResources(msgspec.Struct, frozen=True):
 
     @property
     def load(self) -> float:
-        """Load score, lower is better: 0.6 × share of memory used + 0.4 × tasks per core.
+        """The load score, where lower is better: 0.6 × fraction of memory used + 0.4 × tasks per core.
 
-        A worker that reports no memory counts as having all of it free; one without cores as overloaded as soon
-        as it runs a task.
+        A worker that reports no memory counts as having all of it free. One without cores has infinite
+        load once it runs a task.
         """
         return self.load_with(self.concurrent_tasks)
 
     def load_with(self, running: int) -> float:
-        """The load score it would have if it ran so many tasks."""
+        """Return the load score that the worker would have with this many tasks."""
         total, cores = self.total_memory_mb, self.cpu_cores
         memory = 1.0 - self.available_memory_mb / total if total else 0.0
         if cores:
@@ -152,7 +155,7 @@ RESOURCE_FIELDS: Final = (
 
 
 class WorkerInfo(msgspec.Struct, frozen=True):
-    """A worker, as the registry knows it.
+    """The description of a worker in a `WorkerRegistry`.
 
     Parameters
     ----------
@@ -167,7 +170,7 @@ class WorkerInfo(msgspec.Struct, frozen=True):
     resources : WorkerResources
         Its resources.
     capabilities : iterable of str
-        What it can do; a task requires one as `requires={"cuda": True}`.
+        Its capabilities. A task requires one with `requires={"cuda": True}`.
     registered_at : float, optional
         When it registered; the registry fills it in.
     error : str
@@ -211,7 +214,7 @@ class WorkerInfo(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class HealthCheckConfig:
-    """How often workers send a heartbeat, and after how much silence they are suspected or given up.
+    """The heartbeat interval of workers, and the timeouts after which they are suspected or offline.
 
     Parameters
     ----------
@@ -220,12 +223,12 @@ class HealthCheckConfig:
     suspect_after_secs : float
         After this much silence a worker gets no new tasks.
     offline_after_secs : float
-        After this much silence it is given up.
+        After this much silence it is considered lost.
 
     Raises
     ------
     InvalidConfig
-        If one is not above 0, or they are not in ascending order.
+        If a value is not positive, or they are not in ascending order.
 
     Examples
     --------
@@ -253,7 +256,7 @@ class HealthCheckConfig:
                 )
 
     def health_of(self, silence_secs: float) -> WorkerHealth:
-        """Say what it means not to have heard of a worker for so long."""
+        """Return the health of a worker that has been silent for this long."""
         if silence_secs > self.offline_after_secs:
             return WorkerHealth.OFFLINE
         if silence_secs > self.suspect_after_secs:

@@ -1,7 +1,14 @@
-"""The workflow: a graph of tasks, as its author builds it.
+"""`Workflow`: a graph of tasks, built by adding function calls.
 
-Law: an invalid task is refused when it is added, and leaves the workflow as it was. An error that only shows in the
-whole graph (a circle, a missing dependency) is refused by `validate`, before anything runs.
+Invariant: an invalid task is rejected when it is added, and leaves the workflow unchanged. Errors of the
+whole graph,
+such as cycles and missing dependencies, are reported by `validate` before anything runs.
+
+Invariant: a task depends on the handles that its arguments hold when the workflow is read or submitted.
+This includes a
+handle that was appended to a list after the list was passed.
+
+Homes store pickled workflows, so the names of the instance attributes and of `_draw_anew` must not change.
 """
 
 from __future__ import annotations
@@ -22,7 +29,7 @@ from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief, check_id, check_name
 from agentflow.core.scheduling.handles import (
-    STANDING,
+    HANDLE_TYPES,
     Call,
     Handle,
     HasOutput,
@@ -35,8 +42,15 @@ from agentflow.core.scheduling.handles import (
 from agentflow.core.scheduling.map_items import items_of
 from agentflow.core.scheduling.names_elsewhere import OF_WORKFLOW
 from agentflow.core.scheduling.read_tasks import nodes_of, specs_of
-from agentflow.core.scheduling.signatures import Function, look_at
-from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, Tasks, done_by, ids_of, name_of
+from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function
+from agentflow.core.scheduling.task_options import (
+    OPTIONS,
+    GivenOptions,
+    Tasks,
+    ids_of,
+    implemented_by,
+    name_of,
+)
 from agentflow.core.scheduling.tasks import (
     DEFAULT_DURATION_SECS,
     Attribute,
@@ -64,7 +78,7 @@ After: TypeAlias = Handle | TaskId | Iterable[Handle | TaskId]
 T = TypeVar("T")
 
 _FIXED = ATOMS | {TaskHandle, MapHandle}
-"""Arguments of these types never hold other handles than at first."""
+"""Argument types that cannot gain handles later."""
 
 
 @errors_end_at_caller()
@@ -80,20 +94,20 @@ class Workflow(Viewable, Advising):
         dict of id to dependencies or settings; or a table with a column `id` or `task`, and others named like the
         options of `add` (`after`, `duration`, `retries`, ...), where an empty cell is an option not given. A
         dependency may come later in the list. These tasks have no function: they do nothing, and in virtual time
-        take as long as estimated.
+        take their estimated duration.
 
     Attributes
     ----------
     tasks : Mapping
-        Id to `TaskNode`, in order of submission.
+        The `TaskNode` of each task by id, in order of submission.
     calls : dict
-        Id to `Call`, for the tasks that have a function.
+        The `Call` of each task that has a function.
     expansions : dict
-        Id to source, for the maps that expand when another task has its result.
+        The source of each map that expands from another task's result.
     maps : dict
-        Id to `MapHandle`, for every map.
+        The `MapHandle` of each map.
     sources : dict
-        Id to `RunOutput`, for the tasks that stand for results of other runs.
+        The `RunOutput` of each task that is a placeholder for a result of another run.
     origin : Origin or None
         The URL, ref, commit and path that `from_git` read it from.
 
@@ -103,7 +117,7 @@ class Workflow(Viewable, Advising):
     >>> flow
     <Workflow 'build-and-test': 2 tasks>
 
-    A workflow of functions, where handles say what depends on what:
+    A workflow of functions, where handles define the dependencies:
 
     >>> flow = Workflow("etl")
     >>> raw = flow.add(str.split, "c a b", id="load", priority="high", retries=2, timeout=30)
@@ -120,10 +134,13 @@ class Workflow(Viewable, Advising):
     _aside = frozenset({"calls", "expansions", "is_used", "maps", "parts", "sources", "use"})
 
     origin: Origin | None = None
-    """The file and commit that it was read from by `Workflow.from_git`."""
+    """The file and commit from which `Workflow.from_git` loaded the workflow."""
 
     _barriers: frozenset[TaskId] = frozenset()
-    """The maps that name their source in `after=` too: no item of theirs starts before all of the source has ended."""
+    """The maps that also name their source in `after=`.
+
+    None of their items starts before the whole source finishes.
+    """
 
     def __init__(self, name: str = "workflow", tasks: TaskSpecs | None = None) -> None:
         check_name("a workflow's name", name)
@@ -134,26 +151,26 @@ class Workflow(Viewable, Advising):
         self.sources: dict[TaskId, RunOutput] = {}
         self._used_maps: set[TaskId] = set()
         self._counters: dict[str, int] = {}
-        self._functions: dict[Any, Function] = {}
+        self._functions: dict[Any, FunctionInfo] = {}
         self._nodes: dict[TaskId, TaskNode | tuple[TaskId, ...]] = {}
-        self._search = ArgumentSearch(STANDING)
+        self._search = ArgumentSearch(HANDLE_TYPES)
         self.tasks = Tasks(self._nodes, self._search, self._draw_anew)
         self._put_all(specs_of(tasks))
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**self.__dict__, "_functions": {}}  # What can be looked up again need not travel.
+        return {**self.__dict__, "_functions": {}}  # The cache can be rebuilt.
 
     # --- adding tasks -------------------------------------------------------------------------------------
 
     def _add(self, fn: Callable[..., Any], /, *args: Any, **words: Any) -> TaskHandle:
-        """Add a function call as a task."""
+        """Implement `add`."""
         options = GivenOptions(words)
         call, dependencies = self._call(fn, args, options)
         task = self._insert(fn, options, dependencies)
         self.calls[task] = call
         return TaskHandle(self, task)
 
-    @done_by(_add)
+    @implemented_by(_add)
     def add(
         self,
         fn: Callable[..., Any],
@@ -196,34 +213,34 @@ class Workflow(Viewable, Advising):
         group : str, optional
             The only worker group in which it may run.
         retries : int
-            How many times it is tried again; 0 by default.
+            The maximum number of retries; 0 by default.
         timeout : float, optional
-            Seconds that one try may take.
+            The time limit of each attempt, in seconds.
         backoff : Backoff, optional
-            How long to wait between two tries.
+            The delay between attempts.
         when : TriggerRule or str
-            When it may run, given how its dependencies ended: `"all_success"` by default.
+            Its trigger rule: when it runs, given the outcomes of its dependencies: `"all_success"` by default.
         after : handle, id, or iterable of these
             Tasks to wait for without taking their results.
         resources : dict, optional
-            What it uses of its worker while it runs: `{"gpu": 1}`.
+            The worker resources that it uses while it runs: `{"gpu": 1}`.
         requires : dict, optional
             Attributes that its worker must have: `{"arch": "x86_64"}`.
         duration : float
             Estimated seconds, for the critical path and virtual time; 1 by default.
         locks : iterable of str
-            Keys of the locks that it holds during each try. One task at a time holds a key, in all clusters with
-            the same lock database. The task finds its fencing token in `af.current_task().token`.
+            Keys of the locks that it holds during each attempt. Only one task at a time holds a key, across all
+            clusters that share the lock database. The fencing token is `af.current_task().token`.
         retry_on : exception type, tuple of types, or callable, optional
-            The exceptions after which it is tried again; every `Exception` by default. A try that takes too long
-            counts as `TimedOut`; a function is called with one when the work is submitted.
+            The exceptions that trigger a retry; every `Exception` by default. A timeout counts as `TimedOut`. A callable is
+            called with a `TimedOut` once at submission, to decide whether timeouts are retried.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
         Returns
         -------
         TaskHandle
-            Stands for the task, and for its result among other tasks' arguments.
+            A handle to the task. Pass it as an argument to give another task its result.
 
         Raises
         ------
@@ -231,7 +248,7 @@ class Workflow(Viewable, Advising):
             If the id is taken.
         InvalidConfig
             If `fn` cannot be called with these arguments, an option has an invalid value, a handle belongs to
-            another workflow or stands where it cannot be replaced, or an option has the name of one of the
+            another workflow or is nested where it cannot be replaced, or an option has the name of one of the
             function's parameters, so that it could be meant for either.
 
         Warns
@@ -256,7 +273,7 @@ class Workflow(Viewable, Advising):
     def _map(
         self, fn: Callable[..., Any], items: Iterable[Any] | Handle, /, *args: Any, **words: Any
     ) -> MapHandle:
-        """Add one task per item."""
+        """Implement `map`."""
         options = GivenOptions(words)
         items = replace_outputs(items, self._source) if isinstance(items, HasOutput | RunOutput) else items
         if isinstance(items, TaskHandle) or (isinstance(items, MapHandle) and not items.static):
@@ -271,7 +288,7 @@ class Workflow(Viewable, Advising):
             return handle
         return self._map_now(fn, replace_outputs(items_of(items), self._source), args, options)
 
-    @done_by(_map)
+    @implemented_by(_map)
     def map(
         self,
         fn: Callable[..., Any],
@@ -305,14 +322,14 @@ class Workflow(Viewable, Advising):
         fn : callable
             The function to call with each item.
         items : iterable or handle
-            The items, or the task whose result has them.
+            The items, or the handle of a task that returns them.
         *args, **keyword_args, id, name, priority, ...
             As in `add`, the same for every item.
 
         Returns
         -------
         MapHandle
-            Stands for the list of results.
+            A handle to the list of results.
 
         Raises
         ------
@@ -330,7 +347,7 @@ class Workflow(Viewable, Advising):
         raise NotImplementedError
 
     def task(self, *args: Any, **options: Any) -> Any:
-        """Make a task of the function that follows.
+        """Return a decorator that adds a function as a task.
 
         Parameters
         ----------
@@ -342,7 +359,7 @@ class Workflow(Viewable, Advising):
         Returns
         -------
         callable
-            The decorator. It puts the task's handle in place of the function. Calling the handle runs the function
+            The decorator. It replaces the function with the task's handle. Calling the handle runs the function
             at once, outside any run.
 
         Examples
@@ -366,7 +383,7 @@ class Workflow(Viewable, Advising):
         return decorate
 
     def add_task(self, task: TaskNode | TaskId, dependencies: Iterable[TaskId] = ()) -> TaskHandle:
-        """Add a task that has no function: a `TaskNode`, or an id and what it waits for.
+        """Add a task that has no function: a `TaskNode`, or an id and its dependencies.
 
         Examples
         --------
@@ -380,29 +397,36 @@ class Workflow(Viewable, Advising):
     # --- reading ------------------------------------------------------------------------------------------
 
     def validate(self) -> None:
-        """Check the graph as a whole.
+        """Check the graph for missing dependencies and cycles.
 
         Raises
         ------
         MissingDependency
-            If a task waits for one that is not there.
+            If a task depends on one that does not exist.
         CycleInWorkflow
-            If tasks wait for one another in a circle; `cycle` names them, each before the one that waits
-            for it.
+            If the dependencies form a cycle. Its `cycle` attribute lists the tasks, each before its dependent.
+
+        Examples
+        --------
+        >>> Workflow("ci", tasks=["build", ("test", ["biuld"])]).validate()
+        Traceback (most recent call last):
+            ...
+        agentflow.errors.MissingDependency: 'test' waits for 'biuld', and there is no such task; did you
+        mean 'build'?
         """
-        self._look_again()
+        self._refresh_dependencies()
         dependencies = list(self._dependencies())
         if any(dependencies):  # without dependencies nothing can be wrong
             link(list(self._nodes), dependencies)
 
     def parts(self) -> tuple[list[TaskId], list[tuple[TaskId, ...]], Iterator[tuple[int, TaskNode]]]:
-        """Return the ids, the dependencies of each, and by position the tasks that have other settings."""
-        self._look_again()
+        """Return the task ids, their dependencies, and the position and node of each task that is stored as a node."""
+        self._refresh_dependencies()
         nodes = ((at, node) for at, node in enumerate(self._nodes.values()) if isinstance(node, TaskNode))
         return list(self._nodes), list(self._dependencies()), nodes
 
     def ends(self) -> list[TaskId | MapHandle]:
-        """Tasks that no other task waits for; a map that none waits for is listed as its handle.
+        """Return the tasks that no other task depends on. A map with no dependents is listed once, as its handle.
 
         Examples
         --------
@@ -426,7 +450,13 @@ class Workflow(Viewable, Advising):
         return list(found.values())
 
     def __getitem__(self, task: TaskId) -> Handle:
-        """Return the handle of a task or a map."""
+        """Return the handle of a task or a map.
+
+        Examples
+        --------
+        >>> Workflow("ci", tasks=["build"])["build"]
+        <TaskHandle 'build' of 'ci'>
+        """
         if task in self.maps:
             return self.maps[task]
         if task not in self._nodes:
@@ -452,7 +482,7 @@ class Workflow(Viewable, Advising):
     # --- other formats --------------------------------------------------------------------------------------
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the workflow as plain data; see `agentflow.core.scheduling.workflow_dict`.
+        """Return the workflow as plain data, which `from_dict` reads.
 
         Raises
         ------
@@ -470,7 +500,7 @@ class Workflow(Viewable, Advising):
     def from_dict(
         cls, data: Mapping[str, Any], *, functions: Mapping[str, Callable[..., Any]] | None = None
     ) -> Workflow:
-        """Make a workflow of data: the result of `to_dict`, or what was written by hand in YAML, TOML or JSON.
+        """Create a workflow from the result of `to_dict`, or from data loaded from YAML, TOML or JSON.
 
         Parameters
         ----------
@@ -478,7 +508,7 @@ class Workflow(Viewable, Advising):
             Has `name` and `tasks`: a list of dicts, a dict of them by id, or a table. A task has an `id`, the
             options of `Workflow.add` (`after`, `duration`, `retries`, ...; `needs` and `depends_on` mean `after`),
             and if it calls something `fn`, `args` and `kwargs`. Settings that are empty or null count as not given.
-            Any other top-level field is refused, except remarks such as `description` and those that begin with `x-`.
+            Any other top-level field is refused, except documentation such as `description` and those that begin with `x-`.
         functions : dict, optional
             Functions by name or reference, to be used instead of importing them. Without it the functions'
             modules are imported: load only what you trust.
@@ -507,9 +537,9 @@ class Workflow(Viewable, Advising):
         Parameters
         ----------
         path : path, open file, bytes or dict
-            The JSON file, also one packed by gzip, bzip2, xz or zip, or what is in it. `~` is the home folder.
+            The JSON file, optionally compressed with gzip, bzip2, xz or zip, or its contents. `~` is expanded.
         scale : float
-            A task sleeps its recorded seconds times this; with 0 it does nothing. Its estimated duration
+            Each task sleeps for its recorded runtime times this; with 0 it does nothing. Its estimated duration
             is the recorded one, whatever the scale. In a `Simulation` it sleeps in virtual time, and with 0
             takes its estimated duration.
 
@@ -536,13 +566,16 @@ class Workflow(Viewable, Advising):
         timeout: float | None = 60.0,
         max_bytes: int = 256 << 20,
     ) -> Workflow:
-        """Read a workflow from a Python file in a git repository, as it is at one commit.
+        """Load a workflow from a Python file in a git repository, at one commit.
 
-        The file has it in the variable `flow`: a `Workflow`, or a function that returns one. Its imports are looked for
-        beside the file, at the repository's root and in `src`, then among the installed packages. Workers need no copy
-        of the repository.
+        The file must define `flow`: a `Workflow`, or a function that returns one. Its imports are
+        resolved next to the file, at
+        the repository's root and in `src`, and then among the installed packages. Workers need no copy of
+        the repository.
 
-        The file is run here: read only what you trust. Nothing else of the repository is run, and nothing stays on disk.
+        The file is executed in this process, so load only code that you trust. Nothing else in the
+        repository is executed, and
+        nothing is left on disk.
 
         Parameters
         ----------
@@ -552,18 +585,18 @@ class Workflow(Viewable, Advising):
         path : str
             The file, from the repository's root: `"flows/etl.py"`.
         ref : str
-            A branch, a tag, or the whole hash of a commit.
+            A branch, a tag, or a full commit hash.
         arguments : dict, optional
-            What the function `flow` gets.
+            Keyword arguments for the function `flow`.
         timeout : float, optional
             Seconds that git may take.
         max_bytes : int
-            How much it may fetch.
+            The maximum number of bytes to fetch.
 
         Returns
         -------
         Workflow
-            Its `origin` has the URL, the ref, the commit and the path; so has `run.origin` of its runs.
+            Its `origin` has the URL, the ref, the commit and the path, as does `run.origin` of its runs.
 
         Raises
         ------
@@ -583,11 +616,22 @@ class Workflow(Viewable, Advising):
 
     @classmethod
     def from_networkx(cls, graph: nx.DiGraph[Any], name: str | None = None) -> Workflow:
-        """Make a workflow of a networkx graph: an edge goes from a task to one that waits for it.
+        """Create a workflow from a NetworkX graph whose edges point from a task to its dependents.
 
-        Node attributes named like the fields of `TaskNode`, `duration` and `timeout` are those settings, and a
-        `label` is the name. All others are metadata, `weight` too; attributes of edges are not kept. A node that
-        stands for the empty cells of a table (NaN, None, "") is not a task.
+        Node attributes named like the fields of `TaskNode`, or `duration` or `timeout`, become those
+        settings, and `label`
+        becomes the name. All others, including `weight`, become metadata. Edge attributes are dropped, as
+        is a node that
+        represents the empty cells of a table (NaN, None or "").
+
+        Examples
+        --------
+        >>> import networkx as nx
+        >>> graph = nx.DiGraph([("a", "b")])
+        >>> graph.nodes["a"].update(priority="high", owner="ann")
+        >>> flow = Workflow.from_networkx(graph)
+        >>> flow.tasks["a"].priority.name, flow.tasks["a"].metadata, flow.tasks["b"].dependencies
+        ('HIGH', {'owner': 'ann'}, ('a',))
         """
         nodes = nodes_of(graph)
         flow = Workflow(name or str(graph.name or "workflow"), tasks=nodes)
@@ -595,11 +639,24 @@ class Workflow(Viewable, Advising):
         return flow
 
     def to_networkx(self) -> nx.DiGraph[str]:
-        """Return the graph for networkx, with every setting as a node attribute."""
+        """Return a NetworkX graph with every setting as a node attribute. Functions are not included.
+
+        Examples
+        --------
+        >>> list(Workflow("ci", tasks=["build", ("test", ["build"])]).to_networkx().edges)
+        [('build', 'test')]
+        """
         return networkx_graphviz.to_networkx(self)
 
     def to_graphviz(self) -> graphviz.Digraph:
-        """Return the graph for Graphviz, the critical path in bold."""
+        """Return a Graphviz drawing of the graph, with the critical path in bold.
+
+        Examples
+        --------
+        >>> drawing = Workflow("ci", tasks=["build", ("test", ["build"])]).to_graphviz()
+        >>> "n0 -> n1" in drawing.source
+        True
+        """
         return networkx_graphviz.to_graphviz(self)
 
     # --- checking and storing tasks -------------------------------------------------------------------------
@@ -611,7 +668,7 @@ class Workflow(Viewable, Advising):
     def _put_all(self, tasks: Iterable[TaskSpec]) -> None:
         nodes = self._nodes
         for spec in tasks:
-            # The common case at the least cost; what is odd about any other is found by `_put`.
+            # Fast path for valid pairs. `_put` validates everything else.
             if type(spec) is tuple and len(spec) == 2 and type(task := spec[0]) is str and task not in nodes:
                 after = spec[1]
                 if type(after) is list or type(after) is tuple:
@@ -624,7 +681,7 @@ class Workflow(Viewable, Advising):
             self._put(spec)
 
     def _put(self, spec: Any) -> None:
-        """Add a task without a function. A pair stays a pair until somebody asks for its node."""
+        """Add a task without a function. A pair is stored as a tuple until its node is accessed."""
         if isinstance(spec, TaskNode):
             task: TaskId = spec.id
             entry: TaskNode | tuple[TaskId, ...] = spec
@@ -675,8 +732,8 @@ class Workflow(Viewable, Advising):
     def _call(
         self, fn: Callable[..., Any], args: tuple[Any, ...], options: GivenOptions, items: int = 0
     ) -> tuple[Call, tuple[TaskId, ...]]:
-        """Check a call, to which an item may be added; return it with the ids of the tasks it waits for."""
-        about = _once(self._functions, self._look_at, fn)
+        """Validate a call that will get `items` more arguments. Return it with the ids of its dependencies."""
+        about = _cached(self._functions, self._inspect, fn)
         keyword_args, extra = options.keyword_args, options.kwargs
         if not about.names.isdisjoint(options.given):
             self._check_names(fn, about.names, options.given, extra)
@@ -699,8 +756,8 @@ class Workflow(Viewable, Advising):
         ids = ids_of(self._own(handles)) if handles else ()
         return call, (ids if options.after is None else (*ids, *self._after(options.after)))
 
-    def _look_at(self, fn: Any) -> Function:
-        """Look up the parameters of a function; refuse one that uses a handle which is not passed to it."""
+    def _inspect(self, fn: Any) -> FunctionInfo:
+        """Inspect a task's function, and reject it if it uses a handle that is not passed as an argument."""
         if isinstance(fn, TaskHandle | MapHandle):
             raise InvalidConfig(f"{fn.id!r} is already a task; pass it as an argument instead", field="fn")
         if not callable(fn):
@@ -710,18 +767,18 @@ class Workflow(Viewable, Advising):
             )
         if hasattr(type(fn), "__dask_graph__"):
             raise InvalidConfig(
-                f"{brief(fn)} is a graph of Dask, not a function; its compute(scheduler=cluster.as_executor()) runs it on a "
+                f"{brief(fn)} is a Dask graph, not a function; its compute(scheduler=cluster.as_executor()) runs it on a "
                 "cluster",
                 field="fn",
             )
         if isinstance(fn, FunctionType | functools.partial):
             find_handles(fn)
-        return look_at(fn)
+        return inspect_function(fn)
 
     def _search_in(
         self, args: tuple[Any, ...], keyword_args: dict[str, Any]
     ) -> tuple[tuple[Any, ...], dict[str, Any], list[Handle]]:
-        """Find the handles in arguments; return the arguments with other runs replaced by handles."""
+        """Return the arguments with references to other runs replaced by handles, and all handles in them."""
         handles: list[Handle] = []
         odd = False
         for value in (*args, *keyword_args.values()) if keyword_args else args:
@@ -736,8 +793,8 @@ class Workflow(Viewable, Advising):
             handles = find_handles([*args, *keyword_args.values()])
         return args, keyword_args, handles
 
-    def _look_again(self) -> None:
-        """Add the dependencies whose handles were put into arguments after these were passed."""
+    def _refresh_dependencies(self) -> None:
+        """Add dependencies for the handles that were put into arguments after their task was added."""
         self._search.refresh()
         late: dict[TaskId, Call] = {}
         for task, call in self.calls.items():
@@ -758,12 +815,15 @@ class Workflow(Viewable, Advising):
                 node.dependencies = tuple(dict.fromkeys((*node.dependencies, *ids_of(self._own(handles)))))
 
     def _draw_anew(self) -> None:
-        """Do the same before a task is read, if a long argument holds more than before."""
+        """Update the dependencies if a long argument has gained handles.
+
+        `Tasks` calls this before it returns a node.
+        """
         if self._search.refresh():
-            self._look_again()
+            self._refresh_dependencies()
 
     def _source(self, output: RunOutput) -> TaskHandle:
-        """Give the task that stands for the result of another run."""
+        """Return the placeholder task for a result of another run, adding it if necessary."""
         task = f"{output.run}/{output.task}"
         if task not in self.sources:
             if task in self._nodes:
@@ -775,7 +835,7 @@ class Workflow(Viewable, Advising):
     def _check_names(
         self, fn: Any, parameters: frozenset[str], given: dict[str, Any], extra: Mapping[str, Any]
     ) -> None:
-        """Refuse an option that could also be meant for the function."""
+        """Reject an option that has the same name as a parameter of the function."""
         for option in OPTIONS:
             if option in given and option in parameters and option not in extra:
                 raise InvalidConfig(
@@ -790,7 +850,7 @@ class Workflow(Viewable, Advising):
         return task
 
     def _free_id(self, fn: Any, options: GivenOptions) -> TaskId:
-        """The id asked for, or one made of the function's name."""
+        """Return the requested id, or an unused one based on the function's name."""
         task: TaskId
         if options.id is not None:
             task = options.id
@@ -800,7 +860,7 @@ class Workflow(Viewable, Advising):
                 raise self._duplicate(task)
             return task
         stem = name_of(fn)
-        # The counter only says where to begin looking, so an id that was not used after all is not lost.
+        # The counter is only a starting point, so an id stays available if adding its task fails.
         count = self._counters.get(stem, 1)
         while (task := stem if count == 1 else f"{stem}-{count}") in self._nodes or task in self.maps:
             count += 1
@@ -813,9 +873,9 @@ class Workflow(Viewable, Advising):
         )
 
     def _after(self, after: Any) -> tuple[TaskId, ...]:
-        """Read `after=`."""
+        """Return the ids that `after=` refers to."""
         if type(after) is list and not self.maps:
-            # The common case at the least cost.
+            # Fast path for a list of ids.
             for each in after:
                 if type(each) is not str:
                     break
@@ -838,21 +898,21 @@ class Workflow(Viewable, Advising):
         return tuple(ids)
 
     def use(self, handle: MapHandle) -> MapHandle:
-        """Note that a task takes a map as a whole; return the map."""
+        """Record that a task depends on a whole map, and return the map."""
         self._used_maps.add(handle.id)
         return handle
 
     def is_used(self, handle: MapHandle) -> bool:
-        """Whether a task takes a map as a whole."""
+        """Return whether a task depends on a whole map."""
         return handle.id in self._used_maps
 
     def _own(self, handles: list[Handle]) -> list[Handle]:
-        """Refuse handles of another workflow; note the maps that are taken as a whole."""
+        """Reject handles of other workflows, and record which maps are used as a whole."""
         for handle in handles:
             if handle.flow is not self:
                 raise InvalidConfig(
                     f"{handle.id!r} is a task of {handle.flow.name!r}, not of {self.name!r}; a task can only "
-                    f"wait for one of its own workflow",
+                    f"wait for tasks of the same workflow",
                     field="args",
                     task=handle.id,
                 )
@@ -860,13 +920,13 @@ class Workflow(Viewable, Advising):
         return handles
 
 
-def _once(known: dict[Any, T], look: Callable[[Any], T], fn: Any) -> T:
-    """Look a function up once for all tasks that call it."""
+def _cached(known: dict[Any, T], look: Callable[[Any], T], fn: Any) -> T:
+    """Return `look(fn)`, cached in `known`."""
     try:
         found = known.get(fn)
         if found is None:
             found = known[fn] = look(fn)
-    except TypeError:  # It has no hash.
+    except TypeError:  # The callable is not hashable.
         found = look(fn)
     return found
 
@@ -877,8 +937,8 @@ def waits_for_whole_source(flow: Workflow, task: TaskId) -> bool:
 
 
 def outline(flow: Workflow) -> Workflow:
-    """Give a workflow's tasks, dependencies and settings without its functions and arguments."""
-    made, search = Workflow.__new__(Workflow), ArgumentSearch(STANDING)
+    """Return a copy of a workflow's tasks, dependencies and settings, without functions and arguments."""
+    made, search = Workflow.__new__(Workflow), ArgumentSearch(HANDLE_TYPES)
     made.__dict__ = dict(vars(flow), calls={}, _functions={}, _search=search)
     made.tasks = Tasks(made._nodes, search, made._draw_anew)
 

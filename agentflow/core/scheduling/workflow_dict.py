@@ -1,8 +1,9 @@
-"""A workflow as plain data, and back.
+"""Converts a workflow to and from plain data.
 
-Law: `from_dict(to_dict(flow))` has the same tasks, calls and maps. Tuples, sets, handles and functions that can be
-imported are written as a dict with one key that begins with `$`, so that the data can be stored as JSON. Any other
-object stays as it is.
+Invariant: converting to data and back preserves the tasks, calls and maps. Tuples, sets, handles and
+importable functions
+are encoded as a dict with one key that starts with `$`, so the data can be stored as JSON. Other objects
+are unchanged.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
 Functions = Mapping[str, Callable[..., Any]]
 
 _TOP_FIELDS: Final = ("name", "tasks", "maps")
-_REMARKS: Final = frozenset({"$schema", "author", "comment", "description", "notes", "tags", "version"})
-"""Top-level fields that describe a workflow to its readers; nobody expects an effect of them."""
+_DOC_FIELDS: Final = frozenset({"$schema", "author", "comment", "description", "notes", "tags", "version"})
+"""Top-level fields that document a workflow and are ignored."""
 _DEFAULTS: Final = TaskNode("default")
 _FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name != "id")
 _SEQUENCES: Final[dict[str, type]] = {"$tuple": tuple, "$set": set, "$frozenset": frozenset}
@@ -46,7 +47,7 @@ def to_dict(flow: WorkflowLike) -> dict[str, Any]:
     """Return a workflow as plain data; see `Workflow.to_dict`."""
     for task, output in flow.sources.items():
         raise InvalidConfig(
-            f"{task!r} stands for a result of {output.run}, which only its cluster has; to save {flow.name!r}, "
+            f"{task!r} refers to a result of {output.run}, which only its cluster has; to save {flow.name!r}, "
             f"pass the value itself, run.result({output.task!r})",
             field="sources",
             task=task,
@@ -63,22 +64,22 @@ def to_dict(flow: WorkflowLike) -> dict[str, Any]:
         tasks.append(entry)
     found: dict[str, Any] = {"name": flow.name, "tasks": tasks}
     if flow.maps:
-        found["maps"] = [_map_told(handle, flow) for handle in flow.maps.values()]
+        found["maps"] = [_map_entry(handle, flow) for handle in flow.maps.values()]
     return found
 
 
-def _map_told(handle: MapHandle, flow: WorkflowLike) -> dict[str, Any]:
+def _map_entry(handle: MapHandle, flow: WorkflowLike) -> dict[str, Any]:
     if not handle.static:
         return {"id": handle.id, "over": pack(handle.source)}
-    told: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle]}
+    written: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle]}
     # An empty map adds no dependency to the tasks that take it.
     if not handle.items and flow.is_used(handle):
-        told["used"] = True
-    return told
+        written["used"] = True
+    return written
 
 
 def _fields_of(node: TaskNode) -> dict[str, Any]:
-    """A task's settings, those that are not the default ones."""
+    """Return the settings of a task that differ from the defaults."""
     entry: dict[str, Any] = {"id": node.id}
     for field in _FIELDS:
         value = getattr(node, field)
@@ -102,7 +103,7 @@ def _fields_of(node: TaskNode) -> dict[str, Any]:
 def from_dict(
     new_flow: Callable[[str], W], data: Mapping[str, Any], *, functions: Functions | None = None
 ) -> W:
-    """Make a workflow of plain data; see `Workflow.from_dict`."""
+    """Create a workflow from plain data, using the constructor `new_flow`; see `Workflow.from_dict`."""
     if not isinstance(data, Mapping):
         file = "; read the file first, as by json.load" if isinstance(data, str | bytes | PurePath) else ""
         raise InvalidConfig(
@@ -125,11 +126,11 @@ def from_dict(
         flow.add_task(entry.node)
         if entry.call is not None:
             calls.append((entry.node.id, entry.call))
-    for told in data.get("maps") or ():
-        _restore_map(flow, told, known)
-    for task, told in calls:
+    for written in data.get("maps") or ():
+        _restore_map(flow, written, known)
+    for task, written in calls:
         try:
-            call = flow.calls[task] = _call(told, flow, known)
+            call = flow.calls[task] = _call(written, flow, known)
         except InvalidConfig as error:
             raise InvalidConfig(
                 f"task {task!r}: {error}", **{**vars(error), "task": task}
@@ -140,9 +141,9 @@ def from_dict(
 
 
 def _check_fields(data: Mapping[str, Any]) -> None:
-    """Refuse a top-level field that would have no effect, unless it is a remark or marked as the user's own."""
+    """Reject unknown top-level fields, except for documentation fields and those that start with `x-`."""
     for word in data:
-        if word in _TOP_FIELDS or word in _REMARKS or str(word).startswith("x-"):
+        if word in _TOP_FIELDS or word in _DOC_FIELDS or str(word).startswith("x-"):
             continue
         if field_of(word) in (None, "id", "name"):
             advice = (
@@ -157,30 +158,30 @@ def _check_fields(data: Mapping[str, Any]) -> None:
 
 
 def _wait_for_arguments(node: TaskNode, call: Call) -> None:
-    """Let a task wait for the results that it takes: data written by hand names them among the arguments only."""
+    """Add the handles in a call to its task's dependencies, which hand-written data need not repeat."""
     taken = ids_of(find_handles([*call.args, *call.kwargs.values()]))
     node.dependencies = tuple(dict.fromkeys((*node.dependencies, *taken)))
 
 
-def _call(told: Any, flow: WorkflowLike, functions: Functions) -> Call:
-    """Read what a task calls: a dict with 'fn', 'args' and 'kwargs', or the name of one of the functions."""
-    if isinstance(told, str) and told in functions:
-        told = {"fn": told}
-    if not isinstance(told, Mapping):
+def _call(written: Any, flow: WorkflowLike, functions: Functions) -> Call:
+    """Decode a task's call: a dict with 'fn', 'args' and 'kwargs', or a name in `functions`."""
+    if isinstance(written, str) and written in functions:
+        written = {"fn": written}
+    if not isinstance(written, Mapping):
         refuse(
             "call",
-            told,
+            written,
             "must be a dict, {'fn': ..., 'args': [...], 'kwargs': {...}}, or a name in functions=",
         )
-    check_fields("call", told, CALL, field="call")
-    if "fn" not in told:
-        refuse("call", told, "has no 'fn', which says what is called")
-    args, kwargs = told.get("args"), told.get("kwargs")
+    check_fields("call", written, CALL, field="call")
+    if "fn" not in written:
+        refuse("call", written, "has no 'fn', which says what is called")
+    args, kwargs = written.get("args"), written.get("kwargs")
     if args is not None and not isinstance(args, list | tuple):
         refuse("args", args, f"must be a list of arguments; write {[args]!r}")
     if kwargs is not None and not isinstance(kwargs, Mapping):
         refuse("kwargs", kwargs, "must be a dict of arguments by name")
-    fn = unpack(told["fn"], flow, functions)
+    fn = unpack(written["fn"], flow, functions)
     if isinstance(fn, str):
         fn = _function(fn, functions)
     if not callable(fn):
@@ -190,7 +191,7 @@ def _call(told: Any, flow: WorkflowLike, functions: Functions) -> Call:
 
 
 def _function(name: str, functions: Functions) -> Any:
-    """Find a function that is written as a mere name."""
+    """Resolve a function that is given as a plain string."""
     if name in functions or ":" in name:
         return resolve(name, functions)
     raise InvalidConfig(
@@ -227,7 +228,7 @@ def _restore_map(flow: WorkflowLike, entry: Mapping[str, Any], functions: Functi
 
 
 def pack(value: Any) -> Any:
-    """Write a value in a form that JSON can store, if there is one.
+    """Encode a value in a form that JSON can store, if there is one.
 
     Examples
     --------
@@ -243,7 +244,7 @@ def pack(value: Any) -> Any:
         return {"$dict": [[pack(key), pack(part)] for key, part in value.items()]}
     if kind in _NAMES:
         parts = [pack(part) for part in value]
-        # A set has no order of its own; the data should not change from one run to the next.
+        # Sort sets, so that the output is the same in every process.
         return {_NAMES[kind]: parts if kind is tuple else sorted(parts, key=repr)}
     if isinstance(value, TaskHandle):
         return {"$task": value.id}
@@ -257,14 +258,14 @@ def pack(value: Any) -> Any:
 
 
 def unpack(value: Any, flow: WorkflowLike, functions: Functions) -> Any:
-    """Read what `pack` wrote."""
+    """Decode a value that `pack` encoded."""
     if isinstance(value, list):
         return [unpack(part, flow, functions) for part in value]
     if not isinstance(value, dict):
         return value
     if len(value) != 1 or not isinstance(name := next(iter(value)), str) or not name.startswith("$"):
         return {key: unpack(part, flow, functions) for key, part in value.items()}
-    inner = _told(name, value)
+    inner = _tagged_value(name, value)
     if name == "$task":
         return _handle(flow, inner, TaskHandle)
     if name == "$map":
@@ -281,8 +282,8 @@ def unpack(value: Any, flow: WorkflowLike, functions: Functions) -> Any:
     raise InvalidConfig(f"{name!r} is not a key that a written workflow can have", field=name)
 
 
-def _told(name: str, value: dict[str, Any]) -> Any:
-    """What stands under the one key that begins with `$`."""
+def _tagged_value(name: str, value: dict[str, Any]) -> Any:
+    """Return the value under a `$` key, after checking its type."""
     if not isinstance(value[name], str if name in ("$task", "$map", "$ref") else list):
         raise InvalidConfig(
             f"{brief(value)} cannot be read: {name} needs {'text' if name in ('$task', '$map', '$ref') else 'a list'}",
@@ -318,7 +319,7 @@ def reference(value: Any) -> str | None:
 
 
 def resolve(name: str, functions: Functions) -> Any:
-    """Find what `reference` named, importing its module if need be."""
+    """Return the object that a `module:name` reference names, importing its module if necessary."""
     if name in functions:
         return functions[name]
     module, _, path = name.partition(":")

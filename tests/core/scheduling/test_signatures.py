@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.signatures import MisspeltOption, look_at
+from agentflow.core.scheduling.signatures import MisspeltOption, inspect_function
 from agentflow.errors import InvalidConfig
 
 
@@ -110,7 +110,7 @@ def test_a_function_is_looked_up_once_for_all_workflows_and_each_of_them_warns()
     def once(*args, **kwargs):
         return args, kwargs
 
-    assert look_at(once).names is look_at(once).names
+    assert inspect_function(once).names is inspect_function(once).names
     for _ in range(2):
         with pytest.warns(MisspeltOption):
             Workflow().add(once, retry=1)

@@ -107,12 +107,12 @@ def test_parents_and_children_that_disagree_are_refused_with_the_edge(change, sa
 
 
 def test_what_may_be_missing_may_be_missing():
-    bare = {
+    unrecorded = {
         "workflow": {
             "specification": {"tasks": [{"id": "a"}, {"id": "b", "parents": ["a"], "children": None}]}
         }
     }
-    flow = Workflow.from_wfformat(bare, scale=1)
+    flow = Workflow.from_wfformat(unrecorded, scale=1)
     assert {task: node.dependencies for task, node in flow.tasks.items()} == {"a": (), "b": ("a",)}
     assert flow.calls == {}
     made = trace(lambda t: t["workflow"]["execution"]["tasks"][0].update(runtimeInSeconds=None))
@@ -125,8 +125,8 @@ def test_names_may_repeat_and_ids_may_hold_anything():
     made = trace(lambda t: [task.update(name="same") for task in specified(t)])
     assert list(Workflow.from_wfformat(made, scale=0).tasks) == ["c", "a", "b"]
     odd = "NFCORE:ALIGN/step (1)#2"
-    bare = {"workflow": {"specification": {"tasks": [{"id": odd, "name": "x"}]}}}
-    assert list(Workflow.from_wfformat(bare, scale=0).tasks) == [odd]
+    unrecorded = {"workflow": {"specification": {"tasks": [{"id": odd, "name": "x"}]}}}
+    assert list(Workflow.from_wfformat(unrecorded, scale=0).tasks) == [odd]
 
 
 def with_files(t):
