@@ -358,7 +358,7 @@ mutant(
     "answers a proved read from tables that are behind",
     ("nodes.pending_requests", "        while due and due[0][0] <= applied:\n", "        while due:\n"),
     killers=[
-        "tests/core/nodes/test_key_reads.py::test_a_proved_read_waits_until_the_tables_hold_what_was_committed_when_it_was_asked"
+        "tests/core/nodes/test_pending_requests.py::test_a_proved_read_waits_until_the_tables_hold_what_was_committed_when_it_was_asked"
     ],
 )
 

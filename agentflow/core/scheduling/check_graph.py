@@ -35,7 +35,7 @@ def link(ids: Sequence[TaskId], dependencies: Sequence[Sequence[TaskId]]) -> Lin
     >>> link(["a", "b"], [["b"], ["a"]])
     Traceback (most recent call last):
         ...
-    agentflow.errors.CycleInWorkflow: tasks wait for one another in a circle: a -> b -> a; remove one of
+    agentflow.errors.CycleInWorkflow: tasks wait for one another in a cycle: a -> b -> a; remove one of
     these dependencies
     """
     counts = list(map(len, dependencies))
@@ -84,7 +84,7 @@ def cycle_error(cycle: Sequence[TaskId]) -> CycleInWorkflow:
         text = f"{cycle[0]!r} waits for itself; remove that dependency"
     else:
         text = (
-            f"tasks wait for one another in a circle: {' -> '.join([*shown, cycle[0]])}; "
+            f"tasks wait for one another in a cycle: {' -> '.join([*shown, cycle[0]])}; "
             f"remove one of these dependencies"
         )
     return CycleInWorkflow(text, cycle=tuple(cycle))

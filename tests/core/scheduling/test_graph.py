@@ -195,13 +195,13 @@ def test_tasks_added_on_the_way_make_the_same_graph(graphs, data):
     rules = {name: data.draw(st.sampled_from(TriggerRule)) for name in names}
     nodes = [TaskNode(name, dependencies=before[name], when=rules[name]) for name in names]
     whole, grown = TaskDependencyGraph(nodes), TaskDependencyGraph(nodes[:split])
-    written = {}
+    told = {}
     for name in names[:split]:
         if whole.can_execute_task(name) and grown.can_execute_task(name):
             state = data.draw(st.sampled_from([TaskState.COMPLETED, TaskState.FAILED, TaskState.RUNNING]))
             whole.update_task_state(name, state, now=0.0)
             grown.update_task_state(name, state, now=0.0)
-            written[name] = state
+            told[name] = state
     for node in nodes[split:]:
         assert grown.add_task(node) == grown.can_execute_task(node.id)
         grown.check_invariants()
@@ -243,9 +243,9 @@ def test_a_graph_begins_where_its_tasks_stand(graphs, data):
         assume(ready)
         graph.update_task_state(ready[0], data.draw(st.sampled_from([TaskState.COMPLETED, TaskState.FAILED])))
     # What a rule skipped follows from the failures; only those are told.
-    written = {n: s for n in before if (s := graph.state(n)).is_final and s is not TaskState.SKIPPED}
+    told = {n: s for n in before if (s := graph.state(n)).is_final and s is not TaskState.SKIPPED}
     nodes = [
-        TaskNode(name, dependencies=deps, state=written.get(name, TaskState.PENDING))
+        TaskNode(name, dependencies=deps, state=told.get(name, TaskState.PENDING))
         for name, deps in before.items()
     ]
     again = TaskDependencyGraph(nodes)

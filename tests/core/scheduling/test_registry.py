@@ -107,7 +107,7 @@ class RegistryAgainstModel(RuleBasedStateMachine):
             one["draining"] = False
         elif action == "unhealthy":
             assert self.made.mark_unhealthy(name, "sick") == list(one["running"])
-            one.update(down=True, written=True, running={})
+            one.update(down=True, told=True, running={})
         else:
             assert self.made.unregister(name) == list(one["running"])
             del self.model[name]
@@ -119,7 +119,7 @@ class RegistryAgainstModel(RuleBasedStateMachine):
         }
         assert self.made.take_lost() == lost
         for name in lost:
-            self.model[name].update(down=True, written=True, running={})
+            self.model[name].update(down=True, told=True, running={})
 
     @rule(timeout=st.integers(0, 60))
     def clean_up(self, timeout):

@@ -101,26 +101,26 @@ def workflows(draw):
 def same(one, two):
     """Whether two workflows are equal, comparing handles by what they stand for."""
 
-    def unrecorded(value):
+    def bare(value):
         if isinstance(value, TaskHandle | MapHandle):
             return (type(value).__name__, value.id)
         if isinstance(value, dict):
-            return ("dict", [(unrecorded(k), unrecorded(v)) for k, v in value.items()])
+            return ("dict", [(bare(k), bare(v)) for k, v in value.items()])
         if isinstance(value, set | frozenset):
-            return (type(value).__name__, sorted(map(repr, map(unrecorded, value))))
+            return (type(value).__name__, sorted(map(repr, map(bare, value))))
         if isinstance(value, list | tuple):
-            return (type(value).__name__, [unrecorded(part) for part in value])
+            return (type(value).__name__, [bare(part) for part in value])
         return (type(value).__name__, value)
 
     def calls(flow):
         return {
-            task: (call.fn, unrecorded(call.args), unrecorded(call.kwargs), call.has_handles, call.is_async)
+            task: (call.fn, bare(call.args), bare(call.kwargs), call.has_handles, call.is_async)
             for task, call in flow.calls.items()
         }
 
     def maps(flow):
         return {
-            stem: (unrecorded(handle.source), [item.id for item in handle] if handle.static else None)
+            stem: (bare(handle.source), [item.id for item in handle] if handle.static else None)
             for stem, handle in flow.maps.items()
         }
 
@@ -128,8 +128,8 @@ def same(one, two):
     assert list(two.tasks.items()) == list(one.tasks.items())
     assert calls(two) == calls(one)
     assert maps(two) == maps(one)
-    assert unrecorded(two.expansions) == unrecorded(one.expansions)
-    assert unrecorded(two.ends()) == unrecorded(one.ends())
+    assert bare(two.expansions) == bare(one.expansions)
+    assert bare(two.ends()) == bare(one.ends())
 
 
 @settings(max_examples=150, deadline=None)
