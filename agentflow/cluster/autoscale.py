@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING
 
 from agentflow._util.numeric import seconds, whole
-from agentflow.core.control.placement import enlist
+from agentflow.core.control.placement import new_worker_state
 from agentflow.core.control.plane import Plane
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig
@@ -95,7 +95,7 @@ class Adaptive:
 
 def look(plane: Plane, group: str, workers: list[NodeId]) -> tuple[int, list[NodeId]]:
     """How many tasks wait that a plain worker of the group could run, and which of its workers are idle."""
-    plain = enlist(WorkerSpec(group).registration("plain", 0), 0.0)
+    plain = new_worker_state(WorkerSpec(group).registration("plain", 0), 0.0)
     waiting = sum(
         len(lane.tasks)
         for demand in plane.queue.demands()

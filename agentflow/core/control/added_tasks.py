@@ -78,8 +78,8 @@ def add_items(run: RunState, expander: int, items: int) -> str:
         if len(there) == items:
             return ""
         return (
-            f"{run.ids[gather]!r} has {len(there)} tasks from an earlier attempt, but there are {items} items now; submit the "
-            "workflow again to have a task for each"
+            f"{run.ids[gather]!r} has {len(there)} tasks from an earlier attempt, but there are {items} items "
+            f"now; submit the workflow again to have a task for each"
         )
     # The items also receive the expander's own inputs.
     needs = [(expander, *run.dependencies[expander])] * items

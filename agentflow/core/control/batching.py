@@ -251,7 +251,7 @@ class BatchPlan:
 
 
 def _trimmed(tasks: list[int], open_counts: list[int]) -> list[int]:
-    """End a batch at the last point of its second half at which the fewest large values are open."""
+    """Cut a batch at the last point in its second half where the fewest large values are open."""
     half = (len(tasks) - 1) // 2
     fewest = min(open_counts[half:])
     while open_counts[len(tasks) - 1] > fewest:

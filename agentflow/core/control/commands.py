@@ -458,12 +458,12 @@ def decode(data: bytes) -> Batch:
     return batch
 
 
-def in_words(command: ClientCommand) -> str:
+def describe_command(command: ClientCommand) -> str:
     """Return a short description of a command, for tables, diagrams and error messages.
 
     Examples
     --------
-    >>> in_words(KeySet("x", 1)), in_words(KeyGet("x")), in_words(KeyCas("x", 1, 2))
+    >>> describe_command(KeySet("x", 1)), describe_command(KeyGet("x")), describe_command(KeyCas("x", 1, 2))
     ('set x = 1', 'get x', 'cas x: 1 → 2')
     """
     tag = str(command.__struct_config__.tag)

@@ -157,7 +157,7 @@ class WorkerState(msgspec.Struct):
         return [(name, amount) for name, amount in resources if self.free.get(name, 0.0) + TOLERANCE < amount]
 
 
-def enlist(command: RegisterWorker, at: float) -> WorkerState:
+def new_worker_state(command: RegisterWorker, at: float) -> WorkerState:
     """Return the state of a newly registered worker."""
     total = {"cpu": command.cpu_cores, **dict(command.resources)}
     return WorkerState(

@@ -40,7 +40,14 @@ from agentflow.core.control.commands import (
     WorkerLost,
 )
 from agentflow.core.control.identity import BeginEra, ClusterIdentity, DiskSeen
-from agentflow.core.control.placement import Demand, Lane, Waiting, WorkerState, enlist, least_loaded
+from agentflow.core.control.placement import (
+    Demand,
+    Lane,
+    Waiting,
+    WorkerState,
+    least_loaded,
+    new_worker_state,
+)
 from agentflow.core.control.retention import keep_value
 from agentflow.core.control.retry import still_lost, unfinished
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, start_run
@@ -146,7 +153,7 @@ class Plane:
         self.tables.check_invariants()
 
     def _begin_era(self, op: BeginEra) -> None:
-        # A log of an older release has no identity, but it may have values, which stay where they are.
+        # A log from an older release has no identity, but it may have values, which must keep their location.
         tables = self.tables
         is_founding = tables.identity is None and not tables.runs_made
         identity = tables.identity or ClusterIdentity(op.token, folder=op.token if is_founding else "")
@@ -363,7 +370,7 @@ class Plane:
                 return
             if known.alive:
                 self._mark_dead(known, "registered again", blame=True)
-        self.workers[command.worker] = enlist(command, self.tables.at)
+        self.workers[command.worker] = new_worker_state(command, self.tables.at)
 
     def _lose(self, command: WorkerLost) -> None:
         worker = self.workers.get(command.worker)

@@ -372,7 +372,9 @@ def _has_skipped_input(run: RunState, task: int) -> bool:
 
 def _record_root_cause(run: RunState, task: int, *first: int) -> None:
     """Record the failure that caused a task to be skipped, if any. The dependencies in `first` are checked first."""
-    if run.option(task).when == "all_failed":  # it is skipped because something did not fail
+    if (
+        run.option(task).when == "all_failed"
+    ):  # skipped because a dependency did not fail, so there is no root cause
         return
     for each in (*first, *run.dependencies[task]):
         if _has_failed(run, each):
@@ -441,7 +443,7 @@ def link_source(tables: Tables, run: RunState, task: int) -> None:
 def forward_outcome(tables: Tables, source: RunState, task: int) -> None:
     """Copy a task's outcome to its placeholders in other runs."""
     if source.order and source.state[task] not in SETTLED:
-        return  # its value was not stored, and is being computed again for them
+        return  # its value was not stored and is being recomputed for these runs
     for run_id, place in source.feeds.pop(task, ()):
         run = tables.runs.get(run_id)
         if run is None or run.state[place] != StateCode.PENDING:

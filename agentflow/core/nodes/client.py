@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from agentflow import errors
-from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet, SubmitRun, in_words
+from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet, SubmitRun, describe_command
 from agentflow.core.machine import (
     Answer,
     Effect,
@@ -411,7 +411,7 @@ class Client:
 
     def _give_up(self, number: int, pending: _Pending) -> None:
         del self._pending[number]
-        what = in_words(pending.command)
+        what = describe_command(pending.command)
         error: errors.AgentflowError
         if not pending.had_no_effect:
             error = errors.TimedOut(

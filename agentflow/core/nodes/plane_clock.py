@@ -116,7 +116,10 @@ class PlaneClock:
         return due - self.ahead + 1e-6  # rounding must not leave the batch just short of the deadline
 
     def dated(self, report: Report, plane: Plane, now: float) -> Report:
-        """Convert a report from the worker's clock: an attempt runs after it was assigned and before it is reported."""
+        """Convert a report's times from the worker's clock.
+
+        An attempt must lie between its assignment and its report.
+        """
         if self.is_shared or not report.completions:
             return report
         live, completions = plane.live, report.completions

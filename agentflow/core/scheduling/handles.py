@@ -113,7 +113,8 @@ def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
             )
         if each.flow is not several[0].flow:
             raise InvalidConfig(
-                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for tasks of the same workflow",
+                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for tasks of the "
+                "same workflow",
                 field="after",
             )
     before = [task for each in first for task in each._order_ids]

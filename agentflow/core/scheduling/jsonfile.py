@@ -44,7 +44,7 @@ def read_json(source: Any) -> tuple[Any, str]:
         return msgspec.json.decode(text), label
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         try:
-            return json.loads(text), label  # It accepts NaN, which some programs write, and reports the line.
+            return json.loads(text), label  # Unlike msgspec, it accepts NaN and reports the line of an error.
         except (ValueError, RecursionError) as error:
             raise InvalidConfig(
                 f"{label} is not a JSON file: {error}{syntax_advice(text, error)}", field="path"

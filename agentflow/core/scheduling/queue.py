@@ -706,7 +706,7 @@ class FailedTasks:
         return tuple(self._failures.get(task_id, ()))
 
     def forget(self, task_id: TaskId) -> None:
-        """Forget the failures of a task that is not dead."""
+        """Discard the failures of a task that is not a dead letter."""
         self._failures.pop(task_id, None)
 
     def _pause(self, task: TaskNode) -> float:

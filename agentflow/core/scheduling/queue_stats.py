@@ -97,7 +97,7 @@ class Meter:
         self.enqueued = self.dequeued = self.retried = 0
         self._wait_sum = 0.0
         self._waits: deque[float] = deque(maxlen=SAMPLES)
-        # Totals at the beginning of each of the last seconds in which something happened.
+        # The totals at the start of each recent second that had any activity.
         self._marks: deque[tuple[float, int, int]] = deque()
         self.next = float("-inf")
 

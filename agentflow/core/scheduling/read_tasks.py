@@ -582,7 +582,7 @@ def _node(task: TaskId, attributes: Mapping[Any, Any], before: list[TaskId]) -> 
     except InvalidConfig as error:
         word = {field: word for word, field in words.items()}.get(getattr(error, "field", ""), "")
         raise InvalidConfig(
-            f"{with_alias(error, word)}. An attribute of a node that is called like a setting of a task is that setting; rename it "
-            f"if it means something else",
+            f"{with_alias(error, word)}. A node attribute with the name of a task setting is read as that setting; "
+            f"rename it if it means something else",
             **vars(error),
         ) from None

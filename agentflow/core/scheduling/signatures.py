@@ -36,7 +36,7 @@ ABOUT_RUNNING: Final = (
     "locks",
     "retry_on",
 )
-"""Options whose names few functions use for a parameter of their own."""
+"""Options whose names are rarely function parameters, so that a near miss deserves a warning."""
 
 
 MANY: Final = sys.maxsize

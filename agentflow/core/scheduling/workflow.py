@@ -232,8 +232,8 @@ class Workflow(Viewable, Advising):
             Keys of the locks that it holds during each attempt. Only one task at a time holds a key, across all
             clusters that share the lock database. The fencing token is `af.current_task().token`.
         retry_on : exception type, tuple of types, or callable, optional
-            The exceptions that trigger a retry; every `Exception` by default. A timeout counts as `TimedOut`. A callable is
-            called with a `TimedOut` once at submission, to decide whether timeouts are retried.
+            The exceptions that trigger a retry; every `Exception` by default. A timeout counts as `TimedOut`. A
+            callable is called with a `TimedOut` at submission, to decide whether timeouts are retried.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 

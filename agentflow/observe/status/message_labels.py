@@ -15,7 +15,7 @@ import msgspec
 from agentflow._util.text import plural
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.control import commands
-from agentflow.core.control.commands import in_words
+from agentflow.core.control.commands import describe_command
 from agentflow.core.nodes import messages as talk
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
@@ -214,7 +214,7 @@ def _agent(message: AgentMessage) -> MessageLabel:
 
 def _client(message: Any) -> MessageLabel:
     if isinstance(message, talk.Ask):
-        words = in_words(message.command)
+        words = describe_command(message.command)
         return MessageLabel("client", brief(words), f"request: {words}", weight=2)
     if isinstance(message, talk.Tell):
         if message.denied is not None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.core.control.commands import ClientCommand, in_words
+from agentflow.core.control.commands import ClientCommand, describe_command
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
@@ -161,7 +161,7 @@ def _value(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
     if isinstance(value, ClientCommand):
-        return brief(in_words(value), MAX_VALUE_CHARS)
+        return brief(describe_command(value), MAX_VALUE_CHARS)
     if isinstance(value, msgspec.Struct):
         inner = [(name.replace("_", " "), getattr(value, name)) for name in value.__struct_fields__]
         value = [f"{name} {_value(each)}" for name, each in inner if _value(each)]

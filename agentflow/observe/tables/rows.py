@@ -20,7 +20,7 @@ from agentflow.core.control.commands import (
     Report,
     WorkerLost,
     decode,
-    in_words,
+    describe_command,
 )
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
@@ -270,7 +270,7 @@ def describe(entry: Entry) -> tuple[str, str]:
         if isinstance(op, Report):
             parts["completions"] += len(op.completions)
         elif isinstance(op, ClientOp):
-            parts[in_words(op.command)] += 1
+            parts[describe_command(op.command)] += 1
         elif isinstance(op, RegisterWorker | WorkerLost):
             parts[f"{op.__struct_config__.tag} {op.worker}"] += 1
         elif isinstance(op, BeginEra | DiskSeen):

@@ -1,15 +1,14 @@
 """Handles among the arguments, and values in their places."""
 
+import pickle
 from collections import OrderedDict, namedtuple
 
-import pytest
-import pickle
 import numpy as np
 import pytest
-import agentflow as af
 from hypothesis import given
 from hypothesis import strategies as st
 
+import agentflow as af
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.errors import InvalidConfig
