@@ -1,8 +1,8 @@
-"""Keeping a loop awake while messages follow one another closely.
+"""Keeps an event loop from sleeping while messages arrive in quick succession.
 
-Law: the loop polls for at most `GAP_SECS` after a message, and only after several that came as quickly.
-
-To wake a processor that sleeps can take as long as the turn that it is woken for, above all in a virtual machine.
+Waking a sleeping CPU can take as long as the turn that it is woken for, especially in a virtual machine. Polling avoids
+that but occupies a core, so it is off unless `AGENTFLOW_BUSY_POLLING=1`. The loop polls for at most `GAP_SECS` after a
+message, and only after several that came as quickly.
 """
 
 from __future__ import annotations
@@ -13,26 +13,32 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["BusyPolling"]
+__all__ = ["BusyPolling", "is_requested"]
 
 GAP_SECS: Final = 0.0015
-"""A message that comes within this time of the last one is worth staying awake for."""
+"""The longest gap between two messages of one burst."""
 
 IN_A_ROW: Final = 4
-"""So many such messages show that more will come: the answers to one round of heartbeats do not."""
+"""The number of quick messages that starts polling. The responses to one round of heartbeats stay below it."""
+
+
+def is_requested() -> bool:
+    """Return whether the environment asks for busy polling, and this process may use more than one core (Linux only)."""
+    is_set = os.environ.get("AGENTFLOW_BUSY_POLLING") == "1"
+    return is_set and hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) > 1
 
 
 class BusyPolling:
-    """Keeps a loop from sleeping, by always having a callback ready.
+    """Keeps a loop from sleeping by always having a callback ready.
 
     Parameters
     ----------
     call_soon : callable
-        Has the loop call a function after it has looked at its sockets.
+        Schedules a callback for after the loop's next poll of its sockets.
     is_wanted : callable
-        Whether the processor can be spared at present.
+        Returns whether a core can be spared now.
     clock : callable, optional
-        Seconds.
+        Returns seconds.
     """
 
     def __init__(
@@ -48,8 +54,8 @@ class BusyPolling:
         self._in_a_row = 0
         self._is_polling = False
 
-    def heard(self) -> None:
-        """Take note of a message; to be called on the loop."""
+    def on_message(self) -> None:
+        """Record that a message has arrived. This must be called on the loop."""
         now = self._clock()
         self._in_a_row = self._in_a_row + 1 if now < self._until else 0
         self._until = now + GAP_SECS
@@ -59,9 +65,9 @@ class BusyPolling:
     def _poll(self) -> None:
         self._is_polling = self._clock() < self._until and self._is_wanted()
         if self._is_polling:
-            self._call_soon(self._give_way)
+            self._call_soon(self._yield_and_poll)
 
-    def _give_way(self) -> None:
+    def _yield_and_poll(self) -> None:
         if sys.platform != "win32":
             os.sched_yield()
         self._poll()

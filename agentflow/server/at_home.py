@@ -18,6 +18,7 @@ from agentflow.remote import node_lock
 from agentflow.remote.home import Home, HomeSettings, NodeFile
 from agentflow.remote.home_settings import spec_of
 from agentflow.remote.values import home_locks, home_values
+from agentflow.runtime import busy_polling
 from agentflow.server.lifecycle import log_to_stderr, run_until_ended
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeSettings
@@ -125,7 +126,7 @@ def _start(home: Home, process: MasterProcess | WorkerProcess, settings: HomeSet
     address = process.listen(LOOPBACK)
     if isinstance(process, MasterProcess):
         master = process
-        if hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) > 1:
+        if busy_polling.is_requested():
             master.enable_busy_polling()
         seed = settings.seed * 1_000_003 + life
         is_empty = not home.has_values()

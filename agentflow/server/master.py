@@ -202,7 +202,7 @@ class MasterProcess(NodeProcess):
     def receive(self, sent: Record) -> None:
         """Deliver a message to the master if it is admitted, or relay it between clients."""
         if self._polling is not None:
-            self._polling.heard()
+            self._polling.on_message()
         machine, admission, message = self.machine, self._admission, sent.payload
         if machine is None or admission is None:
             return

@@ -12,6 +12,7 @@ means that agentflow is ahead. What is not installed is left out, and named. All
   process too, where it costs least. "Many" are keys given to `set_many` by one thread, 1,000 open requests to etcd and 20,000
   open commands of PySyncObj: what suits each. "Without fsync" agentflow's disks are files in memory (/dev/shm); PySyncObj
   keeps nothing.
+* The leader busy-polls, unless `AGENTFLOW_BUSY_POLLING=0` is set.
 * Tasks: two workers, each a process.
 * Start: until the first task is done. Attach: in a process that has imported the package, until the first answer.
 """
@@ -136,6 +137,7 @@ def main() -> None:
     os.environ["PYTHONPATH"] = os.pathsep.join(
         [str(here), str(here.parents[1]), os.environ.get("PYTHONPATH", "")]
     )
+    os.environ.setdefault("AGENTFLOW_BUSY_POLLING", "1")
     words = given.only.lower().split(",")
     rows: list[Row] = []
     began = time.perf_counter()

@@ -59,7 +59,9 @@ def test_what_its_client_gave_up_does_nothing_when_it_comes_late(applied):
 
 def test_keys_from_nowhere_and_keys_that_are_gone_are_found(applied):
     records = applied(set_(1, "a"))
-    assert "replaying the log gives nothing" in judge_once(records, {"m1": (1, {"x": "a", "z": 1})}).explanation
+    assert (
+        "replaying the log gives nothing" in judge_once(records, {"m1": (1, {"x": "a", "z": 1})}).explanation
+    )
     assert "m1 holds nothing" in judge_once(records, {"m1": (1, {})}).explanation
 
 

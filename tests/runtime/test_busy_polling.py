@@ -1,6 +1,10 @@
 """When a loop stays awake, and when it sleeps again."""
 
-from agentflow.runtime.busy_polling import GAP_SECS, IN_A_ROW, BusyPolling
+import os
+
+import pytest
+
+from agentflow.runtime.busy_polling import GAP_SECS, IN_A_ROW, BusyPolling, is_requested
 
 ROUND_S = GAP_SECS / 10
 
@@ -15,7 +19,7 @@ class Loop:
     def hear(self, count, gap_s):
         for _ in range(count):
             self.now += gap_s
-            self.polling.heard()
+            self.polling.on_message()
 
     def seconds_awake(self):
         began = self.now
@@ -47,3 +51,14 @@ def test_it_sleeps_as_soon_as_the_processor_is_needed():
     assert loop.seconds_awake() < 2 * ROUND_S
     loop.hear(50, 0.0)
     assert not loop.ready
+
+
+@pytest.mark.parametrize(
+    ("setting", "cores", "expected"), [(None, 2, False), ("0", 2, False), ("1", 1, False), ("1", 2, True)]
+)
+def test_polling_needs_the_setting_and_a_second_core(setting, cores, expected, monkeypatch):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(cores)), raising=False)
+    monkeypatch.delenv("AGENTFLOW_BUSY_POLLING", raising=False)
+    if setting is not None:
+        monkeypatch.setenv("AGENTFLOW_BUSY_POLLING", setting)
+    assert is_requested() is expected
