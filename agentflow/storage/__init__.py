@@ -1,16 +1,21 @@
-"""Where a node stores what must survive it: in memory for the simulator, in SQLite for a cluster.
+"""Durable storage for a node's state: in memory for the simulator, and in SQLite for a real cluster.
 
-Law: a write from which `save` has returned survives a crash whole; any other write is there whole or not at all.
+Once `save` has returned, the whole write survives a crash. An interrupted write is stored completely or
+not at all.
 
-**Which disk?** `SqliteDisk` is a file, `MemoryDisk` lasts as long as the Python object, and `FaultyDisk` makes one of them
-fail, by a plan or at random. Each is a `Disk`.
+**Implementations.** `SqliteDisk` is a file, `MemoryDisk` lasts as long as the Python object, and
+`FaultyDisk` wraps either
+and injects planned or random faults. All implement the `Disk` protocol.
 
-**What happens when a master votes or appends entries?** Its machine asks for one `Write`, with the term, the vote and the
-entries. `check_write` refuses it if it would leave a gap in the log. `SqliteDisk.save` stores it in one synced transaction,
-and only then does the host send the master's answer. When the master starts again, `load` reads everything back, and
-`check_stored` raises `StorageFailed` if the contents cannot be trusted.
+**The path of a write.** When a master votes or appends entries, its state machine emits one `Write` with
+the term, the vote
+and the entries. `check_write` rejects it if it would leave a gap in the log. `SqliteDisk.save` stores it
+in one synced
+transaction, and only then does the host send the master's reply. After a restart, `load` reads everything
+back, and
+`check_stored` raises `StorageFailed` if the contents are inconsistent.
 
-**To read the code**, begin with `base`, then `memory` and `sqlite`.
+**To read the code**, start with `base`, then `memory` and `sqlite`.
 """
 
 from agentflow.storage.base import Disk, check_stored

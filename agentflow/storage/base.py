@@ -1,8 +1,10 @@
-"""What a node needs of a disk, and the checks of what is written and read.
+"""The `Disk` protocol, and the validation of what is written and read.
 
-Law: a disk holds a snapshot and the entries right after it, without a gap, with terms that never decrease
-and a commit index that points at something it holds. A write that would break this is refused before
-anything changes; a node does not start from a disk that breaks it.
+Invariant: a disk holds a snapshot and the entries that directly follow it, without gaps, with terms that
+never decrease,
+and with a commit index within that range. A write that would violate this is rejected before anything
+changes, and a node
+does not start from a disk that violates it.
 """
 
 from __future__ import annotations
@@ -19,28 +21,28 @@ from agentflow.ids import Index
 
 @runtime_checkable
 class Disk(Protocol):
-    """Keeps a node's state across its crashes.
+    """Stores a node's state across crashes.
 
-    One node uses it, one call at a time; the calls may come from different threads.
+    It is used by one node, one call at a time, though possibly from different threads.
     """
 
     blocking: bool
-    """Whether `save` waits for a device, and so must run in a thread of its own."""
+    """Whether `save` waits for a device, and must therefore run in a separate thread."""
 
     def load(self) -> Stored:
-        """Return everything a master stored; raise `StorageFailed` if it cannot be trusted."""
+        """Return a master's stored state; raise `StorageFailed` if it is damaged."""
         ...
 
     def save(self, write: Write) -> None:
-        """Make one write durable, as a whole, before returning; or raise `StorageFailed`."""
+        """Make a write durable atomically before returning, or raise `StorageFailed`."""
         ...
 
     def load_stable(self) -> dict[str, Any]:
-        """Return the values that `save_stable` stored last, `{}` if there are none."""
+        """Return the values from the last `save_stable`, or `{}`."""
         ...
 
     def save_stable(self, values: Mapping[str, Any]) -> None:
-        """Replace the stored values by these, durably and as a whole.
+        """Replace the stored values, durably and atomically.
 
         Values are plain data: None, bool, numbers, str, bytes, lists and dicts of them. Tuples and sets
         come back as lists. Other values raise `InvalidConfig`.
@@ -53,10 +55,11 @@ class Disk(Protocol):
 
 
 def check_write(write: Write, base: Index, last: Index, follows: bool) -> Index:
-    """Refuse a write that does not fit a log of (`base`, `last`]; return the last index after it.
+    """Validate a write against a log with the indices (`base`, `last`]; return the last index after it.
 
-    `follows` says whether the log continues the write's snapshot: it holds an entry of that index and
-    term, or starts right after them. Takes the same time for a log of any length: only its ends are checked.
+    `follows` is whether the log continues the write's snapshot: it has an entry with that index and term,
+    or starts right
+    after them. Only the ends of the log are checked, so this takes constant time.
     """
     if write.snapshot is not None:
         taken = write.snapshot.index
@@ -83,14 +86,14 @@ def check_stored(stored: Stored, name: str) -> Stored:
     Parameters
     ----------
     stored : Stored
-        What was read from the disk.
+        The contents of the disk.
     name : str
         The disk's name, for the message.
 
     Raises
     ------
     StorageFailed
-        If the contents break the law above; the message says how.
+        If the log has a gap, a decreasing term, or a commit index beyond its end.
 
     Examples
     --------
@@ -117,19 +120,19 @@ def check_stored(stored: Stored, name: str) -> Stored:
 
 
 def damaged(name: str, fact: str) -> StorageFailed:
-    """Make the error for a disk whose contents cannot be trusted."""
+    """Return the error for a disk whose contents are damaged."""
     advice = "do not start from it: remove this node from the cluster and let it rejoin with an empty disk"
     return StorageFailed(f"{name} {fact}; {advice}", path=name, reason=fact)
 
 
 def failed(name: str, reason: str) -> StorageFailed:
-    """Make the error for a disk that could not read or write."""
+    """Return the error for a failed read or write."""
     advice = "restart the node once the cause is removed"
     return StorageFailed(f"{name}: {reason}; {advice}", path=name, reason=reason)
 
 
 def pack(values: Mapping[str, Any]) -> bytes:
-    """Turn stable values into bytes, or raise an error that names the one that is not plain data.
+    """Encode stable values; raise `InvalidConfig` with the key of any that is not plain data.
 
     Examples
     --------
@@ -156,7 +159,7 @@ def pack(values: Mapping[str, Any]) -> bytes:
 
 
 def unpack(data: bytes) -> dict[str, Any]:
-    """Read back what `pack` made."""
+    """Decode the result of `pack`."""
     return msgspec.msgpack.decode(data, type=dict[str, Any])
 
 

@@ -1,10 +1,13 @@
-"""A connection to an SQLite file that keeps all other connections out.
+"""An SQLite connection with exclusive access to its file.
 
-SQLite's own POSIX locks end when the process closes any descriptor of the file, for example after copying it
-(sqlite.org/howtocorrupt.html, 2.2). So SQLite's locking is turned off, and the file is locked through a descriptor of
-its own, with a lock that other SQLite programs respect. On Windows SQLite's locks belong to its handle and are enough.
+SQLite's own POSIX locks are released when the process closes any descriptor of the file, for example
+after copying it
+(sqlite.org/howtocorrupt.html, 2.2). So SQLite's locking is disabled, and the file is locked through a
+separate descriptor,
+with a lock that other SQLite programs respect. On Windows, SQLite's locks belong to its handle and are
+sufficient.
 
-Law: the lock is held until the connection is closed or its process dies. A forked child does not hold it.
+The lock is held until the connection is closed or its process dies. A forked child does not inherit it.
 """
 
 from __future__ import annotations
@@ -95,9 +98,8 @@ def _connect(path: Path, options: str, wait_secs: float) -> ExclusiveConnection:
 
 def _set_lock(descriptor: int, *, is_held: bool) -> bool:
     """Take or release the lock without waiting; return whether that succeeded."""
-    if (
-        sys.platform == "linux"
-    ):  # here `flock` does not conflict with SQLite's locks; on macOS and BSD it does
+    # On Linux, unlike macOS and BSD, `flock` does not conflict with SQLite's locks.
+    if sys.platform == "linux":
         import fcntl
 
         whole_file = struct.pack("hhqqi4x", fcntl.F_WRLCK if is_held else fcntl.F_UNLCK, os.SEEK_SET, 0, 0, 0)

@@ -1,7 +1,8 @@
-"""A disk that fails on request, on top of one that works.
+"""A wrapper that injects faults into another disk.
 
-Law: without a fault it behaves as the disk below it. Every fault comes from a plan, a call or a seeded
-generator, so that the run can be repeated.
+Without a fault it behaves like the wrapped disk. Every fault comes from a plan, a call or a seeded
+generator, so runs are
+reproducible.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ from agentflow.storage.memory import MemoryDisk
 
 
 class DiskFault(StrEnum):
-    """What can happen to one write."""
+    """The ways in which a write can go wrong."""
 
     FAIL = "fail"
-    """It raises and stores nothing; the next write may work."""
+    """The write raises and stores nothing. The next one may succeed."""
     FULL = "full"
-    """It raises and stores nothing, and so do all later writes until `make_room`."""
+    """The write raises and stores nothing, as do all later writes until `make_room`."""
     TORN = "torn"
-    """Power fails during the write: it and all later ones raise until `crash`, which decides what is left of it."""
+    """Power fails during the write. It and all later ones raise until `crash`, which decides what remains of it."""
     LOST = "lost"
-    """It returns without being synced: the next write without a fault stores it too, a `crash` loses it."""
+    """The write returns without being synced. The next successful write syncs it, and a `crash` loses it."""
     STALL = "stall"
-    """It takes long; `stalled_s` says how long."""
+    """The write is slow; `stalled_s` is its duration."""
 
 
 class DiskFaults(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,21 +50,21 @@ _Op: TypeAlias = Write | dict[str, Any]
 
 
 class FaultyDisk:
-    """A disk with faults.
+    """A disk with injected faults.
 
     Parameters
     ----------
     inner : Disk
-        The disk below; it holds what is really durable.
+        The wrapped disk, which holds the durable state.
     plan : mapping of int to DiskFault, optional
         Faults by the number of the write, counted from 1.
     chances : DiskFaults, optional
         Probabilities of faults for writes that the plan does not name.
     rng : random.Random, optional
-        The source of chance; required with `chances`.
+        The random generator; required with `chances`.
     atomic : bool
-        Whether a torn write leaves all or nothing, as on a sound disk. Otherwise part of it may stay,
-        and `load` raises if it can tell.
+        Whether a torn write is stored completely or not at all, as on a correct disk. Otherwise part of it may
+        remain, and `load` raises if that breaks the log.
     wait : callable, optional
         Called with the seconds of a stall, to wait in real time; a simulation reads `stalled_s` instead.
 
@@ -104,7 +105,7 @@ class FaultyDisk:
         self.writes = 0
         """Number of writes so far, failed ones included."""
         self.landed: dict[DiskFault, int] = {}
-        """How often each fault took place."""
+        """How many times each fault has occurred."""
         self._rng = rng or random.Random(0)
         self._wait = wait
         self._is_full = False
@@ -116,7 +117,7 @@ class FaultyDisk:
         return f"<FaultyDisk over {self.inner!r}>"
 
     def load(self) -> Stored:
-        """Return everything stored, unsynced writes included."""
+        """Return the stored state, including unsynced writes."""
         self._check_readable()
         return self._view().load()
 
@@ -125,30 +126,33 @@ class FaultyDisk:
         self._write(write)
 
     def load_stable(self) -> dict[str, Any]:
-        """Return the values stored last."""
+        """Return the values from the last `save_stable`."""
         self._check_readable()
         return self._view().load_stable()
 
     def save_stable(self, values: Mapping[str, Any]) -> None:
-        """Replace the stored values by these, unless a fault prevents it."""
+        """Replace the stored values, unless a fault prevents it."""
         self._write(unpack(pack(values)))
 
     def close(self) -> None:
-        """Close the disk below."""
+        """Close the wrapped disk."""
         self.inner.close()
 
     # --- for tests and the nemesis ----------------------------------------------------------------
 
     def inject(self, fault: DiskFault) -> None:
-        """Make the next write fail in this way."""
+        """Apply a fault to the next write."""
         self.plan[self.writes + 1] = fault
 
     def make_room(self) -> None:
-        """End a `FULL`."""
+        """Clear a `FULL` fault."""
         self._is_full = False
 
     def crash(self) -> None:
-        """Lose power: unsynced writes are lost, and of a torn write a part, all or nothing is left."""
+        """Simulate a power cut.
+
+        Unsynced writes are lost, and a torn write is stored in part, in full or not at all.
+        """
         torn, self._torn = self._torn, None
         lost, self._unsynced = self._unsynced, []
         if torn is None or lost:
@@ -163,7 +167,7 @@ class FaultyDisk:
             _apply(self.inner, torn)
 
     def copy(self) -> FaultyDisk:
-        """Return a separate disk that will behave the same; the disk below must be a `MemoryDisk`."""
+        """Return an independent disk that behaves identically. The wrapped disk must be a `MemoryDisk`."""
         assert isinstance(self.inner, MemoryDisk)
         rng = random.Random()
         rng.setstate(self._rng.getstate())
@@ -180,7 +184,7 @@ class FaultyDisk:
         twin._unsynced = self._unsynced.copy()
         return twin
 
-    # --- how --------------------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------------------
 
     def _write(self, op: _Op) -> None:
         self.writes += 1
@@ -200,7 +204,7 @@ class FaultyDisk:
             self._torn = op
             raise failed(self._name, "power was lost during a write")
         if fault is DiskFault.LOST:
-            # Tried on a copy, so that a write that breaks the log is refused now and not when it is synced.
+            # Try it on a copy, so that an invalid write is rejected now rather than when it is synced.
             _apply(self._cached(), op)
             self._unsynced.append(op)
             return
@@ -232,7 +236,7 @@ class FaultyDisk:
         return dict(list(op.items())[:kept])
 
     def _view(self) -> Disk:
-        """Return the disk as a process sees it while writes are still in the system's cache."""
+        """Return the disk as a process sees it, including writes that are still in the page cache."""
         return self._cached() if self._unsynced else self.inner
 
     def _cached(self) -> MemoryDisk:

@@ -1,6 +1,6 @@
-"""A disk in memory: for the simulator, and for a live cluster that need not outlive its kernel.
+"""An in-memory disk, for the simulator and for clusters that need not outlive their kernel.
 
-Law: it outlives its node. A node that is killed and started again reads the same `MemoryDisk`.
+It outlives its node: a node that is killed and restarted reads the same `MemoryDisk`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class MemoryDisk:
         return f"<MemoryDisk {self.name}: entries {base + 1} to {base + len(self._entries)}>"
 
     def load(self) -> Stored:
-        """Return everything stored."""
+        """Return the stored state."""
         return check_stored(Stored(self._hard_state, self._snapshot, tuple(self._entries)), self.name)
 
     def save(self, write: Write) -> None:
@@ -68,22 +68,22 @@ class MemoryDisk:
             self._hard_state = write.hard_state
 
     def load_stable(self) -> dict[str, Any]:
-        """Return the values stored last."""
+        """Return the values from the last `save_stable`."""
         return unpack(self._stable)
 
     def save_stable(self, values: Mapping[str, Any]) -> None:
-        """Replace the stored values by these."""
+        """Replace the stored values."""
         self._stable = pack(values)
 
     def copy(self) -> MemoryDisk:
-        """Return a separate disk with the same contents, to which a simulation can rewind."""
+        """Return an independent disk with the same contents, for rewinding a simulation."""
         twin = MemoryDisk(self.name)
         twin._hard_state, twin._snapshot = self._hard_state, self._snapshot
         twin._entries, twin._stable = self._entries.copy(), self._stable
         return twin
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing."""
 
     def _follows(self, snapshot: Snapshot) -> bool:
         position = snapshot.index - self._snapshot.index - 1

@@ -1,11 +1,14 @@
 """A disk in one SQLite file, for clusters that outlive their kernel.
 
-Law: one `save` is one transaction, synced before it returns (write-ahead log, synchronous=FULL). Term,
-vote and entries become durable together or not at all: a vote that outlived the entries it was cast
-with, or the other way round, could elect two leaders (thesis 3.8).
+Each `save` is one transaction, synced before it returns (write-ahead log, synchronous=FULL). Term, vote
+and entries become
+durable together: a vote stored without the entries that it was based on, or the reverse, could elect two
+leaders (Raft
+thesis, section 3.8).
 
-SQLite's pages carry no checksums, so each record does. A file that is another program's, another node's,
-a newer version's, damaged or in use is refused, and nothing in it is changed.
+SQLite's pages have no checksums, so each record has one. A file that is damaged, in use, or belongs to
+another program,
+node or newer release is rejected without being modified.
 """
 
 from __future__ import annotations
@@ -29,7 +32,11 @@ from agentflow.storage.database_lock import connect_exclusively
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
 _VERSION = 3
-"""All formats have the same tables. Older releases would replay a log of format 2 to other placements, and cannot read the identity in 3."""
+"""The file format. All formats have the same tables.
+
+Older releases would derive different task placements from a log of format 2, and cannot read the identity
+in format 3.
+"""
 
 _SCHEMA = (
     "CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID",
@@ -84,14 +91,14 @@ class SqliteDisk:
         self._lock = threading.Lock()
         self._broken = ""
         self._is_outdated = False
-        """Whether the file has an older format; it gets this one with the first write."""
+        """Whether the file has an older format. The first write upgrades it."""
         self._connection: sqlite3.Connection | None = None
         try:
             make_folder(self.path.parent, mode=0o777)
             is_new = not self.path.exists()
             if is_new:
                 self.path.touch(mode=0o600)  # SQLite's other files get the same mode
-            # Calls come one at a time, but from different threads; the lock makes sure of it.
+            # The connection is used from different threads, which `_lock` serializes.
             connection = connect_exclusively(self.path, wait_secs)
         except BlockingIOError as error:
             raise _in_use(str(self.path)) from error
@@ -113,7 +120,7 @@ class SqliteDisk:
         return f"<SqliteDisk {self.path} of {self.node_id}>"
 
     def load(self) -> Stored:
-        """Read everything back, checking every record."""
+        """Read the stored state, and verify every record's checksum."""
         with self._lock:
             return self._read()
 
@@ -144,13 +151,13 @@ class SqliteDisk:
             self._last, self._is_outdated = last, False
 
     def load_stable(self) -> dict[str, Any]:
-        """Return the values stored last."""
+        """Return the values from the last `save_stable`."""
         with self._lock:
             body = self._get(self._usable(), "stable")
         return {} if body is None else unpack(body)
 
     def save_stable(self, values: Mapping[str, Any]) -> None:
-        """Replace the stored values by these."""
+        """Replace the stored values."""
         body = pack(values)
         with self._lock:
             connection = self._usable()
@@ -161,7 +168,7 @@ class SqliteDisk:
                 raise
 
     def close(self) -> None:
-        """Close the file. Closing twice is fine."""
+        """Close the file. Idempotent."""
         with self._lock:
             connection, self._connection = self._connection, None
             if connection is not None:
@@ -299,9 +306,11 @@ class SqliteDisk:
     def _undo(self, connection: sqlite3.Connection, error: BaseException) -> None:
         """Roll back a failed transaction, and raise `StorageFailed` with SQLite's message.
 
-        After a failed sync the kernel may have thrown the pages away and call the next sync a success
-        (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020), so only a full disk,
-        which is noticed before anything is synced, leaves this disk usable.
+        After a failed sync, the kernel may drop the dirty pages and report the next sync as successful
+        (Rebello et al., "Can
+        Applications Recover from fsync Failures?", ATC 2020). The disk therefore stays usable only after
+        a disk-full error,
+        which occurs before anything is synced.
         """
         is_clean = not isinstance(error, sqlite3.Error) or _code(error) == sqlite3.SQLITE_FULL
         try:
