@@ -1,12 +1,13 @@
-"""Backups of a cluster of processes, and the two ways back: restoring one, and recovering from a surviving disk.
+"""Backs up a cluster of processes, restores a backup, and recovers a cluster from a surviving disk.
 
-Law: nothing here unpickles a value. A cluster that goes back in time gets a new incarnation, and repeats no run id.
+Values are copied as bytes and never unpickled. A restored or recovered cluster starts a new incarnation
+of its history,
+and never reuses a run id.
 
-`archive`    the file: its members, its checksum, and what is refused
-`contents`   which values belong to a run
-`tables`     reading the masters' tables, from processes that run or from their disks
-`taking`     `agentflow backup`: tables and values that fit each other
-`restart`    the first state of a new incarnation
-`restoring`  `agentflow restore`
-`recovery`   `agentflow recover`
+`archive`      the backup file: its members, its checksum, and which values belong to a run
+`tables`       reads the masters' tables, from running processes or from their disks
+`taking`       `agentflow backup`: copies tables and values that are consistent with each other
+`incarnation`  builds the initial state of a new incarnation
+`restoring`    `agentflow restore`
+`recovery`     `agentflow recover`
 """

@@ -1,7 +1,7 @@
-"""The file of a backup: an uncompressed ZIP archive that ends with the SHA-256 of all its other bytes.
+"""The backup file: an uncompressed ZIP archive that ends with the SHA-256 of all preceding bytes.
 
-Law: the file gets its name when it is complete and on disk. A reader checks every byte before it returns anything, and
-never uses the name of a member as a path.
+The file gets its final name only when it is complete and synced. A reader verifies the checksum before it returns
+anything, and never uses a member's name as a path.
 """
 
 from __future__ import annotations
@@ -15,17 +15,30 @@ import tempfile
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, NamedTuple, Protocol
 
 import msgspec
 
 from agentflow._util.portable_files import sync_folder
+from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import RunState
 from agentflow.core.control.snapshot import load, save
+from agentflow.core.nodes.messages import growth_of
 from agentflow.errors import InvalidConfig
+from agentflow.objects import Key
 from agentflow.remote.home import HomeSettings
 
-__all__ = ["Backup", "BackupWriter", "Manifest", "read_backup", "write_backup"]
+__all__ = [
+    "Backup",
+    "BackupWriter",
+    "Item",
+    "Manifest",
+    "PackedValues",
+    "items_of",
+    "read_backup",
+    "write_backup",
+]
 
 FORMAT: Final = 1
 
@@ -38,20 +51,20 @@ _MANIFEST_BYTES_MAX: Final = 16 << 20
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """What `backup.json` holds.
+    """The contents of `backup.json`.
 
     Parameters
     ----------
     taken : float
-        Unix time at which the tables were read.
+        The Unix time at which the tables were read.
     index : int
-        The last entry of the log that the tables include.
+        The last log entry that the tables include.
     home : HomeSettings, optional
-        Those of a cluster at a home.
+        The settings, if the cluster is at a home.
     module_folders : list of str
-        Where the workers of a home import from.
+        The import path of a home's workers.
     token_max : int
-        The largest fencing token of a home's own locks.
+        The largest fencing token in a home's lock database.
     """
 
     format: int = FORMAT
@@ -63,7 +76,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Format(msgspec.Struct, frozen=True):
-    """What the manifest of every format has."""
+    """The one field that the manifest has in every format."""
 
     format: int
 
@@ -80,11 +93,11 @@ class BackupWriter:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has no value yet."""
+        """Whether no value has been added yet."""
         return not self._members
 
     def add(self, member: str, contents: IO[bytes]) -> None:
-        """Copy a value. If reading it fails, the error ends the whole backup."""
+        """Copy a value into the backup. An error while reading it aborts the whole backup."""
         with self._archive.open(member, "w", force_zip64=True) as file:
             shutil.copyfileobj(contents, file, _CHUNK_BYTES)
         self._members.add(member)
@@ -125,7 +138,7 @@ def _check_free(path: Path) -> None:
 
 
 class Backup:
-    """A backup that was checked and is open for reading."""
+    """A verified backup that is open for reading."""
 
     def __init__(self, archive: zipfile.ZipFile, manifest: Manifest) -> None:
         self._archive = archive
@@ -143,7 +156,7 @@ class Backup:
 
 @contextlib.contextmanager
 def read_backup(path: Path) -> Iterator[Backup]:
-    """Check a backup and open it.
+    """Verify a backup and open it.
 
     Raises
     ------
@@ -156,7 +169,7 @@ def read_backup(path: Path) -> Iterator[Backup]:
             backup = Backup(archive, _checked_manifest(path, file, archive))
         except InvalidConfig:
             raise
-        # These are what zipfile and msgspec raise for bytes that make no sense.
+        # zipfile and msgspec raise all of these for malformed input.
         except (
             zipfile.BadZipFile,
             KeyError,
@@ -203,7 +216,7 @@ def _checked_manifest(path: Path, file: IO[bytes], archive: zipfile.ZipFile) -> 
 
 
 def _digest(file: IO[bytes]) -> bytes:
-    """Return the SHA-256, in hexadecimal, of all bytes before the place where it is stored."""
+    """Return the hexadecimal SHA-256 of everything before the stored checksum."""
     left = file.seek(0, os.SEEK_END) - _DIGEST_CHARACTERS
     file.seek(0)
     digest = hashlib.sha256()
@@ -215,3 +228,40 @@ def _digest(file: IO[bytes]) -> bytes:
 
 def _unusable(path: Path, fact: str) -> InvalidConfig:
     return InvalidConfig(f"{path} {fact}; nothing was restored. Use another copy of the backup", field="file")
+
+
+class PackedValues(Protocol):
+    """A store whose values can be copied as bytes."""
+
+    def open_packed(self, key: Key) -> IO[bytes]:
+        """Open a value's bytes; raise `FileNotFoundError` if there is none."""
+        ...
+
+    def put_packed(self, key: Key, packed: IO[bytes]) -> None:
+        """Write a value from its bytes."""
+        ...
+
+
+class Item(NamedTuple):
+    """A value that a run refers to.
+
+    Its `member` name in a backup identifies its contents; its `key` may be reused.
+    """
+
+    member: str
+    key: Key
+    is_irreplaceable: bool = False
+    """Whether an active run fails without it. Other values can be recomputed."""
+
+
+def items_of(run: RunState) -> Iterator[Item]:
+    """Yield a run's functions and arguments, then its results, then the exceptions of its failed attempts."""
+    yield Item(f"calls/{run.id}", ("payload", run.payload), is_irreplaceable=True)
+    for _, _, attempt in run.within:
+        yield Item(f"workflows/{attempt}", ("payload", growth_of(attempt)), is_irreplaceable=True)
+    for task, attempt in enumerate(run.value):
+        if attempt >= 0 and task not in run.released:
+            yield Item(f"results/{attempt}", ("value", attempt), is_irreplaceable=task in run.borrowed)
+    for row in run.history:
+        if row.state is AttemptState.FAILED:
+            yield Item(f"errors/{row.attempt}", ("error", row.attempt))

@@ -1,12 +1,16 @@
-"""The first state of a new incarnation, made from tables of an earlier time.
+"""Builds the initial state of a new incarnation from the tables of an earlier time.
 
-Law: no number that the lost time may have given out is given out again. Nobody knows those numbers, so a counter jumps to
-where it would be if it had advanced at its top speed since 1970. That also keeps two restores of one backup apart.
+Invariant: no run id or fencing token that was issued after that time is issued again. Those numbers are
+unknown, so each
+counter jumps to the value that it would have after advancing at its top speed since 1970. This also
+separates two restores
+of the same backup.
 """
 
 from __future__ import annotations
 
 import secrets
+import sqlite3
 import time
 from collections.abc import Iterable
 from contextlib import closing
@@ -17,25 +21,26 @@ from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, Remo
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import new_incarnation, save
 from agentflow.core.raft import Snapshot, Stored, Write
+from agentflow.errors import StorageFailed
 from agentflow.ids import Index, NodeId, Term
 from agentflow.storage.sqlite import SqliteDisk
 
-__all__ = ["command_plane", "first_write", "jump", "save_to"]
+__all__ = ["apply_commands", "first_write", "jump", "largest_token", "save_to", "start_tokens_above"]
 
 RUNS_PER_SEC_MAX: Final = 10_000
 
 JUMP_MIN: Final = 1_000_000
-"""How far a counter jumps at least, should the clock be behind."""
+"""The minimum jump of a counter, in case the clock is behind."""
 
 _CLIENT: Final = "//backup"
 
 
 def first_write(plane: Plane, index: Index, term: Term, masters: Iterable[NodeId]) -> Write:
-    """Return what every disk of the new incarnation begins with; `plane` is changed on the way.
+    """Return the write that initializes every disk of the new incarnation. It modifies `plane`.
 
-    Workers and clients are forgotten, and the tasks that were running are queued without using up a retry.
+    Workers and clients are removed, and tasks that were running are queued again without using up a retry.
     """
-    command_plane(plane, map(RemoveWorker, list(plane.workers)))
+    apply_commands(plane, map(RemoveWorker, list(plane.workers)))
     plane.workers.clear()
     plane.sessions.of.clear()
     runs, attempts, delays = plane.made
@@ -45,17 +50,50 @@ def first_write(plane: Plane, index: Index, term: Term, masters: Iterable[NodeId
 
 
 def save_to(path: Path, master: NodeId, write: Write) -> None:
-    """Save a write to a master's disk, which is made if there is none."""
+    """Save a write to a master's disk, creating the file if necessary."""
     with closing(SqliteDisk(path, master)) as disk:
         disk.save(write)
 
 
 def jump(counter: int, per_sec_max: int) -> int:
-    """Return a number above all that a counter can have reached since it had this value."""
+    """Return a number above any that a counter can have reached since it had this value."""
     return max(counter + JUMP_MIN, int(time.time() * per_sec_max))
 
 
-def command_plane(plane: Plane, commands: Iterable[LoggedCommand]) -> None:
-    """Apply commands to tables that no master holds, without letting time pass."""
+def apply_commands(plane: Plane, commands: Iterable[LoggedCommand]) -> None:
+    """Apply commands to an offline control plane, without advancing its time."""
     plane.apply(Batch(plane.at, tuple(ClientOp(_CLIENT, at, 0, each) for at, each in enumerate(commands))))
     plane.sessions.of.pop(_CLIENT, None)
+
+
+def largest_token(database: Path) -> int:
+    """Return the largest fencing token in a lock database, or 0 if there is none."""
+    if not database.is_file():
+        return 0
+    try:
+        with closing(sqlite3.connect(database, timeout=30.0)) as connection:
+            if not connection.execute(
+                "SELECT 1 FROM sqlite_master WHERE name = 'distributed_locks'"
+            ).fetchall():
+                return 0
+            return int(
+                connection.execute("SELECT max(fencing_token) FROM distributed_locks").fetchone()[0] or 0
+            )
+    except sqlite3.Error as error:
+        raise StorageFailed(
+            f"the locks in {database} cannot be read ({error}), so no backup was written", path=str(database)
+        ) from None
+
+
+def start_tokens_above(database: Path, token: int) -> None:
+    """Create a lock database in which every key's first token is greater than `token`."""
+    from agentflow.locks.dialects.sqlite import Sqlite
+
+    database.touch(mode=0o600)
+    try:
+        with closing(sqlite3.connect(database, isolation_level=None)) as connection:
+            for statement in Sqlite.schema:
+                connection.execute(statement)
+            connection.execute("INSERT INTO distributed_locks VALUES ('', NULL, ?, NULL, 0, NULL)", (token,))
+    except sqlite3.Error as error:
+        raise StorageFailed(f"{database} cannot be written ({error})", path=str(database)) from None

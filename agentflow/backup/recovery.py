@@ -1,7 +1,7 @@
-"""Making a working cluster from the newest disk that has survived the loss of a majority.
+"""Recovers a cluster that has lost a majority of its disks from the newest remaining one.
 
-Law: planning changes nothing, and recovering keeps every old disk. The survivor changes first, in one transaction, so a
-recovery that was interrupted can be repeated.
+Planning changes nothing, and recovery keeps a copy of every old disk. The surviving disk is changed first, in one
+transaction, so an interrupted recovery can be repeated.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from agentflow._util.portable_files import sync_folder
-from agentflow.backup.restart import first_write, save_to
+from agentflow.backup.incarnation import first_write, save_to
 from agentflow.backup.tables import Survivors, read_disks
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
@@ -26,7 +26,7 @@ __all__ = ["disks_at", "recover", "survivors_of"]
 
 @contextlib.contextmanager
 def disks_at(place: Path) -> Iterator[dict[NodeId, Path]]:
-    """Name the disks of a home's masters, which cannot start meanwhile; or the one disk of a data folder."""
+    """Yield the disks of a home's masters, which are locked meanwhile, or the one disk in a data folder."""
     home = Home(place)
     if not home.exists:
         yield _standalone_disk(place)
@@ -61,7 +61,7 @@ def _standalone_disk(place: Path) -> dict[NodeId, Path]:
 
 
 def survivors_of(paths: Mapping[NodeId, Path]) -> Survivors:
-    """Read the disks; raise `Refused` if none is of use."""
+    """Read the disks; raise `Refused` if none is usable."""
     survivors = read_disks(paths)
     if not survivors.disks:
         raise Refused(
@@ -71,7 +71,7 @@ def survivors_of(paths: Mapping[NodeId, Path]) -> Survivors:
 
 
 def recover(paths: Mapping[NodeId, Path], survivors: Survivors) -> Path:
-    """Make these masters the only members of a new incarnation; return the folder that has their old disks."""
+    """Make these masters the only members of a new incarnation; return the folder with their old disks."""
     newest = survivors.newest
     folder = paths[newest.master].parent
     write = first_write(newest.plane, newest.index, newest.term, paths)

@@ -1,6 +1,6 @@
-"""Making a home, or the disks and values of masters on several machines, from a backup.
+"""Restores a backup as a home, or as the disks and values of masters on several machines.
 
-Law: the backup and the targets are checked before anything is written, and a restore that fails removes what it wrote.
+The backup and the targets are validated before anything is written, and a failed restore removes what it wrote.
 """
 
 from __future__ import annotations
@@ -16,10 +16,8 @@ from typing import Final
 import msgspec
 
 from agentflow._util.portable_files import open_descriptor, sync_folder
-from agentflow.backup.archive import Backup, read_backup
-from agentflow.backup.contents import PackedValues, items_of
-from agentflow.backup.restart import first_write, jump, save_to
-from agentflow.backup.tokens import start_tokens_above
+from agentflow.backup.archive import Backup, PackedValues, items_of, read_backup
+from agentflow.backup.incarnation import first_write, jump, save_to, start_tokens_above
 from agentflow.core.control.identity import ClusterIdentity, values_url
 from agentflow.core.raft import Write
 from agentflow.errors import InvalidConfig
@@ -38,7 +36,7 @@ _STAGING: Final = ".restoring"
 
 
 def restore_home(path: Path, home: Home) -> Backup:
-    """Make a new home from the backup of one; return the backup, which is closed."""
+    """Create a home from the backup of a home; return the closed backup."""
     _check_empty(home.folder)
     with read_backup(path) as backup:
         manifest = backup.manifest
@@ -51,7 +49,7 @@ def restore_home(path: Path, home: Home) -> Backup:
         masters = _checked_masters(manifest.home.masters)
         for worker in manifest.home.workers:
             check_name(worker)
-        # With another id it gets other certificates, so no process of the old home can connect to it.
+        # A new id means new certificates, so no process of the old home can connect.
         settings = msgspec.structs.replace(
             manifest.home,
             format=FORMAT,
@@ -72,11 +70,11 @@ def restore_home(path: Path, home: Home) -> Backup:
 
 
 def restore_machines(path: Path, target: Path, masters: Sequence[NodeId], objects: str) -> Backup:
-    """Write a disk for each master into a folder, and the values to a new place; return the backup, which is closed."""
+    """Write a disk for each master to a folder, and the values to a new URL; return the closed backup."""
     masters = _checked_masters(masters)
     _check_empty(target)
     with read_backup(path) as backup, contextlib.ExitStack() as on_error:
-        # The old place has no folder of this name, so a worker that still names that place is refused.
+        # The old location has no folder of this name, so a worker that still uses it is refused.
         token = secrets.token_hex(8)
         before = backup.plane.identity or ClusterIdentity(token, folder="")
         identity = backup.plane.tables.identity = msgspec.structs.replace(before, folder=token)
@@ -104,7 +102,7 @@ def _first_write(backup: Backup, masters: Sequence[NodeId]) -> Write:
 
 
 def _put_values(backup: Backup, values: PackedValues, written: list[Key]) -> None:
-    """Copy the values that the tables refer to, and note their keys; the backup may have others, of released runs."""
+    """Copy the values that the tables refer to, and append their keys to `written`. Skip those of released runs."""
     keys = {item.key: item.member for run in backup.plane.runs.values() for item in items_of(run)}
     for key, member in keys.items():
         if member in backup:
@@ -124,7 +122,7 @@ def _checked_masters(masters: Sequence[NodeId]) -> tuple[NodeId, ...]:
 def _check_empty(target: Path) -> None:
     if os.path.lexists(target) and not target.is_dir():
         raise InvalidConfig(f"{target} is not a folder; name a new or empty one", field="target")
-    # A volume of its own has lost+found.
+    # The root of a volume contains lost+found.
     if target.exists() and (names := set(os.listdir(target)) - {"lost+found"}):
         fact = "has a restore that is running or was killed" if _STAGING in names else "is not empty"
         raise InvalidConfig(
@@ -135,9 +133,9 @@ def _check_empty(target: Path) -> None:
 
 @contextlib.contextmanager
 def _staged(target: Path, last: str = "") -> Iterator[Path]:
-    """Give a folder whose contents are moved into the target when all are on disk; `last` is moved last.
+    """Yield a staging folder, then sync its contents and move them into the target. `last` is moved last.
 
-    It is inside the target, which may be a mount point.
+    The staging folder is inside the target, which may be a mount point.
     """
     is_new = not target.exists()
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -158,7 +156,7 @@ def _staged(target: Path, last: str = "") -> Iterator[Path]:
 
 
 def _sync_tree(root: Path) -> None:
-    """Sync all files after all were written, which takes a fraction of the time of syncing each as it is written."""
+    """Sync all files below a folder. This is much faster than syncing each file as it is written."""
     for folder, _, names in os.walk(root):
         for name in names:
             with open(os.path.join(folder, name), "r+b", opener=open_descriptor) as file:

@@ -1,6 +1,6 @@
-"""Reading the masters' tables, from processes that run or from their disks.
+"""Reads the masters' tables, from running processes or from their disks.
 
-Law: tables that are read from a majority include every command that was acknowledged before the call.
+Tables that are read from a majority include every command that was acknowledged before the call.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from agentflow.remote.mirrors import Mirrors, ask
 from agentflow.remote.operations import MasterReport, StatusRequest
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials, Links, Roster
-from agentflow.transport.tcp.first_contact import let_in
+from agentflow.transport.tcp.first_contact import wait_for_peer
 
-__all__ = ["Reading", "Survivors", "read_disks", "read_running"]
+__all__ = ["Survivors", "TablesSnapshot", "read_disks", "read_running"]
 
 LEADER_SECS: Final = 30.0
-"""How long the masters may take to show a leader that a majority follows."""
+"""How long to wait for a leader that a majority follows."""
 
 CATCH_UP_SECS: Final = 300.0
-"""How long their tables may take to arrive after that."""
+"""How long to wait for the tables after that."""
 
 POLL_SECS: Final = 0.05
 
 
-class Reading(msgspec.Struct, frozen=True):
-    """The tables after the log's entry `index`."""
+class TablesSnapshot(msgspec.Struct, frozen=True):
+    """The tables after the log entry `index`."""
 
     plane: Plane
     index: Index
@@ -52,34 +52,34 @@ class Reading(msgspec.Struct, frozen=True):
 
 async def read_running(
     credentials: Credentials, masters: Collection[NodeId], address_of: Callable[[NodeId], Address | None]
-) -> Reading:
-    """Read the tables of a cluster that runs; the masters that are named tell where the others are."""
-    places: dict[NodeId, Address | None] = dict.fromkeys(masters)
+) -> TablesSnapshot:
+    """Read the tables of a running cluster. The other masters are discovered through those in `masters`."""
+    addresses: dict[NodeId, Address | None] = dict.fromkeys(masters)
 
     def hear_roster(_: NodeId, roster: Roster) -> None:
-        places.update(roster.members)
-        for master in places:
+        addresses.update(roster.members)
+        for master in addresses:
             links.keep(master)
 
     links = Links(
         credentials,
         f"{credentials.name}.{secrets.token_hex(4)}",
         receive=lambda _: None,
-        address_of=lambda node: address_of(node) or places.get(node),
+        address_of=lambda node: address_of(node) or addresses.get(node),
         hear_roster=hear_roster,
     )
     try:
         for master in masters:
             links.keep(master)
-        await let_in(links, LEADER_SECS)
-        index, group = await _find_majority(links, places)
-        # Only these are read: another master may hold the log of another incarnation.
+        await wait_for_peer(links, LEADER_SECS)
+        index, group = await _find_majority(links, addresses)
+        # Read only from this group: another master may hold the log of another incarnation.
         mirrors = Mirrors(links, MergedTrace(1, str), master_config(raft_config(), HEALTH))
         limit = time.monotonic() + CATCH_UP_SECS
         while time.monotonic() < limit and any(peer.id in group for peer in links.peers()):
             await mirrors.refresh(group)
             if mirrors.replica.applied >= index:
-                return Reading(mirrors.replica.plane, mirrors.replica.applied)
+                return TablesSnapshot(mirrors.replica.plane, mirrors.replica.applied)
             await asyncio.sleep(POLL_SECS)
         raise NoResponders(f"{', '.join(group)} stopped answering, so no backup was written; try again")
     finally:
@@ -87,12 +87,12 @@ async def read_running(
 
 
 async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Index, tuple[NodeId, ...]]:
-    """Ask each master again and again, none waiting for another, until `read_index` has an answer."""
+    """Poll each master independently until `read_index` succeeds."""
     reports: dict[NodeId, MasterReport] = {}
     asking: dict[NodeId, asyncio.Task[None]] = {}
 
-    async def look(master: NodeId) -> None:
-        with contextlib.suppress(AgentflowError):  # it is asked again
+    async def poll(master: NodeId) -> None:
+        with contextlib.suppress(AgentflowError):  # retried in the next round
             if report := (await ask(links, master, StatusRequest(seen=sys.maxsize), LEADER_SECS)).master:
                 reports[master] = report
 
@@ -101,7 +101,7 @@ async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Ind
         while time.monotonic() < limit:
             for master in masters:
                 if master not in asking or asking[master].done():
-                    asking[master] = asyncio.ensure_future(look(master))
+                    asking[master] = asyncio.ensure_future(poll(master))
             await asyncio.wait(asking.values(), timeout=POLL_SECS)
             leaders = [each.raft for each in reports.values() if each.serving]
             if found := read_index(leaders, [each.raft for each in reports.values()]):
@@ -119,10 +119,11 @@ async def _find_majority(links: Links, masters: Collection[NodeId]) -> tuple[Ind
 def read_index(
     leaders: Collection[RaftReport], reports: Collection[RaftReport]
 ) -> tuple[Index, tuple[NodeId, ...]] | None:
-    """Return an index that includes all that was committed before the reports were requested, and the masters that prove it.
+    """Return an index that covers everything committed before the reports, and the masters that confirm it.
 
-    A leader that has applied an entry of its term knows of every earlier commit, unless a later leader was elected. Then no
-    majority would follow it (Raft thesis, section 6.4), and the result is None.
+    A leader that has applied an entry of its own term knows of every earlier commit, unless a later
+    leader has been elected.
+    In that case no majority follows it (Raft thesis, section 6.4), and the result is None.
     """
     for leader in leaders:
         group = tuple(each.id for each in reports if (each.term, each.leader) == (leader.term, leader.id))
@@ -135,9 +136,9 @@ def read_index(
 
 
 class Survivor(msgspec.Struct, frozen=True):
-    """A disk that can be read: its tables after its whole log, which ends at `index`, and its latest term.
+    """A readable disk: its tables after replaying the whole log, which ends at `index`, and its latest term.
 
-    An entry past a disk's commit index may have been acknowledged, because that index lags behind.
+    The whole log is replayed because the stored commit index lags, so later entries may have been acknowledged.
     """
 
     master: NodeId
@@ -148,28 +149,28 @@ class Survivor(msgspec.Struct, frozen=True):
 
 
 class Survivors(msgspec.Struct, frozen=True):
-    """The disks of one incarnation that can be read, and what is wrong with each of the others."""
+    """The readable disks of one incarnation, and the problem with each of the others."""
 
     disks: list[Survivor]
     lost: dict[NodeId, str]
 
     @property
     def newest(self) -> Survivor:
-        """The one whose log is most up to date; it has every entry that one of the others knows to be committed."""
+        """The disk with the most up-to-date log. It has every entry that any other knows to be committed."""
         return max(self.disks, key=lambda each: (each.last_term, each.index))
 
     @property
     def losses(self) -> str:
-        """What is wrong with the others, as part of a sentence."""
+        """The problems with the other disks, for use in a message."""
         return "; ".join(f"the disk of {master} {fact}" for master, fact in self.lost.items())
 
 
 def read_disks(paths: Mapping[NodeId, Path]) -> Survivors:
-    """Read the disks of masters that do not run. One that is in use, or of a newer release, is an error."""
+    """Read the disks of stopped masters. Raises if one is in use or was written by a newer release."""
     found = {master: _read_disk(master, path) for master, path in paths.items()}
     lost = {master: each for master, each in found.items() if isinstance(each, str)}
     disks = [each for each in found.values() if not isinstance(each, str)]
-    # A disk without an identity has not heard of it yet, or is of an older release.
+    # A disk has no identity if it has not received that entry yet, or is from an older release.
     known = {each.master: each.plane.identity for each in disks if each.plane.identity is not None}
     if len({each.id for each in known.values()}) > 1:
         which = "; ".join(f"{paths[master]} has {identity}" for master, identity in known.items())
@@ -185,7 +186,7 @@ def read_disks(paths: Mapping[NodeId, Path]) -> Survivors:
 
 
 def _read_disk(master: NodeId, path: Path) -> Survivor | str:
-    """Return what a disk holds, or what is wrong with it."""
+    """Return a disk's contents, or a description of its problem."""
     if not path.is_file() or not path.stat().st_size:
         return "is missing"
     try:
@@ -194,7 +195,7 @@ def _read_disk(master: NodeId, path: Path) -> Survivor | str:
     except StorageFailed as error:
         if error.reason.startswith("in use"):
             raise Refused(f"{path} is in use; stop {master} first. Nothing was changed") from None
-        if error.reason.startswith("cannot be opened"):  # which says nothing of its contents
+        if error.reason.startswith("cannot be opened"):  # the contents may be fine
             raise
         return error.reason
     last = stored.entries[-1] if stored.entries else stored.snapshot

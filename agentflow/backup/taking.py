@@ -1,11 +1,14 @@
-"""Taking a backup: the masters' tables, and the values that they refer to.
+"""Takes a backup of the masters' tables and of the values that they refer to.
 
-Law: a backup has every run that was acknowledged before it began and was not released before it ended, with the values that
-the cluster has of it.
+A backup contains every run that was acknowledged before it started and not released before it ended, with
+all the values
+that the cluster has for that run.
 
-Clients delete values without asking the masters, so a value can vanish between the reading of the tables and its copy. The
-tables are therefore read again afterwards. If that shows such a loss, the newer tables take the place of the older, and only
-the values that are new are copied.
+Clients delete values without involving the masters, so a value can disappear between reading the tables
+and copying it.
+The tables are therefore read again afterwards. If they show such a loss, they replace the older tables,
+and only the new
+values are copied.
 """
 
 from __future__ import annotations
@@ -16,11 +19,9 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
-from agentflow.backup.archive import BackupWriter, Manifest, write_backup
-from agentflow.backup.contents import Item, PackedValues, items_of
-from agentflow.backup.restart import command_plane
-from agentflow.backup.tables import LEADER_SECS, Reading, read_disks, read_running
-from agentflow.backup.tokens import largest_token
+from agentflow.backup.archive import BackupWriter, Item, Manifest, PackedValues, items_of, write_backup
+from agentflow.backup.incarnation import apply_commands, largest_token
+from agentflow.backup.tables import LEADER_SECS, TablesSnapshot, read_disks, read_running
 from agentflow.core.control.commands import CancelRun, ForgetRun
 from agentflow.core.control.identity import values_url
 from agentflow.core.control.plane import Plane
@@ -40,32 +41,32 @@ from agentflow.transport.tcp.first_contact import credentials_for, find_masters
 __all__ = ["back_up_home", "back_up_machines"]
 
 ROUNDS: Final = 4
-"""How often values are copied at most. After that, runs that were released meanwhile are left out of the older tables."""
+"""The maximum number of copy rounds. After that, runs that were released meanwhile are dropped from the tables."""
 
 Absent = dict[RunId, list[Item]]
-"""The values that were not in the store, by run."""
+"""The values that were missing from the store, by run."""
 
 
 def back_up_home(home: Home, path: Path) -> tuple[Plane, Absent]:
-    """Back up a home, whether or not it runs; return the tables that were written, and what the store lacked."""
+    """Back up a running or stopped home; return the tables that were written, and the missing values."""
     home.check_release()
     check_folder(str(home.folder / "values"))
     with write_backup(path) as writer:
         taken = time.time()
-        reading, absent = copy_values(lambda: _read_home(home), home_values(home), writer)
+        snapshot, absent = copy_values(lambda: _read_home(home), home_values(home), writer)
         settings = home.settings()
         manifest = Manifest(
             taken=taken,
-            index=reading.index,
+            index=snapshot.index,
             home=settings,
             module_folders=home.module_folders(),
             token_max=largest_token(home.folder / "locks.db"),
         )
-        writer.describe(manifest, reading.plane)
-    return reading.plane, absent
+        writer.describe(manifest, snapshot.plane)
+    return snapshot.plane, absent
 
 
-def _read_home(home: Home) -> Reading:
+def _read_home(home: Home) -> TablesSnapshot:
     masters = home.settings().masters
     if any(map(home.is_alive, masters)):
         return asyncio.run(read_running(Credentials(home.certificate_of(USER)), masters, home.address_of))
@@ -75,7 +76,7 @@ def _read_home(home: Home) -> Reading:
             f"{home.folder} has no majority of its masters' disks ({disks.losses}), so a backup might lack acknowledged work and "
             "none was written; see what `agentflow recover` can save"
         )
-    return Reading(disks.newest.plane, disks.newest.index)
+    return TablesSnapshot(disks.newest.plane, disks.newest.index)
 
 
 def back_up_machines(
@@ -86,7 +87,7 @@ def back_up_machines(
     with write_backup(path) as writer, asyncio.Runner() as runner:
         masters = runner.run(find_masters(credentials, addresses, LEADER_SECS))
 
-        def read() -> Reading:
+        def read() -> TablesSnapshot:
             return runner.run(read_running(credentials, masters, masters.get))
 
         taken = time.time()
@@ -94,12 +95,12 @@ def back_up_machines(
         if (folder := missing_folder(url)) is not None:
             raise _no_values(f"{folder}, which does not exist,")
         values = remote_values(url)
-        reading, absent = copy_values(read, values, writer)
+        snapshot, absent = copy_values(read, values, writer)
         if absent and writer.is_empty and MARKER not in values:
             raise _no_values(values.url)
-        manifest = Manifest(taken=taken, index=reading.index)
-        writer.describe(manifest, reading.plane)
-    return reading.plane, absent
+        manifest = Manifest(taken=taken, index=snapshot.index)
+        writer.describe(manifest, snapshot.plane)
+    return snapshot.plane, absent
 
 
 def _no_values(place: str) -> InvalidConfig:
@@ -117,51 +118,52 @@ def _url_of_values(plane: Plane, objects: str | None) -> str:
 
 def _announced_objects(plane: Plane) -> str:
     workers = [each for each in plane.workers.values() if OBJECTS in each.attributes]
-    told = {str(each.attributes[OBJECTS]) for each in [each for each in workers if each.alive] or workers}
-    if len(told) != 1:
+    urls = {str(each.attributes[OBJECTS]) for each in [each for each in workers if each.alive] or workers}
+    if len(urls) != 1:
         fact = (
-            f"the workers name several places ({some(sorted(told))})" if told else "no worker has registered"
+            f"the workers name several places ({some(sorted(urls))})" if urls else "no worker has registered"
         )
         raise InvalidConfig(f"{fact}; say where the values are with --objects URL", field="objects")
-    return told.pop()
+    return urls.pop()
 
 
 def copy_values(
-    read: Callable[[], Reading], values: PackedValues, writer: BackupWriter
-) -> tuple[Reading, Absent]:
-    """Copy values until they fit a reading of the tables; return that reading, and what the cluster itself lacks."""
-    reading = read()
-    promised, rounds_left = set(reading.plane.runs), ROUNDS
+    read: Callable[[], TablesSnapshot], values: PackedValues, writer: BackupWriter
+) -> tuple[TablesSnapshot, Absent]:
+    """Copy values until they are consistent with a snapshot of the tables; return it and the missing values."""
+    snapshot = read()
+    required, rounds_left = set(snapshot.plane.runs), ROUNDS
     while True:
-        plane, rounds_left = reading.plane, rounds_left - 1
+        plane, rounds_left = snapshot.plane, rounds_left - 1
         absent = _copy_round(plane, values, writer)
         later = read()
         runs = later.plane.runs
-        # Also one whose values were all found: the next run with its idempotency key stores its calls under the same key.
+        # A released run counts even if all its values were found: the next run with its idempotency key
+        # stores its calls under the same key.
         released = plane.runs.keys() - runs.keys()
-        overtaken = {
+        changed = {
             each for each in absent.keys() - released if runs[each].changes != plane.runs[each].changes
         }
-        if not rounds_left or promised.isdisjoint(released | overtaken):
+        if not rounds_left or required.isdisjoint(released | changed):
             stuck = {
                 each
-                for each in overtaken
+                for each in changed
                 if not plane.runs[each].done and any(item.is_irreplaceable for item in absent[each])
             }
-            unwanted = _with_open_takers(plane, released | stuck)
-            if promised.isdisjoint(unwanted - released):
-                command_plane(plane, [*map(CancelRun, sorted(unwanted)), *map(ForgetRun, sorted(unwanted))])
-                return reading, {run: items for run, items in absent.items() if run in plane.runs}
+            unwanted = _with_dependents(plane, released | stuck)
+            if required.isdisjoint(unwanted - released):
+                apply_commands(plane, [*map(CancelRun, sorted(unwanted)), *map(ForgetRun, sorted(unwanted))])
+                return snapshot, {run: items for run, items in absent.items() if run in plane.runs}
             if not rounds_left:
                 raise Refused(
-                    f"the values of {some(sorted(promised & unwanted - released))} were deleted faster than they could be "
+                    f"the values of {some(sorted(required & unwanted - released))} were deleted faster than they could be "
                     "copied, so no backup was written; try again"
                 )
-        reading = later
+        snapshot = later
 
 
 def _copy_round(plane: Plane, values: PackedValues, writer: BackupWriter) -> Absent:
-    """Copy what the backup does not have yet. Open and new runs come first: their values are the first to be deleted."""
+    """Copy the values that the backup lacks. Active and recent runs come first: theirs are deleted soonest."""
     absent: Absent = {}
     for run in sorted(plane.runs.values(), key=lambda run: (run.done, -run.submitted_at)):
         for item in items_of(run):
@@ -178,8 +180,8 @@ def _copy_round(plane: Plane, values: PackedValues, writer: BackupWriter) -> Abs
     return absent
 
 
-def _with_open_takers(plane: Plane, runs: Collection[RunId]) -> set[RunId]:
-    """Add the open runs that take values from these, however indirectly."""
+def _with_dependents(plane: Plane, runs: Collection[RunId]) -> set[RunId]:
+    """Return these runs, and the active runs that use their values, directly or indirectly."""
     found, waiting = set(runs), list(runs)
     while waiting:
         for taker in plane.takers.get(waiting.pop(), ()):

@@ -8,7 +8,7 @@ from importlib.resources import files
 from typing import Final
 
 from agentflow.monitoring.metrics_board import board
-from agentflow.transport.tcp.addresses import read_address, spell
+from agentflow.transport.tcp.addresses import format_address, read_address
 
 __all__ = ["PORT", "monitoring_files"]
 
@@ -48,7 +48,7 @@ def monitoring_files(nodes: Iterable[str], name: str) -> dict[str, str]:
     - "m1.lab:9464"
     """
     # What JSON says is YAML too, and a name stays a name whatever is in it.
-    targets = [f"          - {json.dumps(spell(read_address(each, usual=PORT)))}" for each in nodes]
+    targets = [f"          - {json.dumps(format_address(read_address(each, usual=PORT)))}" for each in nodes]
     alerts = files(__package__).joinpath("alerts.yml").read_text("utf-8")
     return {
         "prometheus.yml": _CONFIG.format(name=json.dumps(name), targets="\n".join(targets)),

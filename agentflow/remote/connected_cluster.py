@@ -41,7 +41,7 @@ from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Links, Role, Roster
 from agentflow.transport.tcp.addresses import read_addresses
-from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in
+from agentflow.transport.tcp.first_contact import credentials_for, find_masters, wait_for_peer
 
 __all__ = ["ConnectedCluster", "connect", "reach"]
 
@@ -150,7 +150,7 @@ async def _introduced(
     try:
         for master in found:
             links.keep(master)
-        await let_in(links, timeout_s)
+        await wait_for_peer(links, timeout_s)
         # Each one that answers is asked: only a master that waits to be admitted knows where it listens itself.
         await until(lambda: len(links.peers()) == len(found), REACH_SECS)
         told = [await ask(links, peer.id, ClusterInfoRequest(), timeout_s) for peer in links.peers()]

@@ -13,8 +13,7 @@ from typing import Any
 from agentflow.ids import NodeId
 from agentflow.remote.nodes import RemoteNodes
 from agentflow.remote.operations import FIRST_FAULTS_VERSION, FaultsVersion, SetFaults
-from agentflow.transport.described_network import network_from
-from agentflow.transport.network import Network
+from agentflow.transport.network import Network, network_from
 
 __all__ = ["SharedFaults"]
 

@@ -52,8 +52,7 @@ from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import SignalSafeEvent, wait_until
 from agentflow.server.packed_trace import PackedTrace
-from agentflow.transport.described_network import network_from
-from agentflow.transport.network import Network
+from agentflow.transport.network import Network, network_from
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Reason, Role, Roster
 from agentflow.transport.tcp.peer import process_of
 

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
-import os
 import secrets
 import signal
 import sys
@@ -35,8 +34,14 @@ from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.tcp import Address, Credentials, Role
-from agentflow.transport.tcp.addresses import spell
-from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in, own_host, who_listens
+from agentflow.transport.tcp.addresses import format_address, socket_error_text
+from agentflow.transport.tcp.first_contact import (
+    credentials_for,
+    find_masters,
+    identify,
+    local_host_for,
+    wait_for_peer,
+)
 
 __all__ = ["run_master", "run_worker"]
 
@@ -73,7 +78,7 @@ class _Worker(WorkerProcess):
 
     def discover_masters(self, addresses: set[Address]) -> None:
         """Wait until a master accepts this worker, then keep probing these addresses in the background."""
-        self.run(let_in(self.links, CONTACT_SECS))
+        self.run(wait_for_peer(self.links, CONTACT_SECS))
         search = self.driver.call(lambda: asyncio.ensure_future(self._keep_probing(addresses)))
         self.on_close.callback(self.driver.call, search.cancel)
 
@@ -98,7 +103,7 @@ class _Worker(WorkerProcess):
             await asyncio.sleep(PROBE_SECS)
             for address in tuple(addresses):
                 with contextlib.suppress(AgentflowError):  # retried in the next round
-                    master = await who_listens(self._credentials, address, CONTACT_SECS)
+                    master = await identify(self._credentials, address, CONTACT_SECS)
                     addresses.discard(address)
                     self.addresses[master.name] = address
                     self.set_masters((*self.masters, master.name))
@@ -169,7 +174,7 @@ def run_master(
         metrics_url = _serve_http(master, metrics)
         address = _listen(master, listen)
         master.start(lambda: master.add(secrets.randbits(32)))
-        ready(f"{name} listens at {spell(address)}")
+        ready(f"{name} listens at {format_address(address)}")
         _announce_metrics(name, metrics_url, ready)
 
     return run_until_ended(master, begin)
@@ -234,7 +239,7 @@ def run_worker(
         life = int(10 * (time.time() - began))
         host, port = _listen(worker, listen or (here, 0))
         # Clients find the workers and the values through these attributes.
-        attributes = {ADDRESS: spell((here if host in ANYWHERE else host, port)), OBJECTS: url}
+        attributes = {ADDRESS: format_address((here if host in ANYWHERE else host, port)), OBJECTS: url}
         offer = dataclasses.replace(spec, attributes={**spec.attributes, **attributes})
         worker.connect()
         worker.discover_masters(set(masters) - set(found.values()))
@@ -286,7 +291,7 @@ async def _first_masters(
     while True:
         try:
             found = await find_masters(credentials, addresses, CONTACT_SECS)
-            return found, await own_host(credentials, next(iter(found.values())), CONTACT_SECS)
+            return found, await local_host_for(credentials, next(iter(found.values())), CONTACT_SECS)
         except NoResponders:
             if not time.monotonic() < limit:
                 raise
@@ -318,8 +323,7 @@ def _listen(node: NodeProcess, address: Address) -> Address:
     try:
         return node.listen(address)
     except OSError as error:
-        fact = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error
         raise InvalidConfig(
-            f"{node.id} cannot listen at {spell(address)}: {fact}; name a free port of this machine with --listen",
+            f"{node.id} cannot listen at {format_address(address)}: {socket_error_text(error)}; name a free port of this machine with --listen",
             field="listen",
         ) from None

@@ -28,7 +28,7 @@ from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.remote.process_cluster import ProcessCluster
-from agentflow.transport.described_network import network_from
+from agentflow.transport.network import network_from
 
 if TYPE_CHECKING:
     from agentflow.simulation.simulation import Simulation

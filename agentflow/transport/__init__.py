@@ -1,13 +1,18 @@
-"""How messages get from node to node: the model of a network, and messages as bytes.
+"""How messages travel between nodes: a model of the network, a binary encoding, and TCP connections.
 
-Law: a transport delivers a message unchanged, or says why it did not.
+A transport either delivers a message unchanged or reports why it did not.
 
-**Is a message lost, and when does it arrive?** The host asks `Network.plan` about each message. The answer is a list of
-delays, one for each copy that arrives, or the reason why none does: `partition`, `cut` or `loss`. The host holds the
-message until then; the `Network` only decides. So a live cluster and the simulator share it, and
-`cluster.network.isolate("worker-1")` works in both.
+**Within a process**, the host calls `Network.plan` for each message. The result is a delay for each copy
+that arrives, or
+the reason why none does: `partition`, `cut` or `loss`. The host holds the message meanwhile; the
+`Network` only decides.
+A live cluster and the simulator therefore share it, and `cluster.network.isolate("worker-1")` works in both.
 
-**How do processes talk?** Over `tcp`, which has a guide of its own. `certificates` makes what they prove by who they are.
+**Between processes**, messages are encoded by `codec` and sent over `tcp`, which has its own guide.
+Processes authenticate
+each other with the certificates that `certificates` issues and `certificate_folder` manages. `http` is
+the web server for
+metrics, dashboards and webhooks.
 
-**To read the code**: `base` has the protocols, `network` the model, and `codec` the format of messages as bytes.
+**To read the code**, start with the protocols in `base`, then `network`.
 """

@@ -1,7 +1,4 @@
-"""What the runtime needs of a transport: the `Wires` between nodes, and a `Codec` for messages.
-
-Law: a transport delivers a message unchanged, or says why it did not; it never answers for a node.
-"""
+"""The transport protocols that the runtime uses: `Wires` models the network, and `Codec` encodes messages."""
 
 from __future__ import annotations
 
@@ -11,47 +8,47 @@ from typing import Any, Protocol, TypeAlias
 __all__ = ["Codec", "Plan", "Wires"]
 
 Plan: TypeAlias = tuple[tuple[float, ...], str]
-"""The delays in seconds after which copies of a message arrive (none if it is lost), and the reason for a loss."""
+"""The delay in seconds of each copy of a message (none if it is lost), and the reason for a loss."""
 
 
 class Wires(Protocol):
-    """A model of the wires between nodes that share a host."""
+    """A model of the network between the nodes of one host."""
 
     version: int
-    """Grows with every change of the model, so that the host can record it."""
+    """Incremented on every change, so that the host can record changes in the trace."""
 
     severed: bool
-    """Whether anything is cut: if False, `blocked` returns "" for all nodes."""
+    """Whether any link is cut. If False, `blocked` returns "" for all nodes."""
 
     is_plain: bool
-    """Whether every message arrives once, and in order: if True, `delay` says what `plan` would."""
+    """Whether every message arrives once and in order. If True, `delay` can be used in place of `plan`."""
 
     def plan(
         self, source: str, destination: str, now: float, rng: random.Random, traffic: Any = None
     ) -> Plan:
-        """Decide when a message sent now arrives, or that it is lost; `traffic` is what is under way in this run."""
+        """Decide when a message sent now arrives, or that it is lost. `traffic` tracks the messages in flight."""
         ...
 
     def delay(self, source: str, destination: str, now: float, rng: random.Random, traffic: Any) -> float:
-        """Decide when a message sent now arrives, over plain wires."""
+        """Return the delay of a message sent now. Valid only while `is_plain` is true."""
         ...
 
     def blocked(self, source: str, destination: str) -> str:
-        """Return why no message passes from `source` to `destination` at present; empty if messages pass."""
+        """Return why messages from `source` cannot reach `destination`, or "" if they can."""
         ...
 
     def describe(self) -> dict[str, Any]:
-        """Return the settings that differ from perfect wires, as plain data."""
+        """Return the settings that differ from a perfect network, as plain data."""
         ...
 
 
 class Codec(Protocol):
-    """Turns messages into bytes and back."""
+    """Encodes messages to bytes and decodes them."""
 
     def encode(self, message: Any) -> bytes:
-        """Turn a message into bytes."""
+        """Encode a message."""
         ...
 
     def decode(self, data: bytes) -> Any:
-        """Turn bytes into a message."""
+        """Decode a message."""
         ...

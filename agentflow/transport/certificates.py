@@ -1,10 +1,10 @@
-"""Certificates of a cluster: an authority of its own, and for each node a certificate that says who it is.
+"""Creates a cluster's certificate authority, and issues the certificates that identify its nodes.
 
-Law: whoever can read a key can be its node. Keys are written readable by their owner only, and they are never sent.
+Anyone who can read a key can act as its node, so keys are readable by their owner only and are never transmitted.
 
-A node's folder has three files: `ca.pem` (the authorities it trusts), `cert.pem` and `key.pem`. Its identity stands in the
-certificate as `agentflow://CLUSTER/ROLE/NAME`. To change the authority, let `ca.pem` of every node hold the old and the new
-one, then issue the certificates anew, then take the old one out.
+A node's folder has three files: `ca.pem` (the authorities that it trusts), `cert.pem` and `key.pem`. The
+certificate
+states the identity as `agentflow://CLUSTER/ROLE/NAME`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ __all__ = [
     "AUTHORITY",
     "AUTHORITY_KEY",
     "CERTIFICATE",
-    "CLOCKS_DIFFER",
+    "CLOCK_SKEW",
     "KEY",
     "Identity",
     "Role",
@@ -44,15 +44,15 @@ __all__ = [
 ]
 
 AUTHORITY: Final = "ca.pem"
-"""The certificates of the authorities that a node trusts; in the authority's own folder, its own one."""
+"""The certificates of the trusted authorities. In the authority's folder, this is its own certificate."""
 
 AUTHORITY_KEY: Final = "ca-key.pem"
 CERTIFICATE: Final = "cert.pem"
 KEY: Final = "key.pem"
 
 AUTHORITY_DAYS: Final = 3650.0
-CLOCKS_DIFFER: Final = timedelta(days=1)
-"""A certificate is valid from so long ago: another machine's clock may be behind, or this one's be set back by a time zone."""
+CLOCK_SKEW: Final = timedelta(days=1)
+"""How far certificates are backdated, since another machine's clock may be behind or in the wrong time zone."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _CLUSTER: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -60,7 +60,7 @@ _SCHEME: Final = "agentflow://"
 
 
 class Role(StrEnum):
-    """What a process is in its cluster, which settles what it may say."""
+    """A process's role in its cluster, which determines the messages that it may send."""
 
     MASTER = "master"
     WORKER = "worker"
@@ -68,7 +68,7 @@ class Role(StrEnum):
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who a certificate says that somebody is.
+    """The cluster, role and name that a certificate states.
 
     Examples
     --------
@@ -84,12 +84,12 @@ class Identity(msgspec.Struct, frozen=True):
 
     @property
     def uri(self) -> str:
-        """The same as it stands in the certificate."""
+        """The identity as it is written in the certificate."""
         return f"{_SCHEME}{self.cluster}/{self.role.value}/{self.name}"
 
     @classmethod
     def parse(cls, uri: str) -> Identity | None:
-        """Read an identity; None if the text is none."""
+        """Parse an identity's URI; return None if it is not one."""
         cluster, _, rest = uri.removeprefix(_SCHEME).partition("/")
         role, _, name = rest.partition("/")
         if not uri.startswith(_SCHEME) or role not in tuple(Role):
@@ -100,7 +100,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 def check_name(name: str) -> None:
-    """Raise `InvalidConfig` unless a node can have this name."""
+    """Raise `InvalidConfig` unless this is a valid name for a node."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
         raise InvalidConfig(
             f"name={name!r} cannot be a node's name in a certificate; use up to 63 letters, digits, '-' and '_'",
@@ -109,19 +109,20 @@ def check_name(name: str) -> None:
 
 
 def make_authority(folder: Path | str, cluster: str) -> None:
-    """Make the authority that vouches for the nodes of a cluster.
+    """Create the certificate authority of a cluster.
 
     Parameters
     ----------
     folder : path
-        Gets `ca.pem` and `ca-key.pem`. Who has the key can make a node of any role, so keep it off the nodes.
+        Receives `ca.pem` and `ca-key.pem`. The key can certify a node of any role, so do not copy it to
+        the nodes.
     cluster : str
         The cluster's id: letters, digits, `-`, `_` and `.`.
 
     Raises
     ------
     InvalidConfig
-        If the id cannot be one, or the folder already has an authority.
+        If the id is invalid, or the folder already has an authority.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -134,13 +135,13 @@ def make_authority(folder: Path | str, cluster: str) -> None:
         )
     if (place / AUTHORITY_KEY).exists():
         raise InvalidConfig(
-            f"{place} already has an authority, and its certificates would become worthless; use another folder",
+            f"{place} already has an authority, and its certificates would become invalid; use another folder",
             field="folder",
         )
     key = ec.generate_private_key(ec.SECP256R1())
-    # Its own serial number in the name: the old and the new authority of a cluster are told apart by it.
+    # The serial number in the name distinguishes a cluster's old and new authorities.
     serial = x509.random_serial_number()
-    name = _named(f"{cluster} {serial:x}"[:64])
+    name = _x509_name(f"{cluster} {serial:x}"[:64])
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -153,7 +154,7 @@ def make_authority(folder: Path | str, cluster: str) -> None:
         decipher_only=False,
     )
     made = (
-        _begun(name, name, key, serial, AUTHORITY_DAYS)
+        _builder(name, name, key, serial, AUTHORITY_DAYS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(
@@ -168,14 +169,15 @@ def make_authority(folder: Path | str, cluster: str) -> None:
 def issue(
     authority_folder: Path | str, folder: Path | str, name: str, role: Role | str, days: float = 365.0
 ) -> None:
-    """Make a key and a certificate for a node, or new ones: a node that runs uses them without a restart.
+    """Create or renew a node's key and certificate. A running node picks them up without a restart.
 
     Parameters
     ----------
     authority_folder : path
-        What `make_authority` wrote.
+        The folder that `make_authority` wrote.
     folder : path
-        Gets `ca.pem`, `cert.pem` and `key.pem`. A `ca.pem` that is there and whole stays: it may name more authorities.
+        Receives `ca.pem`, `cert.pem` and `key.pem`. A valid `ca.pem` is kept, since it may list
+        additional authorities.
     name : str
         The node's name: letters, digits, `-` and `_`.
     role : Role or str
@@ -186,7 +188,7 @@ def issue(
     Raises
     ------
     InvalidConfig
-        If an argument cannot work, or `authority_folder` has no authority.
+        If an argument is invalid, or `authority_folder` has no authority.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
@@ -196,7 +198,7 @@ def issue(
     source, place = path_of(authority_folder, "authority_folder"), path_of(folder, "folder")
     check_name(name)
     if role not in tuple(Role):
-        raise InvalidConfig(f"there is no role {role!r}; take one of {', '.join(Role)}", field="role")
+        raise InvalidConfig(f"there is no role {role!r}; use one of {', '.join(Role)}", field="role")
     if not isinstance(days, (int, float)) or not 0 < days <= AUTHORITY_DAYS:
         raise InvalidConfig(f"days={days!r} must be above 0 and at most {AUTHORITY_DAYS:.0f}", field="days")
     try:
@@ -218,12 +220,12 @@ def issue(
     identity = Identity(_uri_in(authority).removeprefix(_SCHEME), Role(role), name)
     key = ec.generate_private_key(ec.SECP256R1())
     made = (
-        _begun(_named(name), authority.subject, key, x509.random_serial_number(), days)
+        _builder(_x509_name(name), authority.subject, key, x509.random_serial_number(), days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(identity.uri)]), critical=False
         )
-        # Both ends of a connection show a certificate, and a node is now one end and now the other.
+        # TLS is mutual, and a node acts both as a server and as a client.
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
             critical=False,
@@ -235,18 +237,18 @@ def issue(
     make_folder(place)
     if not _holds_certificates(place / AUTHORITY):
         replace_file(place / AUTHORITY, own)
-    # Whoever reads between the two finds a key that does not fit, and goes on with what it had.
+    # A node that reads between these two writes finds a mismatched key, and keeps its previous certificate.
     replace_file(place / KEY, _key_pem(key))
     replace_file(place / CERTIFICATE, _signed(made, signer))
 
 
 def read_identity(certificate: Path) -> tuple[Identity, float]:
-    """Return who a certificate is for, and the Unix time at which it expires.
+    """Return a certificate's identity, and the Unix time at which it expires.
 
     Raises
     ------
     InvalidConfig
-        If the file is no certificate of a node.
+        If the file is not a node's certificate.
     """
     from cryptography import x509
 
@@ -267,14 +269,14 @@ def read_identity(certificate: Path) -> tuple[Identity, float]:
 
 
 def read_cluster(authority: Path) -> str:
-    """Return the id of the cluster that an authority vouches for."""
+    """Return the cluster id in an authority's certificate."""
     from cryptography import x509
 
     return _uri_in(x509.load_pem_x509_certificate(read_pem(authority))).removeprefix(_SCHEME)
 
 
 def read_pem(path: Path) -> bytes:
-    """Return a PEM file as ASCII that ends in one line break, however an editor or a shell has saved it."""
+    """Return a PEM file as ASCII with one final line break, whatever encoding an editor or shell has saved it in."""
     # Only comments outside the blocks can have other characters.
     return read_text(path, field="folder", fallback="latin-1").encode("ascii", "ignore").strip() + b"\n"
 
@@ -295,13 +297,13 @@ def _uri_in(certificate: x509.Certificate) -> str:
     return next(iter(names.get_values_for_type(x509.UniformResourceIdentifier)), "")
 
 
-def _named(name: str) -> x509.Name:
+def _x509_name(name: str) -> x509.Name:
     from cryptography import x509
 
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
 
 
-def _begun(
+def _builder(
     subject: x509.Name, issuer: x509.Name, key: EllipticCurvePrivateKey, serial: int, days: float
 ) -> x509.CertificateBuilder:
     from cryptography import x509
@@ -313,7 +315,7 @@ def _begun(
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(serial)
-        .not_valid_before(now - CLOCKS_DIFFER)
+        .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
@@ -334,12 +336,12 @@ def _key_pem(key: EllipticCurvePrivateKey) -> bytes:
 
 
 def replace_file(path: Path, text: bytes) -> None:
-    """Write a file whole or not at all, readable by its owner only from its first byte on."""
+    """Write a file atomically and durably. It is never readable by other users."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     fresh.unlink(missing_ok=True)
     with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(text)
         file.flush()
-        sync_file(file.fileno())  # else a power cut can leave the new name with an empty file
+        sync_file(file.fileno())  # otherwise a power cut can leave an empty file
     fresh.replace(path)
     sync_folder(path.parent)

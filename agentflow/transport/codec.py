@@ -1,7 +1,8 @@
-"""Messages as bytes, in one versioned format for every transport.
+"""The versioned binary format of messages.
 
-A message is three parts: a byte for the version, a byte for its type, and MessagePack. A type's
-number is its place in `TYPES`, so new types go to the end. Malformed bytes are refused.
+A message is a version byte, a type byte and a MessagePack body. A type's number is its position in
+`TYPES`, so new types
+must be appended. Malformed input raises `Undecodable`.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ TYPES: Final = (
 
 
 class Undecodable(Refused):
-    """The bytes are not a message of this version; they were ignored."""
+    """The data is not a valid message of this version, and was ignored."""
 
 
 class MessageCodec:
-    r"""Turns messages into bytes and back.
+    r"""Encodes messages to bytes and decodes them.
 
     Examples
     --------
@@ -75,30 +76,31 @@ class MessageCodec:
         self._decoders: list[msgspec.msgpack.Decoder[Any]] = [msgspec.msgpack.Decoder(kind) for kind in kinds]
 
     def encode(self, message: Any) -> bytes:
-        """Turn a message into bytes."""
+        """Encode a message."""
         number = self._number.get(type(message), PLAIN)
         return bytes((VERSION, number)) + self._encoder.encode(message)
 
     def type_of(self, data: bytes) -> type:
-        """Return the type of the message that these bytes should be, without reading it; `object` for plain data.
+        """Return an encoded message's type without decoding its body; `object` for plain data.
 
-        A message may hold hundreds of times the memory of its bytes: who may not say it should be stopped here.
+        A decoded message can be hundreds of times as large as its encoding, so check the sender's
+        permissions first.
 
         Raises
         ------
         Undecodable
-            If this version has no such message.
+            If the version or the type is unknown.
         """
         number = self._number_in(data)
         return TYPES[number - 1] if number else object
 
     def decode(self, data: bytes) -> Any:
-        """Turn bytes into a message.
+        """Decode a message.
 
         Raises
         ------
         Undecodable
-            If they are not a message of this version.
+            If the data is not a valid message of this version.
         """
         number = self._number_in(data)
         try:
@@ -122,12 +124,12 @@ class MessageCodec:
 
 
 class CheckingCodec(MessageCodec):
-    """Sends agentflow's own messages through their bytes; nodes of the user's own speak in values, not in bytes."""
+    """Round-trips agentflow's own messages through bytes, and passes those of custom nodes through unchanged."""
 
     def encode(self, message: Any) -> Any:
-        """Turn a message into bytes if it is one of agentflow's."""
+        """Encode a message if it is one of agentflow's; otherwise wrap it."""
         return super().encode(message) if type(message) in TYPES else (message,)
 
     def decode(self, data: Any) -> Any:
-        """Turn what `encode` gave into a message."""
+        """Reverse `encode`."""
         return data[0] if type(data) is tuple else super().decode(data)

@@ -1,15 +1,13 @@
-"""A web server for what a cluster shows beside its work: figures, pages, hooks.
+"""The HTTP server for metrics, dashboards and webhooks.
 
-Law: it has a thread and an event loop of its own, so that neither a busy cell nor a slow browser holds up a node, and
-`close` ends both with every connection.
-
-Tornado comes with JupyterLab. It is imported here alone, and this module only by what serves.
+It runs on its own thread and event loop, so neither a busy notebook cell nor a slow browser delays a
+node. Tornado is
+slow to import, so import this module only where a server is started.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import sys
 import threading
@@ -22,7 +20,7 @@ from tornado.iostream import IOStream
 from tornado.web import Application
 
 from agentflow.errors import InvalidConfig
-from agentflow.transport.tcp.addresses import read_address, spell
+from agentflow.transport.tcp.addresses import format_address, read_address, socket_error_text
 from agentflow.transport.tcp.listener import Acceptor, ShortageLog
 from agentflow.transport.tcp.peer import Address
 
@@ -31,32 +29,32 @@ __all__ = ["WebServer", "read_listen"]
 LOOPBACK: Final = "127.0.0.1"
 
 MAX_BODY_BYTES: Final = 1 << 20
-"""How much a request may carry, unless something else is said."""
+"""The default limit on the size of a request."""
 
 
 class WebServer:
-    """Serves a Tornado application from the moment it is made until it is closed.
+    """Serves a Tornado application from its creation until `close`.
 
     Parameters
     ----------
     application : tornado.web.Application
-        What answers. Its handlers run in `loop`.
+        The application. Its handlers run on `loop`.
     listen : str or int
-        `PORT`, which other machines do not reach, or `HOST:PORT`; port 0 is any free one.
+        `PORT` for loopback only, or `HOST:PORT`. Port 0 picks a free port.
     field : str
-        The `field` of errors. Their words name the place instead: it may come from an argument or from an option.
+        The `field` attribute of errors. Their messages name the address, since it may come from an
+        argument or an option.
     max_body_bytes : int
-        A request with more than that is refused before it is read.
+        Larger requests are rejected before they are read.
 
     Raises
     ------
     InvalidConfig
-        If it cannot listen there.
+        If the address cannot be bound.
 
     Examples
     --------
     >>> from tornado.web import Application
-    >>> from agentflow.transport.http import WebServer
     >>> server = WebServer(Application([]))
     >>> server.url
     'http://127.0.0.1:...'
@@ -73,12 +71,11 @@ class WebServer:
     ) -> None:
         host, port = read_listen(listen, field)
         try:
-            # Tornado's own `bind_sockets` leaves its socket open where the port is taken.
+            # Tornado's `bind_sockets` leaks its socket if the port is in use.
             listening = socket.create_server((host, port), family=AF_INET6 if ":" in host else AF_INET)
         except OSError as error:
-            fact = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error
             raise InvalidConfig(
-                f"cannot listen at {spell((host, port))}: {fact}; name a free port of this machine instead",
+                f"cannot listen at {format_address((host, port))}: {socket_error_text(error)}; name a free port of this machine instead",
                 field=field,
             ) from None
         self.address: Address = (host, listening.getsockname()[1])
@@ -91,12 +88,12 @@ class WebServer:
 
     @property
     def url(self) -> str:
-        """Where a browser on this machine finds it."""
+        """The server's URL for a browser on this machine."""
         host, port = self.address
-        return f"http://{spell(({'0.0.0.0': LOOPBACK, '::': '::1'}.get(host, host), port))}"
+        return f"http://{format_address(({'0.0.0.0': LOOPBACK, '::': '::1'}.get(host, host), port))}"
 
     def close(self) -> None:
-        """End every connection, the loop and its thread. A second time does nothing."""
+        """Close all connections, and stop the loop and its thread. Idempotent."""
         if self._thread.is_alive():
             self.loop.call_soon_threadsafe(self.loop.stop)
             self._thread.join()
@@ -123,7 +120,7 @@ class WebServer:
 
 
 class _Server(HTTPServer):
-    """Remembers its connections: Tornado lets go of one that became a WebSocket."""
+    """Tracks all its connections, because Tornado forgets those that were upgraded to WebSockets."""
 
     def initialize(self, *args: Any, **options: Any) -> None:
         super().initialize(*args, **options)
@@ -136,9 +133,9 @@ class _Server(HTTPServer):
             listening.setblocking(False)
             self.add_socket(listening)
         else:
-            self._acceptor = Acceptor(listening, self._take, ShortageLog(name))
+            self._acceptor = Acceptor(listening, self._on_accept, ShortageLog(name))
 
-    def _take(self, accepted: socket.socket, address: Any) -> None:
+    def _on_accept(self, accepted: socket.socket, address: Any) -> None:
         self.handle_stream(IOStream(accepted, max_buffer_size=self.max_buffer_size), address)
 
     def stop(self) -> None:
@@ -152,7 +149,7 @@ class _Server(HTTPServer):
 
 
 def read_listen(listen: str | int, field: str = "listen") -> Address:
-    """Read where to listen; a port alone means this machine alone.
+    """Parse `PORT` or `HOST:PORT`. A port alone means loopback.
 
     Examples
     --------
@@ -167,7 +164,7 @@ def read_listen(listen: str | int, field: str = "listen") -> Address:
         if text.rpartition(":")[2].isdecimal():
             return read_address(text, free=True)
     except InvalidConfig:
-        pass  # the words below know that a port alone will do
+        pass  # the message below also mentions the form `PORT`
     raise InvalidConfig(
         f"{listen!r} is not a place to listen; write PORT for this machine alone, or HOST:PORT",
         field=field,

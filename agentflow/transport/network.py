@@ -1,10 +1,11 @@
-"""The network of a cluster in one process: how long a message takes, and whether it arrives.
+"""A model of the network, which decides how long each message takes and whether it arrives.
 
-Law: the model only decides. It holds no message, reads no clock and uses the random generator that it is
-given, so the simulator and the live cluster share it, and it can be copied with the rest of a simulation.
+The model holds no messages, reads no clock and uses only the random generator that is passed in. The
+simulator and a
+live cluster can therefore share it, and it can be copied with the rest of a simulation.
 
-`Network` holds the settings, `Traffic` the messages under way in one run: so one network can serve several runs, each
-with its own clock.
+`Network` holds the settings and `Traffic` the state of one run, so one network can serve several runs
+with separate clocks.
 """
 
 from __future__ import annotations
@@ -13,28 +14,31 @@ import math
 import random
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
+from agentflow._util import numeric, validate
 from agentflow._util.other_names import advising_arguments, by_other_name
 from agentflow.errors import InvalidConfig
 from agentflow.transport.base import Plan
-from agentflow.transport.wire_settings import Span, checked_probability, checked_span
 
-__all__ = ["Network", "Traffic"]
+__all__ = ["Network", "Traffic", "network_from"]
 
 _K = TypeVar("_K")
 
+Span: TypeAlias = float | tuple[float, float]
+"""Milliseconds: one number, or a minimum and a maximum."""
+
 REORDER_MS: Final = 10.0
-"""The longest time for which a reordered message is held back, unless something else is set."""
+"""The default for the longest extra delay of a reordered message."""
 
 NO_NEIGHBOUR: Final = "not a neighbour"
-"""Why a message is lost that leaves the topology."""
+"""The reason for losing a message between nodes that the topology does not connect."""
 
 _LOSS: Plan = ((), "loss")
 
 
 class Traffic:
-    """When the last message of each link arrives, in one run: later messages must not overtake it."""
+    """The arrival time of the last message on each link in one run, which later messages must not overtake."""
 
     __slots__ = ("arrivals",)
 
@@ -43,33 +47,33 @@ class Traffic:
         """By source, then by destination."""
 
     def queue(self, source: str, destination: str, now: float, delay: float) -> float:
-        """Take in a message and return its delay: longer than the given one if it would overtake another."""
+        """Record a message and return its delay, extended if it would overtake an earlier message."""
         arrivals = self.arrivals[source]
         arrival, last = now + delay, arrivals.get(destination, 0.0)
         if arrival >= last:
             arrivals[destination] = arrival
             return delay
         delay = last - now
-        return delay if now + delay >= last else delay + math.ulp(last)  # not even by the rounding of the sum
+        return delay if now + delay >= last else delay + math.ulp(last)  # allow for rounding in the sum
 
     def is_over(self, now: float) -> bool:
-        """Whether all has arrived."""
+        """Return whether all messages have arrived."""
         if all(last <= now for arrivals in self.arrivals.values() for last in arrivals.values()):
             self.arrivals.clear()
         return not self.arrivals
 
 
 class Network:
-    """The network between the nodes of one cluster, which you can slow down or cut while it runs.
+    """The network between the nodes of a cluster. It can be slowed down or cut while the cluster runs.
 
     Every link keeps the order of its messages, as a TCP connection does, unless `reorder` is set.
-    Messages under way on a link are lost when it is cut.
+    Messages in flight on a link are lost when it is cut.
 
     Parameters
     ----------
     latency_ms : float or (float, float), optional
-        How long a message takes: one number, or two between which it is drawn uniformly. By default 1 to 10 ms in
-        a `Simulation`, and no time in a live `Cluster`.
+        The latency of a message: one number, or the bounds of a uniform distribution. The default is 1 to 10 ms
+        in a `Simulation`, and zero in a live `Cluster`.
     loss : float
         Probability that a message is lost.
     duplicate : float
@@ -77,7 +81,7 @@ class Network:
     reorder : float
         Probability that a message is held back while later ones overtake it.
     reorder_ms : float
-        The longest time for which such a message is held back.
+        The longest extra delay of a reordered message.
 
     Examples
     --------
@@ -101,7 +105,7 @@ class Network:
         "_latency_ms",
         "_links",
         "_loss",
-        "_quick",
+        "_is_instant",
         "_reorder",
         "_reorder_ms",
         "_slow",
@@ -112,7 +116,7 @@ class Network:
         "severed",
         "version",
     )
-    # Asked for every message; slots are found at once, also in a copy.
+    # Read for every message. Slots keep that fast, also in a copy.
     __slots__ = (*_FIELDS, "__weakref__", "_traffic")
 
     @advising_arguments(
@@ -130,11 +134,11 @@ class Network:
         self.version = 0
         self.is_latency_given = latency_ms is not None
         """Whether the user has set the latency."""
-        self._latency_ms = (0.0, 0.0) if latency_ms is None else checked_span("latency_ms", latency_ms)
-        self._loss = checked_probability("loss", loss)
-        self._duplicate = checked_probability("duplicate", duplicate)
-        self._reorder = checked_probability("reorder", reorder)
-        self._reorder_ms = checked_span("reorder_ms", reorder_ms)[1]
+        self._latency_ms = (0.0, 0.0) if latency_ms is None else _span("latency_ms", latency_ms)
+        self._loss = _probability("loss", loss)
+        self._duplicate = _probability("duplicate", duplicate)
+        self._reorder = _probability("reorder", reorder)
+        self._reorder_ms = _span("reorder_ms", reorder_ms)[1]
         self._groups: dict[str, int] = {}
         self._cuts: frozenset[tuple[str, str]] = frozenset()
         self._isolated: frozenset[str] = frozenset()
@@ -148,18 +152,18 @@ class Network:
 
     @property
     def latency_ms(self) -> tuple[float, float]:
-        """Shortest and longest time that a message takes; may be set to one number or two."""
+        """The minimum and maximum latency. It can be set to one number or to a pair."""
         return self._latency_ms
 
     @latency_ms.setter
     def latency_ms(self, value: Span) -> None:
-        self._latency_ms = checked_span("latency_ms", value)
+        self._latency_ms = _span("latency_ms", value)
         self.is_latency_given = True
         self._changed()
 
     def unless_told(self, latency_ms: Span) -> None:
-        """Set a cluster's default latency; a latency that the user has set stays."""
-        if not self.is_latency_given and self._latency_ms != checked_span("latency_ms", latency_ms):
+        """Set the default latency of a cluster. A latency that the user has set is kept."""
+        if not self.is_latency_given and self._latency_ms != _span("latency_ms", latency_ms):
             self.latency_ms = latency_ms
             self.is_latency_given = False
 
@@ -170,7 +174,7 @@ class Network:
 
     @loss.setter
     def loss(self, value: float) -> None:
-        self._loss = checked_probability("loss", value)
+        self._loss = _probability("loss", value)
         self._changed()
 
     @property
@@ -180,7 +184,7 @@ class Network:
 
     @duplicate.setter
     def duplicate(self, value: float) -> None:
-        self._duplicate = checked_probability("duplicate", value)
+        self._duplicate = _probability("duplicate", value)
         self._changed()
 
     @property
@@ -190,22 +194,32 @@ class Network:
 
     @reorder.setter
     def reorder(self, value: float) -> None:
-        self._reorder = checked_probability("reorder", value)
+        self._reorder = _probability("reorder", value)
         self._changed()
 
     @property
     def reorder_ms(self) -> float:
-        """The longest time for which a reordered message is held back."""
+        """The longest extra delay of a reordered message."""
         return self._reorder_ms
 
     @reorder_ms.setter
     def reorder_ms(self, value: float) -> None:
-        self._reorder_ms = checked_span("reorder_ms", value)[1]
+        self._reorder_ms = _span("reorder_ms", value)[1]
         self._changed()
 
     def slow(self, node: str, ms: float, *, to: str = "") -> None:
-        """Delay every message from or to `node` by `ms` more, or only those that it sends to one other; 0 ends the delay."""
-        extra = checked_span("ms", ms)[1]
+        """Add `ms` to the latency of all messages from or to `node`, or only of those from `node` to `to`.
+
+        A delay of 0 removes the slowdown.
+
+        Examples
+        --------
+        >>> network = Network()
+        >>> network.slow("a", 50)
+        >>> network
+        Network(slow={'a': 50.0})
+        """
+        extra = _span("ms", ms)[1]
         if to:
             self._slow_links = {link: value for link, value in self._slow_links.items() if link != (node, to)}
             self._slow_links |= {(node, to): extra} if extra else {}
@@ -218,19 +232,26 @@ class Network:
     # --- cuts -----------------------------------------------------------------------------------------
 
     def partition(self, *groups: Collection[str]) -> None:
-        """Cut all links between the groups; this replaces an earlier partition.
+        """Cut all links between the groups, replacing any earlier partition.
 
-        A node in no group keeps all its links.
+        A node that is in no group keeps all its links.
 
         Parameters
         ----------
         *groups : collection of str
-            At least two, with no node in common.
+            At least two disjoint groups of node ids.
 
         Raises
         ------
         InvalidConfig
             If there are fewer than two groups, or a node is in two of them.
+
+        Examples
+        --------
+        >>> network = Network()
+        >>> network.partition({"a"}, {"b", "c"})
+        >>> network.blocked("a", "b"), network.blocked("b", "c")
+        ('partition', '')
         """
         if len(groups) < 2:
             raise InvalidConfig(
@@ -254,27 +275,52 @@ class Network:
         self._changed()
 
     def cut(self, source: str, destination: str) -> None:
-        """Cut the link from `source` to `destination`; the other direction still works."""
+        """Cut the link from `source` to `destination`. The other direction still works.
+
+        Examples
+        --------
+        >>> network = Network()
+        >>> network.cut("a", "b")
+        >>> network.blocked("a", "b"), network.blocked("b", "a")
+        ('cut', '')
+        """
         self._cuts |= {(source, destination)}
         self._changed()
 
     def isolate(self, node: str) -> None:
-        """Cut all links from and to `node`."""
+        """Cut all links from and to `node`.
+
+        Examples
+        --------
+        >>> network = Network()
+        >>> network.isolate("a")
+        >>> network
+        Network(isolated=['a'])
+        """
         self._isolated |= {node}
         self._changed()
 
     def lay(self, links: Mapping[str, Collection[str]]) -> None:
-        """Let each of these nodes send only to its neighbours among them; `heal` does not change that."""
+        """Set a topology: among these nodes, each can send only to its listed neighbours. `heal` does not undo it."""
         self._links = {node: frozenset(others) for node, others in links.items()}
         self._changed()
 
     def heal(self) -> None:
-        """End all partitions, cuts and isolation; latency, loss and slowness stay as they are."""
+        """Remove all partitions, cuts and isolations. Latency, loss and slowdowns are unchanged.
+
+        Examples
+        --------
+        >>> network = Network(loss=0.1)
+        >>> network.isolate("a")
+        >>> network.heal()
+        >>> network
+        Network(loss=0.1)
+        """
         self._groups, self._cuts, self._isolated = {}, frozenset(), frozenset()
         self._changed()
 
     def blocked(self, source: str, destination: str) -> str:
-        """Return why no message passes from `source` to `destination` at present; empty if messages pass."""
+        """Return why messages from `source` cannot reach `destination`, or "" if they can."""
         if not self.severed or source == destination:
             return ""
         links = self._links
@@ -291,25 +337,25 @@ class Network:
 
     def copy(self) -> Network:
         """Return a separate network with the same settings."""
-        twin = Network.__new__(Network)
-        twin._traffic = Traffic()
-        twin.become(self)
-        return twin
+        copied = Network.__new__(Network)
+        copied._traffic = Traffic()
+        copied.become(self)
+        return copied
 
     def become(self, other: Network) -> None:
-        """Take over the settings and the version of another network."""
+        """Copy the settings and the version of another network."""
         for name in Network._FIELDS:
             setattr(self, name, getattr(other, name))
 
     def restore(self, settings: Network) -> None:
-        """Take over the settings of another network, as a change of this one."""
+        """Copy the settings of another network, and increment this one's version."""
         version = self.version
         self.become(settings)
         self.version = version
         self._changed()
 
     def follow(self, before: Network, after: Network) -> None:
-        """Apply to this network the changes that lead from `before` to `after`; its other settings stay."""
+        """Apply the differences between `before` and `after` to this network, and keep its other settings."""
         for name in (
             "_latency_ms",
             "_loss",
@@ -325,11 +371,11 @@ class Network:
         self._isolated = (self._isolated - (before._isolated - after._isolated)) | (
             after._isolated - before._isolated
         )
-        self._slow = _followed(self._slow, before._slow, after._slow)
-        self._slow_links = _followed(self._slow_links, before._slow_links, after._slow_links)
+        self._slow = _apply_changes(self._slow, before._slow, after._slow)
+        self._slow_links = _apply_changes(self._slow_links, before._slow_links, after._slow_links)
         self._changed()
 
-    # --- the decision ---------------------------------------------------------------------------------
+    # --- delivery -------------------------------------------------------------------------------------
 
     def plan(
         self, source: str, destination: str, now: float, rng: random.Random, traffic: Traffic | None = None
@@ -341,18 +387,18 @@ class Network:
         source, destination : str
             The two nodes; a node always reaches itself at once.
         now : float
-            Seconds; needed to keep the order of each link.
+            The current time in seconds, used to keep each link in order.
         rng : random.Random
-            The source of chance.
+            The random generator.
         traffic : Traffic, optional
-            The messages under way in this run; by default those of earlier calls.
+            The messages in flight in this run; by default those of earlier calls.
 
         Returns
         -------
         delays : tuple of float
             Seconds until each copy arrives; empty if the message is lost.
         reason : str
-            Why it is lost: `partition`, `cut`, `loss` or `not a neighbour`; else empty.
+            Why it is lost: `partition`, `cut`, `loss` or `not a neighbour`. Empty otherwise.
         """
         if traffic is None:
             traffic = self._traffic
@@ -368,32 +414,32 @@ class Network:
         if self._slow_links:
             delay += self._slow_links.get((source, destination), 0.0) / 1000
         if self._reorder and rng.random() < self._reorder:
-            return self._echoed(delay + rng.random() * self._reorder_ms / 1000, rng)
-        return self._echoed(traffic.queue(source, destination, now, delay), rng)
+            return self._with_duplicate(delay + rng.random() * self._reorder_ms / 1000, rng)
+        return self._with_duplicate(traffic.queue(source, destination, now, delay), rng)
 
     def delay(self, source: str, destination: str, now: float, rng: random.Random, traffic: Traffic) -> float:
-        """Decide how long a message takes over wires that are plain; see `plan`."""
+        """Return the delay of a message, for a network that `is_plain`. See `plan`."""
         arrivals = traffic.arrivals
-        if source == destination or (self._quick and (not arrivals or traffic.is_over(now))):
+        if source == destination or (self._is_instant and (not arrivals or traffic.is_over(now))):
             return 0.0
         delay, spread = self._base, self._spread
         if spread:
             delay += spread * rng.random()
-        # `queue`, without the call unless it would overtake another: most messages of a simulation come here.
+        # `Traffic.queue`, inlined for the common case: most messages of a simulation take this path.
         arrival, last = now + delay, arrivals[source]
         if arrival < last.get(destination, 0.0):
             return traffic.queue(source, destination, now, delay)
         last[destination] = arrival
         return delay
 
-    def _echoed(self, delay: float, rng: random.Random) -> Plan:
-        """Return the plan of a message that arrives after `delay`, and perhaps a second time."""
+    def _with_duplicate(self, delay: float, rng: random.Random) -> Plan:
+        """Return the plan for a message that arrives after `delay`, and may be duplicated."""
         if self._duplicate and rng.random() < self._duplicate:
             return (delay, delay + self._base + (self._spread or self._base or 0.001) * rng.random()), ""
         return (delay,), ""
 
     def describe(self) -> dict[str, Any]:
-        """Return the settings that differ from perfect wires, as plain data.
+        """Return the settings that differ from a perfect network, as plain data.
 
         Examples
         --------
@@ -403,7 +449,7 @@ class Network:
         groups: dict[int, list[str]] = {}
         for node, number in self._groups.items():
             groups.setdefault(number, []).append(node)
-        facts = {
+        settings = {
             "latency_ms": self._latency_ms if any(self._latency_ms) else None,
             "loss": self._loss,
             "duplicate": self._duplicate,
@@ -415,26 +461,85 @@ class Network:
             "cut": sorted(self._cuts),
             "isolated": sorted(self._isolated),
         }
-        return {name: value for name, value in facts.items() if value}
+        return {name: value for name, value in settings.items() if value}
 
     def __repr__(self) -> str:
-        facts = ", ".join(f"{name}={value!r}" for name, value in self.describe().items())
-        return f"Network({facts})"
+        settings = ", ".join(f"{name}={value!r}" for name, value in self.describe().items())
+        return f"Network({settings})"
 
     def _changed(self) -> None:
         low, high = self._latency_ms
         self._base = low / 1000
         self._spread = (high - low) / 1000
         self.severed = bool(self._groups or self._cuts or self._isolated or self._links)
-        chance = self._loss or self._duplicate or self._reorder
-        self.is_plain = not (chance or self._slow or self._slow_links or self.severed)
-        self._quick = self.is_plain and not high
+        is_random = self._loss or self._duplicate or self._reorder
+        self.is_plain = not (is_random or self._slow or self._slow_links or self.severed)
+        self._is_instant = self.is_plain and not high
         self.version += 1
 
 
-def _followed(
+def _apply_changes(
     mine: Mapping[_K, float], before: Mapping[_K, float], after: Mapping[_K, float]
 ) -> dict[_K, float]:
-    """Apply to some delays the changes that lead from others to others still."""
+    """Apply the differences between the delays `before` and `after` to `mine`."""
     changed = {key: after.get(key, 0.0) for key in {**before, **after} if before.get(key) != after.get(key)}
     return {key: ms for key, ms in {**mine, **changed}.items() if ms}
+
+
+def network_from(settings: Mapping[str, Any]) -> Network:
+    """Create a network from the result of `Network.describe`, for example in another process.
+
+    Examples
+    --------
+    >>> network = Network(loss=0.1, reorder=0.2, reorder_ms=3)
+    >>> network.partition({"a"}, {"b", "c"})
+    >>> network.cut("b", "c")
+    >>> network.slow("b", 80, to="a")
+    >>> network_from(network.describe()).describe() == network.describe()
+    True
+    """
+    latency = settings.get("latency_ms")
+    network = Network(
+        latency_ms=None if latency is None else tuple(latency),
+        loss=settings.get("loss", 0.0),
+        duplicate=settings.get("duplicate", 0.0),
+        reorder=settings.get("reorder", 0.0),
+        reorder_ms=settings.get("reorder_ms", REORDER_MS),
+    )
+    for node, extra_ms in settings.get("slow", {}).items():
+        network.slow(node, extra_ms)
+    for source, destination, extra_ms in settings.get("slow_links", ()):
+        network.slow(source, extra_ms, to=destination)
+    if groups := settings.get("partition"):
+        network.partition(*groups)
+    for source, destination in settings.get("cut", ()):
+        network.cut(source, destination)
+    for node in settings.get("isolated", ()):
+        network.isolate(node)
+    return network
+
+
+def _probability(field: str, value: float) -> float:
+    return validate.number(field, value, minimum=0, maximum=1)
+
+
+def _span(field: str, value: Span) -> tuple[float, float]:
+    """Validate a number or a pair of milliseconds, and return the minimum and maximum.
+
+    Examples
+    --------
+    >>> _span("latency_ms", 3), _span("latency_ms", (1, 10))
+    ((3.0, 3.0), (1.0, 10.0))
+    """
+    ends = tuple(value) if isinstance(value, tuple | list) else (value, value)
+    low, high = map(numeric.number, ends) if len(ends) == 2 else (None, None)
+    if low is None or high is None or not (0 <= low < math.inf and 0 <= high < math.inf):
+        raise InvalidConfig(
+            f"{field} must be a time in milliseconds, or a pair (shortest, longest), not {value!r}",
+            field=field,
+        )
+    if low > high:
+        raise InvalidConfig(
+            f"{field} runs from {low!r} to {high!r}; put the smaller bound first", field=field
+        )
+    return float(low), float(high)

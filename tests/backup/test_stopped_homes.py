@@ -10,7 +10,7 @@ from contextlib import closing
 import pytest
 
 from agentflow.backup.archive import read_backup
-from agentflow.backup.restart import save_to
+from agentflow.backup.incarnation import save_to
 from agentflow.backup.restoring import restore_home, restore_machines
 from agentflow.backup.tables import read_disks
 from agentflow.backup.taking import back_up_home

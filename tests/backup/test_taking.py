@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agentflow.backup.tables import Reading, read_index
+from agentflow.backup.tables import TablesSnapshot, read_index
 from agentflow.backup.taking import copy_values
 from agentflow.core.control.commands import (
     Batch,
@@ -42,7 +42,7 @@ class BusyCluster:
 
     def read(self):
         self.take(next(self.during, ()))
-        return Reading(load(save(self.plane)), 0)
+        return TablesSnapshot(load(save(self.plane)), 0)
 
     def open_packed(self, key):
         self.take(next(self.during, ()))

@@ -10,8 +10,7 @@ import agentflow as af
 from agentflow.remote.home import Home
 from agentflow.remote.home_repair import certify, repair_settings
 from agentflow.remote.home_settings import new_settings
-from agentflow.transport.certificate_checks import holder_of
-from agentflow.transport.certificate_folder import CertificateFolder
+from agentflow.transport.certificate_folder import CertificateFolder, holder_of
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 

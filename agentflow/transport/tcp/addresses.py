@@ -1,22 +1,31 @@
-"""Addresses as people write them."""
+"""Parses and formats network addresses."""
 
 from __future__ import annotations
 
 import ipaddress
+import os
 from collections.abc import Iterable
 from typing import Final
 
 from agentflow.errors import InvalidConfig
 from agentflow.transport.tcp.peer import Address
 
-__all__ = ["PORT", "named_addresses", "next_address_delay", "read_address", "read_addresses", "spell"]
+__all__ = [
+    "PORT",
+    "format_address",
+    "named_addresses",
+    "next_address_delay",
+    "read_address",
+    "read_addresses",
+    "socket_error_text",
+]
 
 PORT: Final = 6767
-"""Where a master listens, unless something else is said."""
+"""The default port of a master."""
 
 
 def next_address_delay(host: str) -> float | None:
-    """Return asyncio's `happy_eyeballs_delay`: after so many seconds, the next address of a name is tried as well.
+    """Return asyncio's `happy_eyeballs_delay`: the time after which a host name's next address is tried too.
 
     Without it, a silent IPv6 address would use up the time limit and hide a working IPv4 one (RFC 8305).
 
@@ -32,12 +41,12 @@ def next_address_delay(host: str) -> float | None:
     return None
 
 
-def spell(address: Address) -> str:
-    """Return an address as one writes it.
+def format_address(address: Address) -> str:
+    """Format an address as `host:port`.
 
     Examples
     --------
-    >>> spell(("m1.lab", 6767)), spell(("::1", 6767))
+    >>> format_address(("m1.lab", 6767)), format_address(("::1", 6767))
     ('m1.lab:6767', '[::1]:6767')
     """
     host, port = address
@@ -45,7 +54,7 @@ def spell(address: Address) -> str:
 
 
 def read_address(text: str, *, free: bool = False, usual: int = PORT) -> Address:
-    """Read `host:port`, or `host` with its `usual` port; where it is `free`, port 0 stands for any.
+    """Parse `host:port`, or `host` with the port `usual`. Port 0 is allowed only if `free` is true.
 
     Examples
     --------
@@ -56,12 +65,12 @@ def read_address(text: str, *, free: bool = False, usual: int = PORT) -> Address
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         colon, port = rest[:1], rest[1:]
-        is_well = bool(bracket) and colon in ("", ":")
+        is_valid = bool(bracket) and colon in ("", ":")
     else:
         host, colon, port = text.partition(":")
-        is_well = True
+        is_valid = True
     number = int(port) if port.isascii() and port.isdecimal() else usual if not colon else -1
-    if not host or not is_well or not (0 if free else 1) <= number <= 65535:
+    if not host or not is_valid or not (0 if free else 1) <= number <= 65535:
         raise InvalidConfig(
             f"{text!r} is not an address; write host:port, such as m1.lab:{usual}, or [address]:port for IPv6",
             field="address",
@@ -70,7 +79,7 @@ def read_address(text: str, *, free: bool = False, usual: int = PORT) -> Address
 
 
 def read_addresses(text: str | Iterable[str]) -> tuple[Address, ...]:
-    """Read several addresses, separated by commas or in a list.
+    """Parse several addresses, from a list or separated by commas.
 
     Examples
     --------
@@ -82,7 +91,7 @@ def read_addresses(text: str | Iterable[str]) -> tuple[Address, ...]:
 
 
 def named_addresses(text: str) -> dict[str, Address]:
-    """Read `name=host:port,...`.
+    """Parse `name=host:port,...`.
 
     Examples
     --------
@@ -99,3 +108,8 @@ def named_addresses(text: str) -> dict[str, Address]:
             )
         found[name] = read_address(address)
     return found
+
+
+def socket_error_text(error: OSError) -> str:
+    """Return the system's message for a socket error, without the address that Python adds to it."""
+    return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)

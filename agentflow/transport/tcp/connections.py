@@ -1,7 +1,9 @@
-"""Who is connected: calling and being called, the hello, connections that cross, and those that grow old.
+"""Establishes connections: dialling and accepting, the hello, simultaneous opens, and periodic renewal.
 
-Law: a pair of processes has one connection, and neither counts the other as connected before the hello is answered. Under
-TLS 1.3 the handshake alone tells the caller nothing: a server refuses a certificate after the caller's part has succeeded.
+Invariant: two processes have one current connection, and it counts only once the hello has been answered.
+The TLS 1.3
+handshake is not enough, because a server rejects a certificate after the client's side of the handshake
+has succeeded.
 """
 
 from __future__ import annotations
@@ -26,14 +28,13 @@ from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.addresses import next_address_delay
 from agentflow.transport.tcp.credentials import Credentials
 from agentflow.transport.tcp.dialling import Dialler
-from agentflow.transport.tcp.frames import Kind, frame
+from agentflow.transport.tcp.frames import PROTOCOL, Hello, Kind, Version, frame
 from agentflow.transport.tcp.limits import Limits
 from agentflow.transport.tcp.link import Link, Turns
 from agentflow.transport.tcp.listener import NO_FILES, Listener, ShortageLog
-from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
+from agentflow.transport.tcp.peer import Address, Peer, may_use_id
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests
-from agentflow.transport.tcp.wire import PROTOCOL, Hello, Version
 
 __all__ = ["Connections"]
 
@@ -42,31 +43,31 @@ _all: Final[weakref.WeakSet[Connections]] = weakref.WeakSet()
 _log = logging.getLogger("agentflow")
 
 DRAIN_S: Final = 1.0
-"""A connection that another has replaced is looked at so often: it ends when no answer is on its way.
+"""How often a replaced connection is checked. It is closed once no request is outstanding on it.
 
-What was sent on it may arrive after what is sent on the new one.
+Frames that were sent on it may arrive after frames sent on its replacement.
 """
 
 CLOSING_S: Final = 1.0
-"""So long `close` waits for others to take what was sent."""
+"""How long `close` waits for peers to read the remaining data."""
 
 CROSSED: Final = b"crossed"
-"""What a goodbye says to one of two connections that crossed: the other one stays."""
+"""The body of the goodbye that closes the redundant one of two simultaneously opened connections."""
 
 
 class Connections:
-    """The links of a process; `Links` has the parameters' meaning.
+    """The links of a process. See `Links` for the remaining parameters.
 
     Parameters
     ----------
     hear : callable
-        Gets the frames of those that are connected.
+        Called with each frame from an identified peer.
     requests : Requests
-        Is told of links that ended, and knows whether an answer is on its way.
+        Notified of closed links, and asked whether a link has outstanding requests.
     refusals : Refusals
-        Where it is counted who was refused.
+        Records refused peers.
     turns : Turns or None
-        As of `Link`.
+        See `Link`.
     """
 
     def __init__(
@@ -97,41 +98,41 @@ class Connections:
         versions = {} if me.role is Role.MASTER else versions_here()  # masters never unpickle
         hello = Hello(PROTOCOL, credentials.cluster, me.id, secrets.token_hex(8), versions=versions)
         self._hello = msgspec.msgpack.encode(hello)
-        self._dialler = Dialler(self._call, self.connected, limits.retry_s, rng)
+        self._dialler = Dialler(self._dial, self.connected, limits.retry_s, rng)
         self._links: set[Link] = set()
-        self._calls: dict[NodeId, Link] = {}
-        """Links that called somebody and have said hello; no answer has come."""
+        self._awaiting_welcome: dict[NodeId, Link] = {}
+        """Outgoing links that have sent their hello and have no reply yet."""
         self._replaced: dict[NodeId, str] = {}
-        """For each name the life that another one has taken the place of last."""
-        self._second: dict[NodeId, str] = {}
-        """For each name the life that began while an earlier one went on: it waits until that has gone."""
-        self._strangers: dict[Link, None] = {}
-        """Links that were called and have heard no hello, the oldest first."""
+        """For each peer id, the `life` of the process that was replaced last."""
+        self._duplicates: dict[NodeId, str] = {}
+        """For each peer id, the `life` of a second process with that id, which is refused until the first is gone."""
+        self._unidentified: dict[Link, None] = {}
+        """Accepted links that have not sent a hello, oldest first."""
         self._shortages = ShortageLog(me.id)
-        self._listener = Listener(self._be_called, self._shortages)
+        self._listener = Listener(self._accept, self._shortages)
         self._closed = False
         _all.add(self)
 
-    # --- calling and being called ---------------------------------------------------------------------
+    # --- dialling and accepting -----------------------------------------------------------------------
 
     async def listen(self, host: str, port: int) -> Address:
-        """Let others connect; return the address."""
+        """Accept connections, and return the bound address."""
         self._check_open()
         return await self._listener.listen(host, port)
 
     def keep(self, peer: NodeId) -> None:
-        """Connect to a peer now, and again whenever the connection is lost."""
+        """Connect to a peer, and reconnect whenever the connection is lost."""
         self._check_open()
         self._dialler.keep(peer)
 
     def leave(self, peer: NodeId) -> None:
-        """Connect to a peer no more, and end the connection that there is."""
+        """Disconnect from a peer and stop reconnecting."""
         self._dialler.leave(peer)
         if peer in self.connected:
             self.connected[peer].close()
 
     async def close(self) -> None:
-        """End all links."""
+        """Close all links."""
         self._closed = True
         await self._listener.close()
         await self._dialler.close()
@@ -144,21 +145,22 @@ class Connections:
                 link.abort()
             await asyncio.wait(ended)
 
-    def _be_called(self) -> Link:
-        """Make the link for a connection that somebody opened."""
+    def _accept(self) -> Link:
+        """Create the link for an incoming connection."""
         link = Link(self, self._credentials.context(server_side=True), self._limits, self._turns)
         self._links.add(link)
-        self._strangers[link] = None
+        self._unidentified[link] = None
         if self._closed:
             link.close()
         link.after(self._limits.hello_s, lambda late: late.refuse(Reason.SILENT))
-        if len(self._strangers) > self._limits.strangers:
-            # A true peer says hello within milliseconds: who has been silent longest makes room.
-            next(iter(self._strangers)).refuse(Reason.CROWD)
+        if len(self._unidentified) > self._limits.strangers:
+            # A real peer sends its hello within milliseconds, so drop the connection that has been silent
+            # longest.
+            next(iter(self._unidentified)).refuse(Reason.CROWD)
         return link
 
-    async def _call(self, peer: NodeId) -> bool:
-        """Try once to connect to a peer; return whether somebody was there."""
+    async def _dial(self, peer: NodeId) -> bool:
+        """Make one attempt to connect to a peer; return whether anything was listening."""
         address = self._address_of(peer)
         if address is None:
             return False
@@ -177,9 +179,7 @@ class Connections:
                 self._shortages.add(error)
             _log.debug("%s could not connect to %s at %s: %s", self._me.id, peer, address, error)
         except (TypeError, ValueError, OverflowError):
-            _log.exception(
-                "%s cannot connect to %s: its address %r cannot be one", self._me.id, peer, address
-            )
+            _log.exception("%s cannot connect to %s: its address %r is invalid", self._me.id, peer, address)
         finally:
             if link.peer is None:
                 link.abort()
@@ -188,23 +188,23 @@ class Connections:
 
     # --- the hello ------------------------------------------------------------------------------------
 
-    def opened(self, link: Link) -> None:
-        """Say hello to whom this process called, if that is who it seems to be."""
+    def on_open(self, link: Link) -> None:
+        """Check the peer's certificate. On an outgoing link, then send the hello."""
         identity = link.identity()
         if identity is None or identity.cluster != self._credentials.cluster:
             link.refuse(Reason.NOT_A_NODE, identity.uri if identity else "")
         elif link.dialled is None:
             return
-        elif not may_call_itself(identity, link.dialled):
+        elif not may_use_id(identity, link.dialled):
             link.refuse(Reason.FALSE_NAME, f"{identity.name} answers where {link.dialled} should")
         elif self.connected.get(link.dialled) is not link.replaces:
-            link.close()  # the peer called meanwhile
+            link.close()  # the peer has connected to us meanwhile
         else:
-            self._calls[link.dialled] = link
+            self._awaiting_welcome[link.dialled] = link
             link.send(frame(Kind.HELLO, self._hello))
 
-    def heard(self, link: Link, kind: int, body: bytes) -> None:
-        """Take a frame."""
+    def on_frame(self, link: Link, kind: int, body: bytes) -> None:
+        """Handle a hello or a goodbye, and pass on other frames."""
         peer = link.peer
         if peer is not None and kind != Kind.GOODBYE:
             self._hear(link, peer, kind, body)
@@ -214,12 +214,12 @@ class Connections:
             else:
                 link.refuse(Reason.TURNED_AWAY, body.decode(errors="replace"))
         elif kind == (Kind.HELLO if link.dialled is None else Kind.WELCOME):
-            self._greet(link, body)
+            self._on_hello(link, body)
         else:
             link.refuse(Reason.BAD_FRAME, f"a frame of kind {kind} before the hello")
 
-    def _greet(self, link: Link, body: bytes) -> None:
-        """Check a hello, or the answer to one."""
+    def _on_hello(self, link: Link, body: bytes) -> None:
+        """Validate a hello, or the reply to ours."""
         try:
             version = msgspec.msgpack.decode(body, type=Version).protocol
             if version != PROTOCOL:
@@ -233,56 +233,56 @@ class Connections:
         assert identity is not None
         if hello.cluster != self._credentials.cluster:
             reason = Reason.OTHER_CLUSTER
-        elif not may_call_itself(identity, hello.id) or hello.id == self._me.id:
+        elif not may_use_id(identity, hello.id) or hello.id == self._me.id:
             reason = Reason.FALSE_NAME
         elif len(self.connected) >= self._limits.peers and hello.id not in self.connected:
             reason = Reason.FULL
         else:
             link.versions = hello.versions
-            self._meet(link, Peer(hello.id, identity.role), hello.life)
+            self._establish(link, Peer(hello.id, identity.role), hello.life)
             return
         link.refuse(reason)
 
-    def _meet(self, link: Link, peer: Peer, life: str) -> None:
-        """Count a link as connected, unless it crossed one that stays."""
-        old, call = self.connected.get(peer.id), self._calls.get(peer.id)
-        if old is not None and old.life != life == self._second.get(peer.id):
+    def _establish(self, link: Link, peer: Peer, life: str) -> None:
+        """Make a link the peer's current connection, unless a simultaneously opened one takes precedence."""
+        old, outgoing = self.connected.get(peer.id), self._awaiting_welcome.get(peer.id)
+        if old is not None and old.life != life == self._duplicates.get(peer.id):
             link.refuse(Reason.NAMESAKE)
             return
         if link.dialled is None:
-            called = old is not None and old.life == life and old.dialled is not None
-            if self._me.id < peer.id and (call is not None or called):
-                # Of two that cross, that one stays which the first by name has called.
+            is_outgoing = old is not None and old.life == life and old.dialled is not None
+            if self._me.id < peer.id and (outgoing is not None or is_outgoing):
+                # After a simultaneous open, keep the connection that the peer with the lower id dialled.
                 if old is not None:
-                    old.send(frame(Kind.PING))  # if the peer has lost it, its kernel says so
+                    old.send(frame(Kind.PING))  # if the peer has lost it, this provokes a reset
                 link.close(frame(Kind.GOODBYE, CROSSED))
                 return
-            if call is not None:
-                call.close()
+            if outgoing is not None:
+                outgoing.close()
             link.send(frame(Kind.WELCOME, self._hello))
-        self._calls.pop(peer.id, None)
-        self._strangers.pop(link, None)
+        self._awaiting_welcome.pop(peer.id, None)
+        self._unidentified.pop(link, None)
         link.welcome(peer, life)
         self.connected[peer.id] = link
-        self._grow_old(link)
+        self._schedule_renewal(link)
         if old is not None and old.life == life:
             old.after(DRAIN_S, self._drain)
             return
         if old is not None:
             if self._replaced.get(peer.id) == life:
-                # A life that ended does not come back, so two processes have this name: the first of them stays.
-                self._second[peer.id] = old.life
+                # A replaced process has reconnected, so two live processes use this id. Keep the earlier one.
+                self._duplicates[peer.id] = old.life
                 old.refuse(Reason.NAMESAKE)
             else:
                 self._replaced[peer.id] = old.life
                 old.close()
-            self._tell(peer, here=False)
-        self._tell(peer, here=True)
+            self._notify(peer, here=False)
+        self._notify(peer, here=True)
 
-    # --- ending ---------------------------------------------------------------------------------------
+    # --- renewal and closing --------------------------------------------------------------------------
 
-    def _grow_old(self, link: Link) -> None:
-        """See to it that a link is replaced in time, and ends with its certificate or at its greatest age."""
+    def _schedule_renewal(self, link: Link) -> None:
+        """Schedule a link's replacement, and close it at its maximum age or when the peer's certificate expires."""
         age_s = min(self._limits.age_s, max(0.0, link.expires() - time.time()))
         if link.dialled is None:
             link.after(age_s, Link.close)
@@ -297,36 +297,38 @@ class Connections:
         link.after(renewed_s, renew)
 
     def _drain(self, old: Link) -> None:
-        """End a replaced link once no answer is on its way."""
+        """Close a replaced link once no request is outstanding on it."""
         if self._requests.busy(old):
             old.after(DRAIN_S, self._drain)
         else:
             old.close()
 
     def refused(self, link: Link, reason: Reason, detail: str = "") -> None:
-        """Count and log what the other end did."""
-        self._strangers.pop(link, None)
+        """Count and log a refusal."""
+        self._unidentified.pop(link, None)
         identity = link.identity()
         who = link.peer.id if link.peer else identity.name if identity else link.dialled or ""
         self._refusals.add(reason, peer=who, address=link.address, detail=detail)
 
     def lost(self, link: Link) -> None:
-        """Forget a link that has ended."""
+        """Forget a closed link."""
         self._links.discard(link)
-        self._strangers.pop(link, None)
-        if link.dialled is not None and self._calls.get(link.dialled) is link:
-            del self._calls[link.dialled]
+        self._unidentified.pop(link, None)
+        if link.dialled is not None and self._awaiting_welcome.get(link.dialled) is link:
+            del self._awaiting_welcome[link.dialled]
         self._requests.lost(link)
         peer = link.peer
         if peer is not None and self.connected.get(peer.id) is link:
             del self.connected[peer.id]
-            self._tell(peer, here=False)
+            self._notify(peer, here=False)
 
-    def _tell(self, peer: Peer, *, here: bool) -> None:
+    def _notify(self, peer: Peer, *, here: bool) -> None:
         try:
             self._changed(peer, here)
         except Exception:
-            _log.exception("%s could not take that %s %s", self._me.id, peer.id, "came" if here else "went")
+            _log.exception(
+                "%s failed to handle the %s of %s", self._me.id, "arrival" if here else "loss", peer.id
+            )
 
     def descriptors(self) -> list[int]:
         """Return the descriptors of all sockets."""
@@ -338,14 +340,14 @@ class Connections:
             raise Closed(f"the connections of {self._me.id} were closed; make new ones")
 
 
-def _let_go() -> None:
-    """Give up the sockets in a forked child, which would hold the port and the connections when the parent is gone."""
+def _close_in_child() -> None:
+    """Drop the sockets in a forked child, which would otherwise keep them open after its parent exits."""
     nowhere = os.open(os.devnull, os.O_RDWR)
     for connections in list(_all):
         for descriptor in connections.descriptors():
-            # Replaced and not closed: the objects that the child inherited close the number again.
+            # Replaced rather than closed, because the inherited socket objects will close these numbers.
             os.dup2(nowhere, descriptor, inheritable=False)
     os.close(nowhere)
 
 
-in_children(_let_go)
+in_children(_close_in_child)

@@ -1,7 +1,8 @@
-"""What a process shows to prove who it is, and what it believes others by.
+"""A process's certificate, key and trusted authorities.
 
-Law: a connection uses the files as they are when it begins. Files that do not fit together, as in the middle of a
-renewal, change nothing.
+Each new connection uses the current files. If they are inconsistent, as in the middle of a renewal, the
+previous ones
+stay in use.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ _FILES: Final = (AUTHORITY, CERTIFICATE, KEY)
 
 
 class Credentials:
-    """The certificate of a process, re-read when its files change.
+    """A process's certificate, which is reloaded when its files change.
 
     Parameters
     ----------
     folder : path
-        Has `ca.pem`, `cert.pem` and `key.pem`, as `agentflow.transport.certificates.issue` writes them.
+        Contains `ca.pem`, `cert.pem` and `key.pem`, as written by `agentflow.transport.certificates.issue`.
 
     Raises
     ------
     InvalidConfig
-        If a file is missing, or they do not fit together.
+        If a file is missing, or the files do not match.
     """
 
     def __init__(self, folder: Path | str) -> None:
@@ -51,7 +52,7 @@ class Credentials:
 
     @property
     def identity(self) -> Identity:
-        """Who the certificate says that this process is."""
+        """The identity in the certificate."""
         return self._identity
 
     @property
@@ -71,7 +72,7 @@ class Credentials:
 
     @property
     def expires(self) -> float:
-        """Unix time at which the certificate expires."""
+        """The Unix time at which the certificate expires."""
         self._refresh()
         return self._expires
 
@@ -88,7 +89,7 @@ class Credentials:
             identity, expires, server, client = self._read()
         except (OSError, InvalidConfig) as error:
             if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno in NO_FILES:
-                return  # the files may be in order, so the next connection reads them again
+                return  # the files may be fine, so try again for the next connection
             self._stamp = stamp
             _log.warning("the certificate in %s was changed and cannot be used yet: %s", self.folder, error)
             return
@@ -104,7 +105,7 @@ class Credentials:
         self._expires, self._server, self._client = expires, server, client
 
     def _stamp_now(self) -> tuple[tuple[int, int, int] | None, ...]:
-        """Return what differs once a file was written."""
+        """Return a value that changes whenever one of the files is written."""
         stamps: list[tuple[int, int, int] | None] = []
         for name in _FILES:
             try:
@@ -130,15 +131,15 @@ class Credentials:
         )
 
     def _context(self, protocol: ssl._SSLMethod) -> ssl.SSLContext:
-        # A new one each time: a context that is in use can be given more authorities, but none can be taken from it.
+        # Always a new context, because authorities cannot be removed from an existing one.
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # The name is compared with the identity in the certificate, not with the host's.
+        # The peer is checked against the identity in its certificate, not against a host name.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(self.folder / AUTHORITY)
         context.load_cert_chain(self.folder / CERTIFICATE, self.folder / KEY)
         if protocol == ssl.PROTOCOL_TLS_SERVER:
-            # Nobody resumes a session: each connection shows its certificate anew.
+            # No session resumption, so every connection presents its certificate.
             context.num_tickets = 0
         return context

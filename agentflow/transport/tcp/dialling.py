@@ -1,6 +1,6 @@
-"""Who is to stay connected: called at once, and again after ever longer pauses while it does not answer.
+"""Keeps peers connected, and reconnects with exponential backoff.
 
-Law: a peer that comes and goes at once is called no more often than one that does not answer.
+A connection that closes right after it opens counts as a failed attempt, so a flapping peer is backed off too.
 """
 
 from __future__ import annotations
@@ -16,58 +16,58 @@ from agentflow.transport.tcp.link import Link
 __all__ = ["Dialler"]
 
 ABSENT_S: Final = 0.5
-"""The greatest pause while nobody listens there: such a try costs nothing, and who comes back is waited for."""
+"""The maximum delay while nothing listens at the address. Such attempts are cheap, and a restart is noticed soon."""
 
 
 class Dialler:
-    """Keeps connections up.
+    """Keeps connections open.
 
     Parameters
     ----------
-    call : callable
-        Tries once to connect, however that ends; says whether somebody was there.
+    dial : callable
+        Makes one connection attempt, and returns whether anything was listening.
     connected : mapping
-        The links of those that are connected.
+        The current link of each connected peer.
     retry_s : tuple of float
-        The first and the greatest pause between two tries.
+        The initial and the maximum delay between attempts.
     rng : Random
-        Spreads the tries of many that lost the same peer.
+        Adds jitter, so that processes that lost the same peer do not reconnect together.
     """
 
     def __init__(
         self,
-        call: Callable[[NodeId], Awaitable[bool]],
+        dial: Callable[[NodeId], Awaitable[bool]],
         connected: Mapping[NodeId, Link],
         retry_s: tuple[float, float],
         rng: random.Random,
     ) -> None:
-        self._call = call
+        self._dial = dial
         self._connected = connected
-        self._first, self._greatest = retry_s
+        self._min_pause, self._max_pause = retry_s
         self._rng = rng
         self._kept: dict[NodeId, asyncio.Task[None]] = {}
         self._renewals: set[asyncio.Task[None]] = set()
 
     def keep(self, peer: NodeId) -> None:
-        """Call a peer until it is connected, and whenever it is not."""
+        """Connect to a peer, and reconnect whenever the connection is lost."""
         if peer not in self._kept:
             self._kept[peer] = asyncio.get_running_loop().create_task(self._keep(peer))
 
     def leave(self, peer: NodeId) -> None:
-        """Call it no more."""
+        """Stop reconnecting to a peer."""
         task = self._kept.pop(peer, None)
         if task is not None:
             task.cancel()
 
     def renew(self, peer: NodeId) -> None:
-        """Make another connection to a peer that is to stay connected."""
+        """Open a replacement connection to a peer, if it is being kept."""
         if peer in self._kept:
             task = asyncio.get_running_loop().create_task(self._renew(peer))
             self._renewals.add(task)
             task.add_done_callback(self._renewals.discard)
 
     async def close(self) -> None:
-        """Call nobody any more."""
+        """Cancel all connection attempts."""
         tasks = [*self._kept.values(), *self._renewals]
         self._kept.clear()
         for task in tasks:
@@ -76,20 +76,20 @@ class Dialler:
 
     async def _keep(self, peer: NodeId) -> None:
         now = asyncio.get_running_loop().time
-        pause, is_there = self._first, True
+        pause, is_listening = self._min_pause, True
         while True:
             if peer not in self._connected:
-                is_there = await self._call(peer)
+                is_listening = await self._dial(peer)
             link, began = self._connected.get(peer), now()
             while link is not None:
                 await link.ended.wait()
                 link = self._connected.get(peer)
-            if now() - began > self._greatest:
-                pause = self._first
+            if now() - began > self._max_pause:
+                pause = self._min_pause
                 continue
-            longest = self._greatest if is_there else ABSENT_S
+            longest = self._max_pause if is_listening else ABSENT_S
             await asyncio.sleep(min(pause, longest) * self._rng.uniform(0.5, 1.0))
-            pause = min(2 * pause, self._greatest)
+            pause = min(2 * pause, self._max_pause)
 
     async def _renew(self, peer: NodeId) -> None:
-        await self._call(peer)
+        await self._dial(peer)

@@ -1,13 +1,12 @@
-"""Finding out who listens at an address, by the certificate that is shown there.
+"""Discovers which node listens at an address, from the certificate that it presents.
 
-Law: nothing is said but the handshake. Whether this process is welcome there, `Links` finds out.
+Only the TLS handshake is performed. Whether the node accepts this process is known once `Links` connects to it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import ssl
 import time
 from collections.abc import Iterable
@@ -18,14 +17,14 @@ from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.certificates import CERTIFICATE, Identity, Role
-from agentflow.transport.tcp.addresses import next_address_delay, spell
+from agentflow.transport.tcp.addresses import format_address, next_address_delay, socket_error_text
 from agentflow.transport.tcp.credentials import Credentials
 from agentflow.transport.tcp.links import Links
 from agentflow.transport.tcp.peer import Address
 from agentflow.transport.tcp.refusals import Reason, advice_on
 from agentflow.transport.tcp.tunnel import reason_of
 
-__all__ = ["credentials_for", "find_masters", "let_in", "own_host", "who_listens"]
+__all__ = ["credentials_for", "find_masters", "identify", "local_host_for", "wait_for_peer"]
 
 _log = logging.getLogger("agentflow")
 
@@ -33,11 +32,11 @@ _UNTRUSTED: Final = {
     Reason.EXPIRED: "renew it with `agentflow certs` and copy it there; the node need not be restarted",
     Reason.EARLY: "this machine's clock is behind that of the machine which made it",
 }
-"""What helps against a certificate that is not to be trusted."""
+"""Advice for each reason why a peer's certificate is not trusted."""
 
 
 def credentials_for(folder: Path | str, role: Role, name: str | None = None) -> Credentials:
-    """Read the certificate of a process, and refuse one with which it could not take part.
+    """Load a process's certificate, and check that it is usable for this role and name.
 
     Raises
     ------
@@ -69,20 +68,21 @@ def credentials_for(folder: Path | str, role: Role, name: str | None = None) -> 
 async def find_masters(
     credentials: Credentials, addresses: Iterable[Address], timeout_s: float
 ) -> dict[NodeId, Address]:
-    """Return which masters listen at these addresses; those that do not answer are left out.
+    """Return the masters that listen at these addresses, leaving out those that do not respond.
 
-    One is enough. So a master whose certificate has expired keeps nobody from the others, and the log names it.
+    One master is enough. If another one's certificate is rejected, for example because it has expired,
+    that is only logged.
 
     Raises
     ------
     NoResponders
-        None of them answers.
+        If no address responds.
     Refused
-        No master of this cluster answers, but somebody else; or one of the addresses is a worker's.
+        If only processes of other clusters or programs respond, or if an address belongs to a worker.
     """
     places = tuple(addresses)
     found = await asyncio.gather(
-        *(who_listens(credentials, each, timeout_s) for each in places), return_exceptions=True
+        *(identify(credentials, each, timeout_s) for each in places), return_exceptions=True
     )
     masters: dict[NodeId, Address] = {}
     silent: list[str] = []
@@ -95,7 +95,9 @@ async def find_masters(
         elif isinstance(who, BaseException):
             raise who
         elif who.role is not Role.MASTER:
-            raise Refused(f"{spell(place)} is {who.role} {who.name!r}; name the addresses of masters")
+            raise Refused(
+                f"{format_address(place)} is {who.role} {who.name!r}; name the addresses of masters"
+            )
         else:
             masters[who.name] = place
     if not masters and refused:
@@ -107,7 +109,7 @@ async def find_masters(
     return masters
 
 
-async def let_in(links: Links, timeout_s: float) -> None:
+async def wait_for_peer(links: Links, timeout_s: float) -> None:
     """Wait until a peer is connected.
 
     Raises
@@ -121,38 +123,38 @@ async def let_in(links: Links, timeout_s: float) -> None:
     while not links.peers():
         for each in links.refused.newest:
             why = f"{each.reason}: {each.detail}" if each.detail else each.reason
-            help_ = advice_on(each.reason, each.detail)
-            raise Refused(f"{each.peer or 'a master'} and {links.me.id} do not connect: {why}{help_}")
+            advice = advice_on(each.reason, each.detail)
+            raise Refused(f"{each.peer or 'a master'} and {links.me.id} do not connect: {why}{advice}")
         if time.monotonic() > limit:
             raise NoResponders(
-                f"no master let {links.me.id} in within {timeout_s:g} s; look into the masters' logs"
+                f"no master let {links.me.id} in within {timeout_s:g} s; see the masters' logs"
             )
         await asyncio.sleep(0.01)
 
 
-async def who_listens(credentials: Credentials, address: Address, timeout_s: float) -> Identity:
-    """Return whom the certificate names that is shown at an address.
+async def identify(credentials: Credentials, address: Address, timeout_s: float) -> Identity:
+    """Return the identity in the certificate that is presented at an address.
 
     Raises
     ------
     NoResponders
-        Nobody answers there.
+        If nothing responds there.
     Refused
-        Somebody does, who is not a node of this cluster.
+        If the process there is not a node of this cluster.
     """
     return (await _contact(credentials, address, timeout_s))[0]
 
 
-async def own_host(credentials: Credentials, address: Address, timeout_s: float) -> str:
-    """Return the IP address from which this machine reaches a node; errors are those of `who_listens`.
+async def local_host_for(credentials: Credentials, address: Address, timeout_s: float) -> str:
+    """Return this machine's IP address on the route to a node. It raises the same errors as `identify`.
 
-    It connects, because only that shows which of a name's addresses works.
+    It opens a connection, because nothing else shows which of a host name's addresses works.
     """
     return (await _contact(credentials, address, timeout_s))[1]
 
 
 async def _contact(credentials: Credentials, address: Address, timeout_s: float) -> tuple[Identity, str]:
-    place = spell(address)
+    place = format_address(address)
     try:
         async with asyncio.timeout(timeout_s):
             _, writer = await asyncio.open_connection(
@@ -167,16 +169,14 @@ async def _contact(credentials: Credentials, address: Address, timeout_s: float)
             reason_of(error), "all nodes need certificates from one folder of `agentflow certs`"
         )
         raise Refused(
-            f"{place} shows a certificate that is not to be trusted ({error.verify_message}); {advice}"
+            f"{place} presents an untrusted certificate ({error.verify_message}); {advice}"
         ) from None
     except ssl.SSLError as error:
         raise Refused(
             f"{place} does not speak TLS 1.3 ({error.reason}); is that a port of agentflow?"
         ) from None
     except OSError as error:
-        # asyncio puts words of its own, with the address again, in the place of the system's.
-        fact = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error
-        raise NoResponders(f"{place}: {fact}") from None
+        raise NoResponders(f"{place}: {socket_error_text(error)}") from None
     shown = writer.get_extra_info("peercert") or {}
     here = writer.get_extra_info("sockname")[0]
     writer.close()

@@ -1,8 +1,10 @@
-"""Frames: how bytes that arrive in any pieces become whole messages again.
+"""The wire format: framing, and the contents of each kind of frame.
 
-Law: the frames do not depend on how the bytes were cut on their way, and no memory is taken for bytes that have not come.
+A frame is a four-byte length, one byte for its kind, and a body. The length counts the kind and the body.
+Decoding does
+not depend on how the stream was split into reads, and allocates no memory for bytes that have not arrived.
 
-A frame is four bytes of length, a byte that says what kind it is, and its body; the length counts the kind and the body.
+Names in frames are as the sender knows them. The receiver checks and qualifies them by the sender's certificate.
 """
 
 from __future__ import annotations
@@ -11,16 +13,39 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
-from agentflow.errors import Refused
+import msgspec
 
-__all__ = ["HEAD", "BadFrame", "FrameReader", "Kind", "frame"]
+from agentflow.errors import Refused
+from agentflow.ids import Index, NodeId
+from agentflow.transport.tcp.peer import Address
+
+__all__ = [
+    "HEAD",
+    "PROTOCOL",
+    "BadFrame",
+    "Envelope",
+    "Failure",
+    "FrameReader",
+    "Hello",
+    "Kind",
+    "Roster",
+    "Version",
+    "frame",
+]
 
 HEAD: Final = 4
-"""Bytes of the length."""
+"""The size of the length prefix."""
+
+PROTOCOL: Final = 3
+"""The version of this protocol; both ends must have the same.
+
+It also covers the rules by which tasks are placed. Masters and clients derive placements from the log, and would
+diverge without an error if their rules differed.
+"""
 
 
 class Kind(IntEnum):
-    """What a frame holds."""
+    """The type of a frame."""
 
     HELLO = 1
     WELCOME = 2
@@ -35,11 +60,11 @@ class Kind(IntEnum):
 
 
 class BadFrame(Refused):
-    """The bytes are no frame that may come now; the connection cannot be read on."""
+    """The stream contains an invalid frame, and cannot be read any further."""
 
 
 def frame(kind: int, *parts: bytes) -> bytes:
-    r"""Make a frame.
+    r"""Build a frame.
 
     Examples
     --------
@@ -50,12 +75,12 @@ def frame(kind: int, *parts: bytes) -> bytes:
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames.
+    """Splits a stream of bytes into frames.
 
     Parameters
     ----------
     limit : int
-        The greatest length of a frame; it may be changed between two frames.
+        The maximum length of a frame. It may be changed between frames.
 
     Examples
     --------
@@ -75,16 +100,16 @@ class FrameReader:
 
     @property
     def inside(self) -> bool:
-        """Whether a frame has begun and not ended."""
+        """Whether part of a frame has been received."""
         return bool(self._held)
 
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Give the kind and the body of each frame that these bytes complete.
+        """Yield the kind and body of each frame that this data completes.
 
         Raises
         ------
         BadFrame
-            At a frame that is too long or has no kind, after those before it were given.
+            On reaching a frame that is empty or too long, after yielding those before it.
         """
         held = self._held
         if held:
@@ -107,3 +132,48 @@ class FrameReader:
             yield data[start], data[start + 1 : after]
         self._wanted = HEAD
         held += memoryview(data)[at:]
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """The prefix of `Hello` that is the same in every protocol version."""
+
+    protocol: int
+
+
+class Hello(msgspec.Struct, frozen=True, array_like=True):
+    """The first frame in each direction.
+
+    `life` is a random id of the process. A second connection with the same `life` is a simultaneous open
+    or a renewal.
+    """
+
+    protocol: int
+    cluster: str
+    id: NodeId
+    life: str
+    versions: dict[str, str] = {}
+    """The versions of Python and of libraries. See `agentflow._util.versions`."""
+
+
+class Roster(msgspec.Struct, frozen=True, array_like=True):
+    """The masters at an index of the log, with their addresses if the sender knows them."""
+
+    index: Index
+    members: dict[NodeId, Address | None]
+
+
+class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A message between nodes. An empty name refers to the process at that end of the connection."""
+
+    source: NodeId
+    destination: NodeId
+    message: int
+    lamport: int
+    payload: bytes
+
+
+class Failure(msgspec.Struct, frozen=True, array_like=True):
+    """The reply to a request that failed. If `refused` is true, the request had no effect."""
+
+    refused: bool
+    text: str

@@ -1,4 +1,4 @@
-"""How much a peer may take of a process: time, memory and connections."""
+"""Limits on the time, memory and connections that peers can consume."""
 
 from __future__ import annotations
 
@@ -15,24 +15,25 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     Parameters
     ----------
     frame_bytes : int
-        The greatest length of a frame that a worker or a client sends.
+        The maximum size of a frame from a worker or a client.
     master_frame_bytes : int
-        The same of a master, whose tables travel in one: as much as SQLite stores in one value.
+        The maximum size of a frame from a master. A snapshot is one frame, so this equals SQLite's limit
+        on a value.
     queue_bytes : int
-        So much may wait for a peer that does not read; what comes then is not sent. A queue that is nearly empty takes any
-        frame.
+        The size of the send queue to a peer. Further frames are dropped, but a nearly empty queue accepts
+        any frame.
     hello_s : float
-        Seconds in which a new connection must have said who it is.
+        The timeout for a new connection's hello.
     strangers : int
-        So many connections may be there that have not; one more, and that which has been silent longest is ended.
+        The maximum number of connections that have not sent a hello. Beyond it, the oldest is closed.
     peers : int
-        So many may be connected at once.
+        The maximum number of connected peers.
     requests : int
-        So many requests of one peer are answered at once.
+        The maximum number of concurrent requests from one peer.
     age_s : float
-        The greatest age of a connection. Before that a new one takes its place, for which both show their certificates anew.
+        The maximum age of a connection. It is replaced before that, so both certificates are checked again.
     retry_s : tuple of float
-        The first and the greatest pause between two tries to connect.
+        The initial and the maximum delay between connection attempts.
     """
 
     frame_bytes: int = 64 * 2**20
@@ -46,5 +47,5 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     retry_s: tuple[float, float] = (0.05, 2.0)
 
     def frame_bytes_of(self, sender: Role) -> int:
-        """Return the greatest length of a frame that a process of this role sends."""
+        """Return the maximum size of a frame from a process with this role."""
         return self.master_frame_bytes if sender is Role.MASTER else self.frame_bytes

@@ -1,7 +1,7 @@
-"""One connection: TLS, frames, and a bounded queue of what is to be sent.
+"""One connection: TLS, framing and a bounded send queue.
 
-Law: a link hands on no frame before TLS is open, and takes no more memory than its limits say, whatever the other end
-does or leaves undone.
+A link delivers no frame before the TLS handshake is complete, and its memory stays within its limits
+whatever the peer does.
 """
 
 from __future__ import annotations
@@ -25,60 +25,60 @@ from agentflow.transport.tcp.tunnel import Tunnel, reason_of
 __all__ = ["Link", "Owner", "Turns"]
 
 HELLO_BYTES: Final = 4096
-"""The greatest frame of a peer that is not known yet."""
+"""The maximum size of a frame from a peer that has not been identified."""
 
 BUFFER_BYTES: Final = 64 * 1024
-"""So much is read from the kernel at once. The buffer is kept: to take a new one for each message costs more than the rest of it."""
+"""The size of the read buffer. It is reused, because allocating it would cost more than handling a message."""
 
-AT_ONCE: Final = 4096
-"""So much does not wait for more, so that the other end has something to do meanwhile."""
+FLUSH_BYTES: Final = 4096
+"""A queue of this size is written at once, so that the peer can start working."""
 
-PIECE: Final = 256 * 1024
-"""So many bytes are sealed in one turn of the loop, so that others get their turn too."""
+CHUNK_BYTES: Final = 256 * 1024
+"""The most that is encrypted in one iteration of the event loop, so that other work is not starved."""
 
 LOST_S: Final = 20
-"""So many seconds another machine may be silent, on the level of TCP, until it counts as lost."""
+"""How long another machine may be silent at the TCP level before the connection is closed."""
 
-FAREWELL_S: Final = 5.0
-"""So long the other end may take to read what was sent before a link was closed."""
+LINGER_S: Final = 5.0
+"""How long the peer may take to read the remaining data after a link is closed."""
 
 
 class Turns(Protocol):
-    """Who hands messages to the nodes of this process, and takes from them what they say; see `RealtimeDriver`."""
+    """The driver that runs this process's nodes. See `RealtimeDriver`."""
 
     passes: int
-    """How often it has begun to take turns."""
+    """The number of passes over the nodes that the driver has started."""
 
     def call_soon(self, fn: Callable[[], None]) -> None:
-        """Call a function on the loop before long."""
+        """Schedule a function on the event loop."""
         ...
 
     def defer_turns(self) -> bool:
-        """Take no turn until `resume_turns`; return whether that must be called."""
+        """Postpone running the nodes until `resume_turns`; return whether that must be called."""
         ...
 
     def resume_turns(self) -> None:
-        """Take the turn that is due now."""
+        """Run the nodes that have pending work."""
         ...
 
 
 class Owner(Protocol):
-    """Who is told what happens on a link."""
+    """Receives the events of a link."""
 
-    def opened(self, link: Link) -> None:
-        """Both certificates were accepted, as far as this end knows."""
+    def on_open(self, link: Link) -> None:
+        """Handle a completed TLS handshake. The peer may still reject our certificate."""
         ...
 
-    def heard(self, link: Link, kind: int, body: bytes) -> None:
-        """A frame came."""
+    def on_frame(self, link: Link, kind: int, body: bytes) -> None:
+        """Handle a received frame."""
         ...
 
     def refused(self, link: Link, reason: Reason, detail: str = "") -> None:
-        """The other end did what it may not; the link is ending."""
+        """Record a violation by the peer, for which the link is being closed."""
         ...
 
     def lost(self, link: Link) -> None:
-        """The connection has ended."""
+        """Handle the end of the connection."""
         ...
 
 
@@ -88,15 +88,15 @@ class Link(asyncio.BufferedProtocol):
     Parameters
     ----------
     owner : Owner
-        Is told what happens.
+        Receives the link's events.
     context : SSLContext
-        Certificates and rules of this end.
+        The TLS settings of this end.
     limits : Limits
-        What the other end may take.
+        The limits for the peer.
     turns : Turns or None
-        Whom what is heard is for; None if it is nobody who takes turns.
+        The driver of the nodes that receive the messages, if there is one.
     dialled : str, optional
-        The node that was called; None if this end was called.
+        The node that was dialled; None for an accepted connection.
     """
 
     def __init__(
@@ -109,20 +109,20 @@ class Link(asyncio.BufferedProtocol):
     ) -> None:
         self.dialled = dialled
         self.peer: Peer | None = None
-        """Who is at the other end, once the hello is answered."""
+        """The peer, once the hellos have been exchanged."""
         self.replaces: Link | None = None
-        """The link to the same peer that was there when this one was begun."""
+        """The link to the same peer that existed when this one was dialled."""
         self.life = ""
-        """What the other process calls this life of its."""
+        """The random id of the peer's process."""
         self.versions: dict[str, str] = {}
-        """Those of Python and of libraries in the other process."""
+        """The peer's versions of Python and of libraries."""
         self.address = ""
         self.closing = False
         self.settled = asyncio.Event()
-        """Set once the hello is answered, or never will be."""
+        """Set once the hellos have been exchanged, or the connection has ended."""
         self.ended = asyncio.Event()
         self.timer: asyncio.TimerHandle | None = None
-        """What is to happen to this link next: the end of the time for a hello, or of its own."""
+        """The link's one pending timeout: for the hello, for its renewal, or for closing."""
         self._owner = owner
         self._limits = limits
         self._tunnel = Tunnel(context, server_side=dialled is None)
@@ -140,10 +140,10 @@ class Link(asyncio.BufferedProtocol):
         self._scheduled = False
         self._paused = False
 
-    # --- who is there ---------------------------------------------------------------------------------
+    # --- identity -------------------------------------------------------------------------------------
 
     def identity(self) -> Identity | None:
-        """Return who the other end is by its certificate; None before TLS is open, and if it names no node."""
+        """Return the identity in the peer's certificate; None before the handshake, or if it names no node."""
         names = [value for kind, value in self._tunnel.certificate.get("subjectAltName", ()) if kind == "URI"]
         return Identity.parse(names[0]) if len(names) == 1 else None
 
@@ -152,14 +152,17 @@ class Link(asyncio.BufferedProtocol):
         return float(ssl.cert_time_to_seconds(self._tunnel.certificate["notAfter"]))
 
     def welcome(self, peer: Peer, life: str) -> None:
-        """Let the other end say more than hello."""
+        """Mark the peer as identified, and raise the frame limit to that of its role."""
         self.peer, self.life = peer, life
         self._reader.limit = self._limits.frame_bytes_of(peer.role)
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
         self.settled.set()
 
     def after(self, delay_s: float, fn: Callable[[Link], None]) -> None:
-        """Call `fn` with this link in so many seconds, instead of what was to happen before, unless it has ended."""
+        """Replace the link's timer with one that calls `fn(link)` after a delay.
+
+        It is cancelled when the link ends.
+        """
         if self.timer is not None:
             self.timer.cancel()
         self.timer = self._loop.call_later(delay_s, fn, self)
@@ -167,12 +170,12 @@ class Link(asyncio.BufferedProtocol):
     # --- sending --------------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> bool:
-        """Send a frame; False if the queue is full or the link is ending.
+        """Send a frame; return False if the queue is full or the link is closing.
 
-        The first of a turn leaves at once, because somebody may wait for it, and the others together.
+        The first frame of a driver pass is written at once, for latency. Later ones are batched.
         """
         size, before = len(frame), self._waiting_bytes
-        if self.closing or (before > AT_ONCE and before + size > self._limits.queue_bytes):
+        if self.closing or (before > FLUSH_BYTES and before + size > self._limits.queue_bytes):
             return False
         self._waiting.append(frame)
         self._waiting_bytes = before + size
@@ -180,7 +183,7 @@ class Link(asyncio.BufferedProtocol):
             return True
         turn = self._turns.passes if self._turns else -1
         is_first, self._sent_in = not before and turn != self._sent_in, turn
-        if size < PIECE and (is_first or before <= AT_ONCE < before + size):
+        if size < CHUNK_BYTES and (is_first or before <= FLUSH_BYTES < before + size):
             self._write_out()
         if self._waiting and not self._scheduled:
             self._scheduled = True
@@ -197,33 +200,33 @@ class Link(asyncio.BufferedProtocol):
             return
         pieces: list[bytes | memoryview] = []
         size = 0
-        while waiting and size < PIECE:
+        while waiting and size < CHUNK_BYTES:
             piece = waiting.popleft()
-            if len(piece) > PIECE:
+            if len(piece) > CHUNK_BYTES:
                 whole = memoryview(piece)
-                waiting.appendleft(whole[PIECE:])
-                piece = whole[:PIECE]
+                waiting.appendleft(whole[CHUNK_BYTES:])
+                piece = whole[:CHUNK_BYTES]
             pieces.append(piece)
             size += len(piece)
         self._waiting_bytes -= size
-        transport.write(self._tunnel.seal(pieces[0] if len(pieces) == 1 else b"".join(pieces)))
+        transport.write(self._tunnel.encrypt(pieces[0] if len(pieces) == 1 else b"".join(pieces)))
         if waiting and not self._paused and not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._flush)
 
     def pause_writing(self) -> None:
-        """Keep what comes in the queue: the other end does not read."""
+        """Queue frames instead of writing them, because the peer is not reading."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Go on sending."""
+        """Write the queued frames."""
         self._paused = False
         self._flush()
 
-    # --- hearing --------------------------------------------------------------------------------------
+    # --- receiving ------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin the handshake."""
+        """Start the TLS handshake."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         if self.closing:
@@ -233,28 +236,28 @@ class Link(asyncio.BufferedProtocol):
         name: Any = transport.get_extra_info("peername")
         self.address = f"{name[0]}:{name[1]}" if name else ""
         if self.dialled is not None:
-            self._tunnel.shake_hands()
+            self._tunnel.handshake()
             transport.write(self._tunnel.to_send())
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Tell where bytes from the wire are to be put."""
+        """Return the buffer to read into."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take bytes from the wire."""
+        """Process received bytes."""
         if self.closing:
             return
-        data = self._buffer[:nbytes]  # `welcome` puts another buffer in the place of this one
+        data = self._buffer[:nbytes]  # taken now, because `welcome` replaces the buffer
         tunnel = self._tunnel
         try:
             if not tunnel.is_open:
-                done = tunnel.shake_hands(data)
+                done = tunnel.handshake(data)
                 self._write(tunnel.to_send())
                 if not done:
                     return
-                self._owner.opened(self)
+                self._owner.on_open(self)
                 data = data[:0]
-            self._hear(data)
+            self._process_data(data)
         except ssl.SSLError as error:
             self.refuse(reason_of(error), getattr(error, "verify_message", "") or error.reason or "")
         except BadFrame as error:
@@ -263,14 +266,14 @@ class Link(asyncio.BufferedProtocol):
             if tunnel.ended:
                 self._end()
 
-    def _hear(self, data: memoryview) -> None:
-        """Hand on what these bytes say, all of it in one turn."""
-        heard, feed, turns = self._owner.heard, self._reader.feed, self._turns
+    def _process_data(self, data: memoryview) -> None:
+        """Decrypt data and deliver its frames. The nodes run once, after all of them."""
+        on_frame, feed, turns = self._owner.on_frame, self._reader.feed, self._turns
         holds = turns is not None and turns.defer_turns()
         try:
-            for said in self._tunnel.unseal(data):
-                for kind, body in feed(said):
-                    heard(self, kind, body)
+            for plaintext in self._tunnel.decrypt(data):
+                for kind, body in feed(plaintext):
+                    on_frame(self, kind, body)
                     if self.closing:
                         return
         finally:
@@ -278,7 +281,7 @@ class Link(asyncio.BufferedProtocol):
                 turns.resume_turns()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the owner."""
+        """Release the queue and notify the owner."""
         self._end()
         self._waiting.clear()
         self._waiting_bytes = 0
@@ -289,21 +292,21 @@ class Link(asyncio.BufferedProtocol):
         self._owner.lost(self)
 
     def _end(self) -> None:
-        """End this side too: nothing more comes."""
+        """Close this side after the peer has closed its side."""
         if self._reader.inside:
             self.refuse(Reason.CUT_OFF)
         self.close()
 
-    # --- ending ---------------------------------------------------------------------------------------
+    # --- closing --------------------------------------------------------------------------------------
 
     def refuse(self, reason: Reason, detail: str = "") -> None:
-        """End the link because of what the other end did, and tell it if it can be told."""
+        """Close the link because of a violation by the peer, and send it the reason if possible."""
         if not self.closing:
             self._owner.refused(self, reason, detail)
             self.close(frame(Kind.GOODBYE, reason.value.encode()))
 
     def close(self, last: bytes = b"") -> None:
-        """Send what is queued, then this last frame, and end; a moment later even if the other end does not read."""
+        """Send the queued frames and `last`, then close. If the peer does not read them, abort after `LINGER_S`."""
         if self.closing:
             return
         self.closing = True
@@ -316,14 +319,14 @@ class Link(asyncio.BufferedProtocol):
         else:
             transport.write(tunnel.to_send())
         transport.close()
-        self.after(FAREWELL_S, Link.abort)
+        self.after(LINGER_S, Link.abort)
 
     def fileno(self) -> int:
         """Return the descriptor of the socket, -1 if there is none."""
         return self._transport.get_extra_info("socket").fileno() if self._transport else -1
 
     def abort(self) -> None:
-        """End the link at once."""
+        """Close the link at once, and discard queued frames."""
         self.closing = True
         if self._transport is not None:
             self._transport.abort()
@@ -334,9 +337,9 @@ class Link(asyncio.BufferedProtocol):
 
 
 def keep_alive(sock: socket.socket) -> None:
-    """Have the kernel end a connection whose other machine is gone; that of a stopped process answers."""
+    """Enable TCP keepalive, which detects a lost machine. A paused process is not affected: its kernel replies."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    # Not every system has all of these; without them it takes as long as its settings say.
+    # Where an option is missing, the system's default applies.
     for option, value in (
         ("TCP_KEEPIDLE", LOST_S // 2),
         ("TCP_KEEPALIVE", LOST_S // 2),  # the same on macOS

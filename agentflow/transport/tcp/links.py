@@ -1,6 +1,7 @@
-"""The connections of a process to the others of its cluster: what is said on them.
+"""A process's interface to the other processes of its cluster: messages, requests and announcements.
 
-Law: what arrives is handed on under the name that the sender's certificate gives it, and only if its role may say it.
+A received message is attributed to the name in the sender's certificate, and is delivered only if its
+role permits it.
 """
 
 from __future__ import annotations
@@ -20,14 +21,13 @@ from agentflow.transport.certificates import Role
 from agentflow.transport.codec import MessageCodec, Undecodable
 from agentflow.transport.tcp.connections import Connections
 from agentflow.transport.tcp.credentials import Credentials
-from agentflow.transport.tcp.frames import HEAD, Kind, frame
+from agentflow.transport.tcp.frames import HEAD, Envelope, Kind, Roster, frame
 from agentflow.transport.tcp.limits import Limits
 from agentflow.transport.tcp.link import Link, Turns
-from agentflow.transport.tcp.peer import Address, Peer, may_call_itself
-from agentflow.transport.tcp.permissions import PASSED_ON, permitted, sayings
+from agentflow.transport.tcp.peer import Address, Peer, may_use_id
+from agentflow.transport.tcp.permissions import RELAYED, allowed_types, permitted
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests, Serve
-from agentflow.transport.tcp.wire import Letter, Roster
 
 __all__ = ["Links"]
 
@@ -37,40 +37,40 @@ _T = TypeVar("_T")
 
 
 class Links:
-    """Connects a process to others, sends and hears messages, asks and answers requests.
+    """Connects a process to its peers, and exchanges messages and requests with them.
 
-    All methods are called on one loop, that of the first of them.
+    All methods must be called on the same event loop.
 
     Parameters
     ----------
     credentials : Credentials
-        Who this process is.
+        This process's certificate.
     node_id : str
-        The name in the certificate; a client adds a dot and a name for this process: `me.3f2a91`.
+        The name in the certificate. A client appends a dot and a suffix for its process: `me.3f2a91`.
     receive : callable
-        Gets each message, as the record of its sending. `source` is who sent it, as the certificate says; a node in a
-        client's process is `me.3f2a91/notebook` elsewhere and `notebook` there. `seq` and `cause` are -1, `time` is 0.
+        Called with each message, as a send record with a verified `source`. A node in a client's process is
+        `me.3f2a91/notebook` to others and `notebook` to itself. `seq` and `cause` are -1, and `time` is 0.
     serve : callable, optional
-        Answers requests: gets who asks, and the body. What it raises is raised where the request was made.
+        Handles requests: called with the peer and the body. Its exceptions are reported to the requester.
     address_of : callable, optional
-        Tells where a peer listens, None if that is not known at present. It is asked before each try to connect.
+        Returns a peer's address, or None if it is currently unknown. Called before each connection attempt.
     changed : callable, optional
-        Is told of each peer that came (True) or went (False).
+        Called when a peer connects (True) or disconnects (False).
     hear_roster : callable, optional
-        Gets the name of a master, and what it says of who the masters are.
+        Called with a master's name and the roster that it sent.
     hear_standing : callable, optional
-        Gets a peer, and what it says of its history.
+        Called with a peer and the standing that it sent.
     limits : Limits, optional
-        How much others may take.
+        The limits for peers.
     rng : Random, optional
-        Spreads the tries to connect.
+        Adds jitter to reconnection delays.
     turns : Turns, optional
-        The driver of the nodes that messages are for.
+        The driver of the nodes that receive the messages.
 
     Raises
     ------
     InvalidConfig
-        If the certificate is not for this node.
+        If the certificate does not match `node_id`.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class Links:
         turns: Turns | None = None,
     ) -> None:
         identity = credentials.identity
-        if not may_call_itself(identity, node_id):
+        if not may_use_id(identity, node_id):
             expected = identity.name + (".PROCESS" if identity.role is Role.CLIENT else "")
             raise InvalidConfig(
                 f"node_id={node_id!r} does not fit the certificate in {credentials.folder}, which is for {expected}",
@@ -99,20 +99,20 @@ class Links:
         self.me = Peer(node_id, identity.role)
         self._credentials = credentials
         self.refused = Refusals(node_id)
-        """Who was refused, why and how often."""
+        """The refusals of peers and messages, by reason."""
         self._receive = receive
         self._hear_roster = hear_roster
         self._hear_standing = hear_standing
         self._frame_bytes = limits.frame_bytes_of(identity.role)
         self._codec = MessageCodec()
-        self._hears = {role: sayings(role, identity.role) for role in Role}
-        self._letters = msgspec.msgpack.Decoder(Letter)
+        self._accepted_types = {role: allowed_types(role, identity.role) for role in Role}
+        self._envelopes = msgspec.msgpack.Decoder(Envelope)
         self._write = msgspec.msgpack.Encoder().encode
         self._requests = Requests(serve, at_once=limits.requests, frame_bytes=self._frame_bytes)
         self._connections = Connections(
             credentials,
             self.me,
-            hear=self._hear,
+            hear=self._on_frame,
             requests=self._requests,
             address_of=address_of,
             changed=changed,
@@ -126,50 +126,47 @@ class Links:
     # --- connecting -----------------------------------------------------------------------------------
 
     async def listen(self, host: str = "127.0.0.1", port: int = 0) -> Address:
-        """Let others connect; return the address, with the port that was free if `port` is 0."""
+        """Accept connections, and return the bound address. Port 0 picks a free port."""
         return await self._connections.listen(host, port)
 
     def keep(self, peer: NodeId) -> None:
-        """Connect to a peer at once, and again whenever the connection is lost."""
+        """Connect to a peer, and reconnect whenever the connection is lost."""
         self._connections.keep(peer)
 
     def leave(self, peer: NodeId) -> None:
-        """Connect to a peer no more, and end the connection that there is."""
+        """Disconnect from a peer and stop reconnecting."""
         self._connections.leave(peer)
 
     @property
     def expires(self) -> float:
-        """Unix time at which the certificate of this process expires."""
+        """The Unix time at which this process's certificate expires."""
         return self._credentials.expires
 
     def peers(self) -> tuple[Peer, ...]:
-        """Return those that are connected now."""
+        """Return the connected peers."""
         return tuple(link.peer for link in self._connected.values() if link.peer is not None)
 
     def versions(self) -> dict[NodeId, dict[str, str]]:
-        """Return the versions of Python and of libraries that each connected worker has; from any thread."""
+        """Return the Python and library versions of each connected worker. Thread-safe."""
         links = self._connected.copy().items()
         return {name: link.versions for name, link in links if link.peer and link.peer.role is Role.WORKER}
 
     async def close(self) -> None:
-        """End all connections, and wait a moment until others have what was sent."""
+        """Close all connections, after waiting briefly for queued data to be sent."""
         await self._connections.close()
         await self._requests.close()
 
     # --- sending --------------------------------------------------------------------------------------
 
     def send(self, sent: Record, via: NodeId | None = None) -> bool:
-        """Send a message, given as the record of its sending; False if it was surely not sent.
-
-        That is so without a connection, and if too much waits for the peer already.
+        """Send a message; return False if it was definitely not sent, as without a connection or with a full queue.
 
         Parameters
         ----------
         sent : Record
-            `source` is a node of this process, `destination` one elsewhere.
+            The message's send record. `source` is a node of this process, and `destination` a node of another.
         via : str, optional
-            A master that is to pass it on. It receives an agent's message for another process, and sends the record as
-            it came.
+            A master that should relay an agent's message to another client.
         """
         process, _, node = sent.destination.partition("/")
         if via is not None and via != process:
@@ -182,8 +179,8 @@ class Links:
             self.refused.add(Reason.NOT_PERMITTED, peer=self.me.id, detail=f"{sent.type} to {process}")
             return False
         source = "" if sent.source == self.me.id else sent.source
-        letter = Letter(source, node, sent.message, sent.lamport, self._codec.encode(sent.payload))
-        whole = frame(Kind.MESSAGE, self._write(letter))
+        envelope = Envelope(source, node, sent.message, sent.lamport, self._codec.encode(sent.payload))
+        whole = frame(Kind.MESSAGE, self._write(envelope))
         if len(whole) - HEAD > self._frame_bytes:
             detail = f"{sent.type} to {process} has {len(whole)} bytes, and {self._frame_bytes} are allowed"
             self.refused.add(Reason.TOO_LONG, peer=self.me.id, detail=detail)
@@ -191,44 +188,44 @@ class Links:
         return link.send(whole)
 
     def send_roster(self, peer: NodeId, roster: Roster) -> bool:
-        """Tell a peer who the masters are; False if it was surely not sent."""
+        """Send the list of masters to a peer; return False if it was definitely not sent."""
         link = self._connected.get(peer)
         return link is not None and link.send(frame(Kind.ROSTER, self._write(roster)))
 
     def send_standing(self, peer: NodeId, standing: Standing) -> bool:
-        """Tell a peer which history this process belongs to; False if it was surely not sent."""
+        """Send this process's standing to a peer; return False if it was definitely not sent."""
         link = self._connected.get(peer)
         return link is not None and link.send(frame(Kind.STANDING, self._write(standing)))
 
     async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes:
-        """Ask a connected peer and return its answer.
+        """Send a request to a connected peer and return its reply.
 
         Raises
         ------
         Refused
-            If nothing took place: there is no connection, too much is under way, or the other side refused.
+            If the request had no effect: there is no connection, a queue is full, or the peer refused it.
         RequestTimeout, Disconnected
-            If it is not known whether it did.
+            If it is unknown whether the request took effect.
         RemoteError
-            If it failed there; `report` says how.
+            If the peer's handler raised; `report` has the details.
         """
         if self.me.role is not Role.CLIENT:
             raise Refused(f"{self.me.id} is a {self.me.role}, and only clients make requests")
         link = self._connected.get(peer)
         if link is None:
-            raise NoResponders(f"{peer} is not connected, and nothing was asked; ask again once it is")
+            raise NoResponders(f"{peer} is not connected, so the request was not sent; retry once it is")
         return await self._requests.ask(link, body, timeout_s)
 
-    # --- hearing --------------------------------------------------------------------------------------
+    # --- receiving ------------------------------------------------------------------------------------
 
-    def _hear(self, link: Link, peer: Peer, kind: int, body: bytes) -> None:
-        """Take a frame of a peer that is known."""
+    def _on_frame(self, link: Link, peer: Peer, kind: int, body: bytes) -> None:
+        """Dispatch a frame from an identified peer."""
         if kind == Kind.MESSAGE:
             self._deliver(link, peer, body)
         elif kind == Kind.REQUEST and peer.role is not Role.CLIENT:
             link.refuse(Reason.NOT_PERMITTED, "a request")
         elif kind in (Kind.REQUEST, Kind.ANSWER, Kind.FAILED):
-            self._requests.heard(link, kind, body)
+            self._requests.on_frame(link, kind, body)
         elif kind == Kind.ROSTER:
             self._read_roster(link, peer, body)
         elif kind == Kind.STANDING:
@@ -245,44 +242,54 @@ class Links:
 
     def _deliver(self, link: Link, peer: Peer, body: bytes) -> None:
         try:
-            letter = self._letters.decode(body)
-            said = self._codec.type_of(letter.payload)
-            # What the peer may not say is not even read.
-            payload = self._codec.decode(letter.payload) if said in self._hears[peer.role] else None
+            envelope = self._envelopes.decode(body)
+            payload_type = self._codec.type_of(envelope.payload)
+            # A message that the peer may not send is never decoded.
+            payload = (
+                self._codec.decode(envelope.payload)
+                if payload_type in self._accepted_types[peer.role]
+                else None
+            )
         except (msgspec.DecodeError, Undecodable, RecursionError) as error:
             link.refuse(Reason.UNREADABLE, str(error))
             return
-        has_names = letter.source or letter.destination
+        has_names = envelope.source or envelope.destination
         if not permitted(peer, self.me.role, payload) or (
-            has_names and not self._may_name(peer, letter, payload)
+            has_names and not self._may_use_names(peer, envelope, payload)
         ):
-            link.refuse(Reason.NOT_PERMITTED, said.__name__)
+            link.refuse(Reason.NOT_PERMITTED, payload_type.__name__)
             return
         kind = _type_of(payload)
-        source, to = letter.source, letter.destination or self.me.id
+        source, to = envelope.source, envelope.destination or self.me.id
         if not source:
             source = peer.id
         elif peer.role is Role.CLIENT:
             source = f"{peer.id}/{source}"
-        sent = Record(-1, 0.0, source, "send", letter.lamport, -1, letter.message, source, to, kind, payload)
+        sent = Record(
+            -1, 0.0, source, "send", envelope.lamport, -1, envelope.message, source, to, kind, payload
+        )
         try:
             self._receive(sent)
         except Exception:
-            _log.exception("%s could not take a message of %s", self.me.id, source)
+            _log.exception("%s failed to handle a message from %s", self.me.id, source)
 
-    def _may_name(self, peer: Peer, letter: Letter, payload: Any) -> bool:
-        """Whether a message may be from and for others than the two processes that are connected.
+    def _may_use_names(self, peer: Peer, envelope: Envelope, payload: Any) -> bool:
+        """Return whether a message may name a source or destination other than the two connected processes.
 
-        Nodes live in the processes of clients, and a master passes on what their agents say to one another.
+        Only clients contain named nodes, and masters relay the messages between their agents.
         """
-        passed_on = type(payload) in PASSED_ON
-        return (not letter.source or peer.role is Role.CLIENT or (passed_on and "/" in letter.source)) and (
-            not letter.destination or self.me.role is Role.CLIENT or (passed_on and "/" in letter.destination)
+        is_relayed = type(payload) in RELAYED
+        return (
+            not envelope.source or peer.role is Role.CLIENT or (is_relayed and "/" in envelope.source)
+        ) and (
+            not envelope.destination
+            or self.me.role is Role.CLIENT
+            or (is_relayed and "/" in envelope.destination)
         )
 
 
 def _decoded(link: Link, body: bytes, kind: type[_T]) -> _T | None:
-    """Return what a frame holds; end the link if it cannot be read."""
+    """Decode a frame's body; close the link and return None if it is invalid."""
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -291,6 +298,6 @@ def _decoded(link: Link, body: bytes, kind: type[_T]) -> _T | None:
 
 
 def _type_of(payload: Any) -> str:
-    """Return the word for a message's type, as its sender's trace has it."""
+    """Return a message's type name, as it appears in the sender's trace."""
     kind = getattr(payload, "type", None)
     return kind if isinstance(kind, str) else type(payload).__name__

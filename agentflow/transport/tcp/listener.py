@@ -1,7 +1,8 @@
-"""Accepts connections, also after the process has run out of file descriptors.
+"""Accepts connections, and recovers when the process runs out of file descriptors.
 
-asyncio's own server logs a traceback and starts a timer for every pending connection that it cannot accept, a hundred at
-a time, and Tornado's logs one in every turn of its loop. Here the socket is left alone for a moment, and one line is logged.
+In that situation asyncio's server logs a traceback and starts a timer for each pending connection, a
+hundred at a time,
+and Tornado's logs one in every iteration of its loop. This module pauses accepting instead, and logs one line.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ __all__ = ["NO_FILES", "Acceptor", "Listener", "ShortageLog"]
 _log = logging.getLogger("agentflow")
 
 NO_FILES: Final = (errno.EMFILE, errno.ENFILE)
-"""The errors of a process that cannot open another file."""
+"""The error numbers for running out of file descriptors."""
 
 BACKLOG: Final = 100
 RETRY_S: Final = 0.2
-"""How long a socket is left alone after `accept` has failed."""
+"""How long to pause after `accept` has failed."""
 
 REMIND_S: Final = 60.0
-"""The shortest time between two lines about connections that could not be made."""
+"""The minimum interval between log lines about failed connections."""
 
 
 class ShortageLog:
@@ -54,23 +55,26 @@ class ShortageLog:
 
 
 class Acceptor:
-    """Accepts the connections of one listening socket on the running loop; not on Windows, whose loop cannot watch it.
+    """Accepts connections on one socket from the running loop. Not for Windows, whose loop lacks `add_reader`.
 
     Parameters
     ----------
     listening : socket
-        Is closed by `close`.
-    take : callable
-        Gets each accepted socket and the caller's address.
+        The listening socket, which `close` closes.
+    on_accept : callable
+        Called with each accepted socket and its peer's address.
     shortages : ShortageLog
-        Is told when a connection cannot be accepted.
+        Logs failures to accept.
     """
 
     def __init__(
-        self, listening: socket.socket, take: Callable[[socket.socket, Any], None], shortages: ShortageLog
+        self,
+        listening: socket.socket,
+        on_accept: Callable[[socket.socket, Any], None],
+        shortages: ShortageLog,
     ) -> None:
         self.socket = listening
-        self._take = take
+        self._on_accept = on_accept
         self._shortages = shortages
         self._loop = asyncio.get_running_loop()
         listening.setblocking(False)
@@ -96,7 +100,7 @@ class Acceptor:
                 self._loop.remove_reader(self.socket)
                 self._loop.call_later(RETRY_S, self._watch)
                 return
-            self._take(accepted, address)
+            self._on_accept(accepted, address)
 
 
 class Listener:
@@ -107,7 +111,7 @@ class Listener:
     make : callable
         Returns the protocol for an accepted connection.
     shortages : ShortageLog
-        Is told when a connection cannot be accepted.
+        Logs failures to accept.
     """
 
     def __init__(self, make: Callable[[], asyncio.BaseProtocol], shortages: ShortageLog) -> None:
@@ -120,12 +124,12 @@ class Listener:
     async def listen(self, host: str, port: int) -> Address:
         """Accept connections at an address; return the address that was bound."""
         # Windows has no small limit of descriptors.
-        is_asyncios = sys.platform == "win32"
+        uses_asyncio_server = sys.platform == "win32"
         server = await asyncio.get_running_loop().create_server(
-            self._make, host, port, start_serving=is_asyncios
+            self._make, host, port, start_serving=uses_asyncio_server
         )
         name = server.sockets[0].getsockname()
-        if is_asyncios:
+        if uses_asyncio_server:
             self._servers.append(server)
         else:
             bound = [each.dup() for each in server.sockets]
@@ -157,6 +161,6 @@ class Listener:
     async def _open(self, accepted: socket.socket) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(self._make, accepted)
-        except OSError as error:  # the caller has hung up already
+        except OSError as error:  # the peer has already disconnected
             _log.debug("an accepted connection could not be used: %s", error)
             accepted.close()

@@ -1,7 +1,8 @@
-"""Who is at the other end of a connection, and how the nodes in a client's process are named.
+"""The identity of a peer, and the naming of nodes inside client processes.
 
-Law: a name says who vouches for it. `master-1` is a certificate's own name; `me.3f2a91` is a process that shows the
-certificate `me`; `me.3f2a91/notebook` is a node in that process. A certificate's name has neither dot nor slash.
+Every id starts with the name in a certificate, which contains no dot or slash. `master-1` is such a name;
+`me.3f2a91` is
+a process that presents the client certificate `me`; `me.3f2a91/notebook` is a node in that process.
 """
 
 from __future__ import annotations
@@ -14,23 +15,23 @@ import msgspec
 from agentflow.ids import NodeId
 from agentflow.transport.certificates import Identity, Role
 
-__all__ = ["Address", "Peer", "may_call_itself", "process_of"]
+__all__ = ["Address", "Peer", "may_use_id", "process_of"]
 
 Address: TypeAlias = tuple[str, int]
 """A host and a port."""
 
-_LIFE: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
+_PROCESS_SUFFIX: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 
 class Peer(msgspec.Struct, frozen=True):
-    """Who is at the other end, as its certificate says."""
+    """The id and role of the process at the other end, as verified against its certificate."""
 
     id: NodeId
     role: Role
 
 
 def process_of(node: NodeId) -> NodeId:
-    """Return the process in which a node lives, as others name it.
+    """Return the id of the process that runs a node.
 
     Examples
     --------
@@ -40,16 +41,16 @@ def process_of(node: NodeId) -> NodeId:
     return node.partition("/")[0]
 
 
-def may_call_itself(identity: Identity, node_id: NodeId) -> bool:
-    """Whether a process with this certificate may have this id.
+def may_use_id(identity: Identity, node_id: NodeId) -> bool:
+    """Return whether a process with this certificate may use this id.
 
     Examples
     --------
     >>> me = Identity("etl", Role.CLIENT, "me")
-    >>> may_call_itself(me, "me.3f2a91"), may_call_itself(me, "you.3f2a91"), may_call_itself(me, "me.a/b")
+    >>> may_use_id(me, "me.3f2a91"), may_use_id(me, "you.3f2a91"), may_use_id(me, "me.a/b")
     (True, False, False)
     """
     if identity.role is not Role.CLIENT:
         return node_id == identity.name
     name, dot, process = node_id.partition(".")
-    return bool(dot) and name == identity.name and _LIFE.fullmatch(process) is not None
+    return bool(dot) and name == identity.name and _PROCESS_SUFFIX.fullmatch(process) is not None

@@ -1,6 +1,7 @@
-"""Who may say what: by the roles in the certificates of both ends, and always in one's own name.
+"""The message types that each role may send to each other role.
 
-Law: what is not listed is refused. Plain data is for nodes that share a process.
+Any type that is not listed is refused. That includes plain data, which only nodes in the same process can
+exchange.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from agentflow.core.raft.messages import Message
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.peer import Peer
 
-__all__ = ["PASSED_ON", "PERMITTED", "permitted", "sayings"]
+__all__ = ["PERMITTED", "RELAYED", "allowed_types", "permitted"]
 
-PASSED_ON: Final = frozenset({AgentMessage, Presence, Reset, relayed.Question, relayed.Answered})
-"""What clients say to one another, and a master passes on."""
+RELAYED: Final = frozenset({AgentMessage, Presence, Reset, relayed.Question, relayed.Answered})
+"""The messages between clients that a master relays."""
 
 PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
     (Role.MASTER, Role.MASTER): frozenset({Message}),
@@ -37,12 +38,12 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
             relayed.Neighbour,
         }
     )
-    | PASSED_ON,
+    | RELAYED,
     (Role.WORKER, Role.MASTER): frozenset({messages.Enrol, messages.Pulse, Report}),
     (Role.CLIENT, Role.MASTER): frozenset(
         {messages.Ask, messages.Asks, messages.Follow, messages.Unfollow, relayed.Attending}
     )
-    | PASSED_ON,
+    | RELAYED,
     (Role.CLIENT, Role.CLIENT): frozenset({AgentMessage, Presence, Reset}),
 }
 """The types of message that the first role may send to the second."""
@@ -50,13 +51,13 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
 _NONE: Final[frozenset[type]] = frozenset()
 
 
-def sayings(sender: Role, receiver: Role) -> frozenset[type]:
-    """Return the types of message that one role may say to the other."""
+def allowed_types(sender: Role, receiver: Role) -> frozenset[type]:
+    """Return the message types that one role may send to another."""
     return PERMITTED.get((sender, receiver), _NONE)
 
 
 def permitted(sender: Peer, receiver: Role, message: Any) -> bool:
-    """Whether the sender may say this to a node of that role.
+    """Return whether a peer may send this message to a process with the role `receiver`.
 
     Examples
     --------
@@ -66,7 +67,7 @@ def permitted(sender: Peer, receiver: Role, message: Any) -> bool:
     False
     """
     kind = type(message)
-    if kind not in sayings(sender.role, receiver):
+    if kind not in allowed_types(sender.role, receiver):
         return False
-    # A master's vote counts by the name in the message.
+    # Raft counts votes by the name in the message, so that must be the sender's own.
     return kind is not Message or message.source == sender.id

@@ -1,6 +1,6 @@
-"""Who was refused, why and how often: for the log, the metrics and the person who looks for a node that is missing.
+"""Records refused connections and messages for the log, the metrics and `diagnose`.
 
-Law: however many are refused, memory stays the same and the log grows by a line a minute for each reason.
+Memory use is bounded, and each reason is logged at most once a minute, however many refusals there are.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ __all__ = ["Reason", "Refusal", "Refusals", "Tally", "advice_on"]
 _log = logging.getLogger("agentflow")
 
 NEWEST: Final = 100
-"""So many refusals are kept as rows."""
+"""How many individual refusals are kept."""
 
 NAMED: Final = 10
-"""For each reason so many of those that were refused are named."""
+"""How many peers are remembered for each reason."""
 
 QUIET_S: Final = 60.0
-"""After a line in the log, the same reason is only counted for so many seconds."""
+"""The minimum interval between log lines for the same reason."""
 
 
 class Reason(StrEnum):
-    """Why a connection was refused or ended; the words are those of the metrics' labels."""
+    """Why a connection was refused or closed. The values are used as metric labels."""
 
     NO_CERTIFICATE = "no certificate"
     STRANGE_AUTHORITY = "certificate of another authority"
@@ -59,7 +59,7 @@ class Reason(StrEnum):
 _EXPIRED: Final = "run `agentflow certs` again and copy its folder to that node"
 _CLOCKS: Final = "the clocks of the two machines differ"
 _RELEASES: Final = "use one release of agentflow on all nodes"
-_NAMES: Final = "end one of the two, or give it a name and a certificate of its own"
+_NAMES: Final = "stop one of the two, or give it a different name and certificate"
 _ADVICE: Final = {
     Reason.EXPIRED: _EXPIRED,
     Reason.EARLY: _CLOCKS,
@@ -67,23 +67,23 @@ _ADVICE: Final = {
     Reason.NAMESAKE: _NAMES,
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "its own certificate has expired: run `agentflow certs` again and copy the folder here",
 }
-"""What helps, by the reason; where the other side turned us away, by what it said."""
+"""Advice by reason or, if the peer refused us, by the reason that it sent."""
 
 
 def advice_on(reason: Reason, detail: str) -> str:
-    """Say what helps, if something is sure to; with the mark that goes before it.
+    """Return the advice for a refusal, prefixed with "; ", or "" if there is none.
 
     Examples
     --------
     >>> advice_on(Reason.TURNED_AWAY, "another version")
     '; use one release of agentflow on all nodes'
     """
-    said = _ADVICE.get(detail if reason is Reason.TURNED_AWAY else reason)
-    return f"; {said}" if said else ""
+    advice = _ADVICE.get(detail if reason is Reason.TURNED_AWAY else reason)
+    return f"; {advice}" if advice else ""
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """One refusal: when (Unix time), who as far as it is known, from where, and why."""
+    """One refusal: its Unix time, the peer if known, the peer's address, and the reason."""
 
     time: float
     peer: str
@@ -93,7 +93,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Tally(msgspec.Struct, frozen=True, array_like=True):
-    """All refusals for one reason: how many, whom (the newest first), and what is known of the newest."""
+    """The refusals for one reason: their count, the peers (newest first), and the details of the newest."""
 
     reason: str
     count: int
@@ -119,36 +119,40 @@ class Refusals:
         self.newest: deque[Refusal] = deque(maxlen=NEWEST)
         self._node_id = node_id
         self._clock = clock
-        self._told: dict[Reason, tuple[float, int]] = {}
+        self._logged: dict[Reason, tuple[float, int]] = {}
         self._last: dict[Reason, dict[str, Refusal]] = {}
-        """For each reason the last refusal of each of the newest peers, by name or host."""
+        """For each reason, the last refusal of each recent peer, by name or host."""
 
     def add(self, reason: Reason, *, peer: str = "", address: str = "", detail: str = "") -> None:
-        """Count one, and log it unless its reason was logged a moment ago."""
+        """Record a refusal, and log it unless its reason was logged recently."""
         now = self._clock()
         self.counts[reason] += 1
         refusal = Refusal(now, peer, address, reason, detail)
         self.newest.append(refusal)
-        last, whom = self._last.setdefault(reason, {}), peer or address.rpartition(":")[0]
-        last.pop(whom, None)
-        last[whom] = refusal
+        last, key = self._last.setdefault(reason, {}), peer or address.rpartition(":")[0]
+        last.pop(key, None)
+        last[key] = refusal
         if len(last) > NAMED:
             del last[next(iter(last))]
-        told_at, told = self._told.get(reason, (-QUIET_S, 0))
-        if 0 <= now - told_at < QUIET_S:
+        logged_at, logged_count = self._logged.get(reason, (-QUIET_S, 0))
+        if 0 <= now - logged_at < QUIET_S:
             return
         count = self.counts[reason]
-        self._told[reason] = (now, count)
-        who = f"{peer} at {address}" if peer and address else peer or address or "somebody"
-        since = f"; {count - told - 1} others since the last such line" if count - told > 1 else ""
+        self._logged[reason] = (now, count)
+        who = f"{peer} at {address}" if peer and address else peer or address or "an unknown peer"
+        since = (
+            f"; {count - logged_count - 1} others since the last such line"
+            if count - logged_count > 1
+            else ""
+        )
         did = "was refused by" if reason is Reason.TURNED_AWAY else "refused"
         why = f"{reason.value} ({detail})" if detail else reason.value
-        help_ = advice_on(reason, detail)
+        advice = advice_on(reason, detail)
         facts = {"node": self._node_id, "peer": peer, "reason": reason.value}
-        _log.warning("%s %s %s: %s%s%s", self._node_id, did, who, why, help_, since, extra=facts)
+        _log.warning("%s %s %s: %s%s%s", self._node_id, did, who, why, advice, since, extra=facts)
 
     def tallies(self) -> tuple[Tally, ...]:
-        """Return what there was of each reason."""
+        """Return a summary for each reason that has occurred."""
         found = []
         for reason, last in self._last.items():
             newest = next(reversed(last.values()))

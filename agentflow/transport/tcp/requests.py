@@ -1,6 +1,7 @@
-"""Questions to another process, and answers to its own.
+"""Requests to other processes, and the handling of theirs.
 
-Law: every request ends: with the answer, with what the other side says went wrong, or with what is known of its fate.
+Every request completes: with a reply, with the peer's error, or with an error that says whether it may
+have taken effect.
 """
 
 from __future__ import annotations
@@ -14,34 +15,33 @@ from typing import Final, TypeAlias
 import msgspec
 
 from agentflow.errors import Disconnected, QueueFull, Refused, RemoteError, RequestTimeout
-from agentflow.transport.tcp.frames import Kind, frame
+from agentflow.transport.tcp.frames import Failure, Kind, frame
 from agentflow.transport.tcp.link import Link
 from agentflow.transport.tcp.peer import Peer
 from agentflow.transport.tcp.refusals import Reason
-from agentflow.transport.tcp.wire import Failure
 
 __all__ = ["Requests", "Serve"]
 
 Serve: TypeAlias = Callable[[Peer, bytes], Awaitable[bytes]]
-"""Answers a request."""
+"""A request handler."""
 
 _log = logging.getLogger("agentflow")
 
 _NUMBER: Final = 8
-"""Bytes of a request's number."""
+"""The size of a request id, in bytes."""
 
 
 class Requests:
-    """The requests under way on all links of a process.
+    """The outstanding requests on all links of a process.
 
     Parameters
     ----------
     serve : callable, optional
-        Answers the requests of others.
+        Handles incoming requests.
     at_once : int
-        So many requests of one link are answered at once.
+        The maximum number of concurrent requests from one link.
     frame_bytes : int
-        The greatest length of a frame that this process sends.
+        The maximum size of a frame from this process.
     """
 
     def __init__(self, serve: Serve | None, *, at_once: int, frame_bytes: int) -> None:
@@ -49,11 +49,11 @@ class Requests:
         self._at_once = at_once
         self._body_bytes = frame_bytes - _NUMBER - 1
         self._numbers = count(1)
-        self._asked: dict[Link, dict[bytes, asyncio.Future[bytes]]] = {}
+        self._pending: dict[Link, dict[bytes, asyncio.Future[bytes]]] = {}
         self._serving: dict[Link, set[asyncio.Task[None]]] = {}
 
     async def ask(self, link: Link, body: bytes, timeout_s: float) -> bytes:
-        """Send a request and wait for its answer; see `Links.request`."""
+        """Send a request and wait for its reply. See `Links.request`."""
         assert link.peer is not None
         peer = link.peer.id
         if len(body) > self._body_bytes:
@@ -62,34 +62,32 @@ class Requests:
             )
         number = next(self._numbers).to_bytes(_NUMBER, "big")
         if not link.send(frame(Kind.REQUEST, number, body)):
-            raise QueueFull(
-                f"the request to {peer} was not sent: too much waits for {peer} already; ask later"
-            )
+            raise QueueFull(f"the request to {peer} was not sent: its send queue is full; retry later")
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._asked.setdefault(link, {})[number] = answer
+        self._pending.setdefault(link, {})[number] = answer
         try:
             async with asyncio.timeout(timeout_s):
                 return await answer
         except TimeoutError:
             raise RequestTimeout(
-                f"{peer} did not answer within {timeout_s:g} s; it may have done what was asked"
+                f"{peer} did not answer within {timeout_s:g} s; the request may have taken effect"
             ) from None
         finally:
-            if link in self._asked:
-                self._asked[link].pop(number, None)
+            if link in self._pending:
+                self._pending[link].pop(number, None)
 
-    def heard(self, link: Link, kind: int, body: bytes) -> None:
-        """Take a request, an answer or a failure."""
+    def on_frame(self, link: Link, kind: int, body: bytes) -> None:
+        """Handle a request, a reply or a failure."""
         if len(body) < _NUMBER:
             link.refuse(Reason.BAD_FRAME, "a request without a number")
             return
         number, rest = body[:_NUMBER], body[_NUMBER:]
         if kind == Kind.REQUEST:
-            self._take(link, number, rest)
+            self._start_serving(link, number, rest)
             return
-        answer = self._asked.get(link, {}).get(number)
+        answer = self._pending.get(link, {}).get(number)
         if answer is None or answer.done():
-            return  # whoever asked has given up
+            return  # the request has timed out
         if kind == Kind.ANSWER:
             answer.set_result(rest)
             return
@@ -99,36 +97,36 @@ class Requests:
             link.refuse(Reason.UNREADABLE, str(error))
             return
         answer.set_exception(
-            Refused(failure.words) if failure.refused else RemoteError(failure.words, report=failure.words)
+            Refused(failure.text) if failure.refused else RemoteError(failure.text, report=failure.text)
         )
 
     def lost(self, link: Link) -> None:
-        """Tell those who wait for an answer on this link that none will come."""
+        """Fail the requests that are waiting for a reply on a closed link."""
         peer = link.peer.id if link.peer else "the other side"
-        for answer in self._asked.pop(link, {}).values():
+        for answer in self._pending.pop(link, {}).values():
             if not answer.done():
                 answer.set_exception(
-                    Disconnected(f"the connection to {peer} ended before it answered; ask again")
+                    Disconnected(f"the connection to {peer} ended before it answered; retry the request")
                 )
 
     def busy(self, link: Link) -> bool:
-        """Whether an answer is still to come or to go on this link."""
-        return bool(self._asked.get(link) or self._serving.get(link))
+        """Return whether a request is outstanding on a link, in either direction."""
+        return bool(self._pending.get(link) or self._serving.get(link))
 
     async def close(self) -> None:
-        """Answer no more."""
+        """Cancel the running handlers."""
         tasks = [task for serving in self._serving.values() for task in serving]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _take(self, link: Link, number: bytes, body: bytes) -> None:
+    def _start_serving(self, link: Link, number: bytes, body: bytes) -> None:
         serving = self._serving.setdefault(link, set())
         if self._serve is None or len(serving) >= self._at_once:
             why = (
-                "it answers no requests"
+                "the peer does not handle requests"
                 if self._serve is None
-                else "it answers too many at present; ask later"
+                else "the peer has too many in progress; retry later"
             )
             _fail(link, number, f"the request was refused: {why}", refused=True)
             if not serving:
@@ -157,9 +155,9 @@ class Requests:
             if len(answer) > self._body_bytes:
                 _fail(link, number, f"it was done, but the answer of {len(answer)} bytes is too long to send")
             elif not link.send(frame(Kind.ANSWER, number, answer)):
-                _fail(link, number, "it was done, but the answer was dropped: too many wait to be read")
+                _fail(link, number, "it was done, but the answer was dropped: the send queue is full")
 
 
-def _fail(link: Link, number: bytes, words: str, *, refused: bool = False) -> None:
-    if not link.send(frame(Kind.FAILED, number, msgspec.msgpack.encode(Failure(refused, words[:10_000])))):
-        link.abort()  # it asks and does not read: what it was told would grow without end
+def _fail(link: Link, number: bytes, text: str, *, refused: bool = False) -> None:
+    if not link.send(frame(Kind.FAILED, number, msgspec.msgpack.encode(Failure(refused, text[:10_000])))):
+        link.abort()  # the peer sends requests without reading the replies

@@ -1,6 +1,6 @@
-"""TLS as a function of bytes: what came from the wire goes in, what was said comes out, and the other way round.
+"""TLS without I/O: converts between bytes on the wire and plaintext.
 
-Law: nothing is said before the other end has shown a certificate that one of our authorities signed.
+No plaintext is exchanged until the peer has presented a certificate that a trusted authority has signed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ from agentflow.transport.tcp.refusals import Reason
 __all__ = ["Tunnel", "reason_of"]
 
 RECORD: Final = 16384
-"""The most bytes that one record of TLS holds."""
+"""The maximum size of a TLS record's plaintext."""
+
+_DATES: Final = {9: Reason.EARLY, 10: Reason.EXPIRED}
+"""OpenSSL's codes for a certificate outside its validity period."""
 
 
 class Tunnel:
@@ -24,9 +27,9 @@ class Tunnel:
     Parameters
     ----------
     context : SSLContext
-        Certificates and rules of this end.
+        The TLS settings of this end.
     server_side : bool
-        Whether this end was called.
+        Whether this end accepted the connection.
     """
 
     __slots__ = ("_incoming", "_outgoing", "_tls", "certificate", "ended", "is_open")
@@ -35,83 +38,80 @@ class Tunnel:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self.is_open = False
-        """Whether both certificates were accepted, as far as this end knows."""
+        """Whether the handshake is complete on this side."""
         self.certificate: dict[str, Any] = {}
-        """The other end's certificate once it was accepted, as `ssl` shows it."""
+        """The peer's verified certificate, as returned by `getpeercert`."""
         self.ended = False
-        """Whether the other end said that nothing follows."""
+        """Whether the peer has closed its side."""
 
-    def shake_hands(self, data: bytes | memoryview = b"") -> bool:
-        """Take the handshake as far as these bytes lead; return whether it is done.
+    def handshake(self, data: bytes | memoryview = b"") -> bool:
+        """Advance the handshake with received bytes; return whether it is complete.
 
         Raises
         ------
         SSLError
-            If it failed. `to_send` then has what tells the other end.
+            If it failed. `to_send` then returns the alert for the peer.
         """
         self._incoming.write(data)
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             return False
-        # Kept here: once the other end has refused ours, `ssl` gives it no more.
+        # Saved now, because `ssl` no longer returns it once the peer has rejected our certificate.
         self.certificate = self._tls.getpeercert() or {}
         self.is_open = True
         return True
 
-    def unseal(self, data: bytes | memoryview) -> Iterator[bytes]:
-        """Give what was said, in pieces, for bytes that came.
+    def decrypt(self, data: bytes | memoryview) -> Iterator[bytes]:
+        """Yield the plaintext of received bytes, in pieces.
 
         Raises
         ------
         SSLError
-            If they are not the other end's next words, or it refused our certificate.
+            If the data is not authentic, or the peer has rejected our certificate.
         """
         incoming, tls = self._incoming, self._tls
         incoming.write(data)
         while incoming.pending or tls.pending():
             try:
-                said = tls.read(RECORD)
+                plaintext = tls.read(RECORD)
             except ssl.SSLWantReadError:
                 return
             except ssl.SSLZeroReturnError:
-                said = b""
-            if not said:
+                plaintext = b""
+            if not plaintext:
                 self.ended = True
                 return
-            yield said
+            yield plaintext
 
-    def seal(self, said: bytes | memoryview) -> bytes:
-        """Return the bytes that carry what is to be said."""
-        write, at, length = self._tls.write, 0, len(said)
+    def encrypt(self, plaintext: bytes | memoryview) -> bytes:
+        """Return the bytes to send for some plaintext."""
+        write, at, length = self._tls.write, 0, len(plaintext)
         if 0 < length <= RECORD:
-            write(said)
+            write(plaintext)
         elif length:
-            rest = memoryview(said)
+            rest = memoryview(plaintext)
             while at < length:
                 at += write(rest[at:])
         return self._outgoing.read()
 
     def to_send(self) -> bytes:
-        """Return what TLS itself has to say."""
+        """Return pending handshake messages and alerts."""
         return self._outgoing.read()
 
     def end(self, last: bytes) -> bytes:
-        """Return the bytes that carry what is said last, and that nothing follows."""
-        said = b""
-        # After an error of TLS nothing more can be said; and `unwrap` wants to wait until the other end says so too.
+        """Return the bytes to send for the last plaintext, followed by the close notification."""
+        plaintext = b""
+        # Nothing can be sent after a TLS error, and `unwrap` raises because it would wait for the peer's
+        # notification.
         with contextlib.suppress(ssl.SSLError):
-            said = self.seal(last)
+            plaintext = self.encrypt(last)
             self._tls.unwrap()
-        return said + self._outgoing.read()
-
-
-_DATES: Final = {9: Reason.EARLY, 10: Reason.EXPIRED}
-"""OpenSSL's numbers for a certificate that is not valid at this time."""
+        return plaintext + self._outgoing.read()
 
 
 def reason_of(error: ssl.SSLError) -> Reason:
-    """Return in our words why a handshake failed."""
+    """Return the `Reason` for a failed handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _DATES.get(error.verify_code, Reason.STRANGE_AUTHORITY)
     why = error.reason or ""

@@ -13,8 +13,7 @@ from agentflow.core.record import Record
 from agentflow.transport.certificates import issue, make_authority
 from agentflow.transport.codec import MessageCodec
 from agentflow.transport.tcp import Credentials, Links
-from agentflow.transport.tcp.frames import Kind, frame
-from agentflow.transport.tcp.wire import PROTOCOL, Hello, Letter
+from agentflow.transport.tcp.frames import PROTOCOL, Envelope, Hello, Kind, frame
 
 
 @pytest.fixture(scope="session")
@@ -152,7 +151,7 @@ class Stranger:
 
     def tell(self, payload):
         """Say a message to the process at the other end."""
-        self.say(Kind.MESSAGE, msgspec.msgpack.encode(Letter("", "", 1, 1, MessageCodec().encode(payload))))
+        self.say(Kind.MESSAGE, msgspec.msgpack.encode(Envelope("", "", 1, 1, MessageCodec().encode(payload))))
 
     async def hear(self):
         """The next frame; None at the end."""

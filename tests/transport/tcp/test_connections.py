@@ -120,9 +120,7 @@ def test_of_two_processes_with_one_name_the_first_stays_until_it_ends(net, caplo
             assert [await m1.change(), await m1.change()] == [("w1", False), ("w1", True)]
 
     asyncio.run(main())
-    advice = (
-        "another process has its name; end one of the two, or give it a name and a certificate of its own"
-    )
+    advice = "another process has its name; stop one of the two, or give it a different name and certificate"
     assert f"m1 refused w1 at 127.0.0.1:{advice}" in re.sub(r":\d+: ", ":", caplog.text)
 
 
@@ -271,12 +269,12 @@ def test_a_mistake_of_the_owner_ends_neither_the_tries_nor_the_connection(net, c
             true, start.addresses["m2"] = start.addresses["m2"], ("127.0.0.1", 70_000)
             m1 = await start("m1", listen=False)
             m1.links.keep("m2")
-            await until(lambda: "cannot be one" in caplog.text)
+            await until(lambda: "is invalid" in caplog.text)
             start.addresses["m2"] = true
             m2.links._connections._changed = None
             assert await m1.change() == ("m2", True)
             assert m2.send("m1", vote("m2", "m1"))
             await m1.hear()
-            assert "could not take that m1 came" in caplog.text
+            assert "failed to handle the arrival of m1" in caplog.text
 
     asyncio.run(main())

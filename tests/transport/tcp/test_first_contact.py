@@ -11,7 +11,7 @@ import pytest
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.transport.certificates import Role, issue, make_authority
 from agentflow.transport.tcp import Credentials
-from agentflow.transport.tcp.first_contact import credentials_for, find_masters, let_in, own_host
+from agentflow.transport.tcp.first_contact import credentials_for, find_masters, local_host_for, wait_for_peer
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def test_a_silent_address_of_a_name_does_not_hide_one_that_works(net, me, monkey
             monkeypatch.setattr(socket, "getaddrinfo", both)
             named = start.addresses["m1"] = ("m1.test", works[1])
             assert await find_masters(me, [named], 20.0) == {"m1": named}
-            assert await own_host(me, named, 20.0) == "127.0.0.1"
+            assert await local_host_for(me, named, 20.0) == "127.0.0.1"
             worker = await start("w1", "worker")
             worker.links.keep("m1")
             assert await worker.change() == ("m1", True)
@@ -154,10 +154,10 @@ def test_one_that_is_refused_learns_why(net, certs):
             await start("m1")
             worker = await start("w1", "worker", listen=False)
             worker.links.keep("m1")
-            await let_in(worker.links, 20.0)
+            await wait_for_peer(worker.links, 20.0)
             alone = await start("w2", "worker", listen=False)
             with pytest.raises(NoResponders, match=r"no master let w2 in within 0\.1 s"):
-                await let_in(alone.links, 0.1)
+                await wait_for_peer(alone.links, 0.1)
 
     asyncio.run(main())
 

@@ -17,12 +17,11 @@ from agentflow.transport import certificates
 from agentflow.transport.certificates import issue, make_authority
 from agentflow.transport.codec import MessageCodec
 from agentflow.transport.tcp import Limits, Reason, Roster
-from agentflow.transport.tcp.frames import Kind
-from agentflow.transport.tcp.wire import PROTOCOL, Hello, Letter
+from agentflow.transport.tcp.frames import PROTOCOL, Envelope, Hello, Kind
 
 
-def letter(payload, source="", destination=""):
-    return msgspec.msgpack.encode(Letter(source, destination, 1, 1, MessageCodec().encode(payload)))
+def envelope(payload, source="", destination=""):
+    return msgspec.msgpack.encode(Envelope(source, destination, 1, 1, MessageCodec().encode(payload)))
 
 
 def hello(node_id, cluster="etl", protocol=PROTOCOL):
@@ -84,7 +83,7 @@ def test_with_a_certificate_whose_time_is_over_or_has_not_come(
     net, certs, tmp_path, monkeypatch, caplog, days, hours_early, reason
 ):
     async def main():
-        monkeypatch.setattr(certificates, "CLOCKS_DIFFER", timedelta(hours=hours_early))
+        monkeypatch.setattr(certificates, "CLOCK_SKEW", timedelta(hours=hours_early))
         issue(certs.folder / "authority", tmp_path / "m2", "m2", "master", days)
         async with net() as start:
             m1, m2 = await start("m1"), await start("m2", folder=tmp_path / "m2")
@@ -154,7 +153,7 @@ def test_a_hello_that_is_not_true(net, certs, stranger, caplog, name, role, says
             m1 = await start("m1")
             caller = await stranger.come(start.addresses["m1"], certs(name, role))
             caller.say(Kind.HELLO, says)
-            caller.say(Kind.MESSAGE, letter(Greet(1)))
+            caller.say(Kind.MESSAGE, envelope(Greet(1)))
             assert await caller.end() == reason
             assert (await refused(m1, reason)).peer == name
             assert f"refused {name} at 127.0.0.1" in caplog.text
@@ -171,14 +170,14 @@ def vote(source):
 @pytest.mark.parametrize(
     ("name", "role", "kind", "body", "reason"),
     [
-        ("w1", "worker", Kind.MESSAGE, letter(vote("w1")), Reason.NOT_PERMITTED),
-        ("w1", "worker", Kind.MESSAGE, letter(Ask(1, 0, KeySet("k", 1))), Reason.NOT_PERMITTED),
-        ("w1", "worker", Kind.MESSAGE, letter(Pulse(1, ()), source="w2"), Reason.NOT_PERMITTED),
-        ("w1", "worker", Kind.MESSAGE, letter({"type": "vote"}), Reason.NOT_PERMITTED),
+        ("w1", "worker", Kind.MESSAGE, envelope(vote("w1")), Reason.NOT_PERMITTED),
+        ("w1", "worker", Kind.MESSAGE, envelope(Ask(1, 0, KeySet("k", 1))), Reason.NOT_PERMITTED),
+        ("w1", "worker", Kind.MESSAGE, envelope(Pulse(1, ()), source="w2"), Reason.NOT_PERMITTED),
+        ("w1", "worker", Kind.MESSAGE, envelope({"type": "vote"}), Reason.NOT_PERMITTED),
         ("w1", "worker", Kind.REQUEST, b"12345678end", Reason.NOT_PERMITTED),
-        ("m2", "master", Kind.MESSAGE, letter(vote("m3")), Reason.NOT_PERMITTED),
-        ("me", "client", Kind.MESSAGE, letter(Pulse(1, ())), Reason.NOT_PERMITTED),
-        ("me", "client", Kind.MESSAGE, letter(Unfollow("r"), destination="m2"), Reason.NOT_PERMITTED),
+        ("m2", "master", Kind.MESSAGE, envelope(vote("m3")), Reason.NOT_PERMITTED),
+        ("me", "client", Kind.MESSAGE, envelope(Pulse(1, ())), Reason.NOT_PERMITTED),
+        ("me", "client", Kind.MESSAGE, envelope(Unfollow("r"), destination="m2"), Reason.NOT_PERMITTED),
         ("w1", "worker", Kind.ROSTER, msgspec.msgpack.encode(Roster(9, {"w1": None})), Reason.NOT_PERMITTED),
         ("me", "client", Kind.ROSTER, msgspec.msgpack.encode(Roster(9, {})), Reason.NOT_PERMITTED),
         ("m2", "master", Kind.ROSTER, msgspec.msgpack.encode([9, {"m3": "nowhere"}]), Reason.UNREADABLE),
@@ -186,7 +185,7 @@ def vote(source):
         ("me", "client", Kind.HELLO, hello("me.1"), Reason.BAD_FRAME),
         ("me", "client", 99, b"", Reason.BAD_FRAME),
         ("m2", "master", Kind.MESSAGE, b"\x91" * 50_000, Reason.UNREADABLE),
-        ("m2", "master", Kind.MESSAGE, letter("x")[:-1], Reason.UNREADABLE),
+        ("m2", "master", Kind.MESSAGE, envelope("x")[:-1], Reason.UNREADABLE),
         ("m2", "master", Kind.MESSAGE, b"x" * 400_000, Reason.BAD_FRAME),
         ("w1", "worker", Kind.MESSAGE, b"x" * 200_000, Reason.BAD_FRAME),
         ("me", "client", Kind.MESSAGE, b"x" * 200_000, Reason.BAD_FRAME),
@@ -201,7 +200,7 @@ def test_what_a_peer_may_not_say_ends_its_connection(
             node_id = f"{name}.1" if role == "client" else name
             caller = await stranger.known(start.addresses["m1"], certs(name, role), node_id)
             caller.say(kind, body)
-            caller.say(Kind.MESSAGE, letter(Greet(1)))
+            caller.say(Kind.MESSAGE, envelope(Greet(1)))
             assert await caller.end() == reason
             assert (await refused(m1, reason)).peer == node_id
             assert f"refused {node_id} at 127.0.0.1" in caplog.text
@@ -216,7 +215,7 @@ def test_a_frame_that_is_cut_off(net, certs, stranger):
         async with net() as start:
             m1 = await start("m1")
             caller = await stranger.known(start.addresses["m1"], certs("m2"), "m2")
-            caller.writer.write((500).to_bytes(4, "big") + bytes((Kind.MESSAGE,)) + letter(vote("m2")))
+            caller.writer.write((500).to_bytes(4, "big") + bytes((Kind.MESSAGE,)) + envelope(vote("m2")))
             await caller.go()
             await refused(m1, Reason.CUT_OFF)
 
@@ -308,7 +307,7 @@ def test_whatever_a_known_peer_says_only_its_own_connection_ends(net, certs, str
             m2.links.keep("m1")
             await m1.change()
             rng = random.Random(5)
-            true = letter(Message(RaftMessageType.APP, "m1", "m3", entries=(Entry(1, 1, b"data"),)))
+            true = envelope(Message(RaftMessageType.APP, "m1", "m3", entries=(Entry(1, 1, b"data"),)))
             for _ in range(60):
                 caller = await stranger.known(start.addresses["m1"], certs("m3"), "m3")
                 if rng.random() < 0.5:

@@ -113,7 +113,7 @@ def test_an_error_of_the_receiver_ends_no_connection(net, caplog):
             await m1.change()
             take, m2.links._receive = m2.links._receive, None
             assert m1.send("m2", vote("m1", "m2"))
-            while "could not take a message of m1" not in caplog.text:
+            while "failed to handle a message from m1" not in caplog.text:
                 await asyncio.sleep(0.001)
             m2.links._receive = take
             assert m1.send("m2", vote("m1", "m2"))
