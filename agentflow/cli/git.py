@@ -10,7 +10,7 @@ from agentflow.cli.signals import StopSignal
 from agentflow.errors import InvalidConfig
 from agentflow.git.service import GitService
 from agentflow.git.settings import read_settings
-from agentflow.git.submitting import Place
+from agentflow.git.submitting import ClusterAddress
 from agentflow.monitoring.logs import LineHandler
 
 __all__ = ["run_service"]
@@ -33,7 +33,7 @@ def run_service(
     if masters and tls is None:
         raise InvalidConfig("--masters needs the folder of your certificate: --tls DIR", field="tls")
     settings = read_settings(config)
-    place = Place(
+    place = ClusterAddress(
         home="" if home is None else str(home.expanduser().absolute()), masters=masters, tls=str(tls or "")
     )
     logging.basicConfig(level=logging.WARNING, handlers=[LineHandler(json=False)])

@@ -1,16 +1,20 @@
-"""Workflows from git: a file at a commit, and a service that runs what is pushed.
+"""Workflows from git: loading a file at a commit, and a service that runs workflows when commits are pushed.
 
-What `Workflow.from_git` does:
+`Workflow.from_git` takes these steps:
 
-1. `addresses` checks the URL, the ref and the path; what could be an option of git's is refused.
-2. `read_commit` of `commits` fetches one commit into a temporary folder and reads its files. `program` calls git, with limits.
-3. `source_tree` makes these files a package of modules, which goes with all that is pickled of it.
-4. `load` of `workflows` imports the file and takes its workflow; `Origin` says where it comes from, and the masters keep that.
+1. `addresses` validates the URL, the ref and the path, and rejects anything that git could take for an option.
+2. `commits` runs git with limits on time and size, fetches one commit into a temporary folder, and reads
+   its files.
+3. `source_tree` makes those files importable as a package, which is included in pickles of its functions
+   and classes.
+4. `workflows` imports the file and returns its workflow, with an `Origin` that the masters store.
 
-What `agentflow git serve` does when something is pushed:
+`agentflow git serve` reads its configuration with `settings`, and handles a push like this:
 
-1. `settings` has read the configuration. `forge` checks a web hook's signature, then reads it.
-2. The `Ledger` decides what comes of it; `journal` stores that before the web hook is answered.
-3. `GitService` of `service` does what is `due`. `submitting` submits the workflow in a process of its own.
-4. When the run has ended, `write_status` tells the forge. What could not be done is `put_off`.
+1. `forge` verifies the webhook's signature and parses its payload.
+2. The `Ledger` creates the resulting jobs, and `journal` stores them before the webhook is answered.
+3. `GitService` performs the effects that `Ledger.due` returns. `submitting` submits each workflow from a
+   subprocess.
+4. When the run ends, `write_status` sets the commit's status on the forge. Failed effects are retried
+   with backoff.
 """

@@ -1,6 +1,7 @@
-"""Which repositories, refs and paths are asked for at all.
+"""Validates repository URLs, refs and paths.
 
-Law: what passes here cannot be taken for an option or a command by git, and a path stays inside its repository.
+git cannot interpret an accepted value as an option or a command, and an accepted path stays inside its
+repository.
 """
 
 from __future__ import annotations
@@ -19,24 +20,24 @@ __all__ = ["Repository", "checked_path", "checked_ref", "read_url"]
 PROTOCOLS = ("https", "http", "ssh", "git", "file")
 
 _UNREADABLE = re.compile(r"[\x00-\x1f\x7f]|^ *$|^[^/]*://([^/]* |.* $)")
-"""Control characters, nothing but spaces, and a space in a URL's host or at its end; a path may have spaces."""
+"""Matches control characters, blank text, and a space in a URL's host or at its end. Paths may have spaces."""
 
 _NOT_IN_REFS = re.compile(r"[\x00-\x20\x7f~^:?*\[\\]|\.\.|@\{|^[-+/]|//|[/.]$")
-"""What `git check-ref-format` refuses, and what begins an option or a forced refspec."""
+"""Matches what `git check-ref-format` rejects, and the prefixes of an option and of a forced refspec."""
 
 _BY_SSH = re.compile(r"[^/: ]+:(?!//|:)")
-"""`git@host:data/flows`, which has no `://`."""
+"""Matches the scp-like form `git@host:data/flows`."""
 
 
 class Repository(NamedTuple):
-    """Where a repository is.
+    """The location of a repository.
 
     Attributes
     ----------
     url : str
-        Without a user's password; it may be shown and stored.
+        The URL without a password, so that it can be shown and stored.
     login : str
-        The value of a header `Authorization` for it; empty if none is needed.
+        The value of the `Authorization` header; empty if none is needed.
     """
 
     url: str
@@ -44,7 +45,7 @@ class Repository(NamedTuple):
 
 
 def read_url(url: Any) -> Repository:
-    """Check the URL or folder of a repository; user and password of a web address are taken out of it.
+    """Validate a repository's URL or folder. The user and password of an HTTP URL are moved to `login`.
 
     Examples
     --------
@@ -58,7 +59,7 @@ def read_url(url: Any) -> Repository:
     agentflow.errors.InvalidConfig: '--upload-pack=touch' is not the URL or folder of a repository
     """
     if isinstance(url, os.PathLike):
-        url = str(path_of(url, "url").absolute())  # a relative one with a colon would name a host
+        url = str(path_of(url, "url").absolute())  # git would read a relative path with a colon as a host
     if not isinstance(url, str) or not url or url.startswith("-") or _UNREADABLE.search(url):
         raise InvalidConfig(f"{url!r} is not the URL or folder of a repository", field="url")
     scheme, mark, _ = url.partition("://")
@@ -85,12 +86,12 @@ def read_url(url: Any) -> Repository:
 
 
 def basic(user: str, password: str) -> str:
-    """Give the header's value for a user and password; forges take a token as the password."""
+    """Return the `Authorization` header for a user and password. Forges accept a token as the password."""
     return f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}"
 
 
 def checked_ref(ref: Any) -> str:
-    """Check the name of a branch or tag, or a commit's hash.
+    """Validate the name of a branch or tag, or a commit's hash.
 
     Examples
     --------
@@ -107,7 +108,7 @@ def checked_ref(ref: Any) -> str:
 
 
 def checked_path(path: Any) -> str:
-    """Check the path of a Python file, from the root of its repository.
+    """Validate and normalize the path of a Python file, relative to its repository's root.
 
     Examples
     --------

@@ -1,6 +1,6 @@
-"""What is said to Gitea and Forgejo, and what they say: web hooks in, the status of commits out.
+"""The protocol of Gitea and Forgejo: incoming webhooks, and outgoing commit statuses.
 
-Law: a web hook's signature is checked over the bytes as they came, before anything of them is read.
+A webhook's signature is verified over the raw body, before any of it is parsed.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from agentflow.git.ledger import Report
 __all__ = ["Push", "is_push", "is_signed", "read_push", "write_status"]
 
 SIGNATURES: Final = ("X-Forgejo-Signature", "X-Gitea-Signature")
-"""The headers that have the signature: HMAC-SHA256 of the body, in hexadecimal digits."""
+"""The headers that can hold the signature, a hexadecimal HMAC-SHA256 of the body."""
 
 EVENTS: Final = ("X-Forgejo-Event", "X-Gitea-Event")
 
-LONGEST_TEXT: Final = 250
+MAX_TEXT: Final = 250
 
 _HASH = re.compile(r"[0-9a-f]{40}(?:[0-9a-f]{24})?")
 
 
 class Push(NamedTuple):
-    """What a branch of a repository became; `commit` is empty where it was deleted."""
+    """A branch's new commit. `commit` is empty if the branch was deleted."""
 
     repository: str
     branch: str
@@ -54,7 +54,7 @@ class _Payload(msgspec.Struct):
 
 
 def is_signed(body: bytes, headers: Mapping[str, str], secret: bytes) -> bool:
-    """Say whether whoever sent this knows the secret.
+    """Return whether a webhook is signed with the secret.
 
     Examples
     --------
@@ -70,17 +70,17 @@ def is_signed(body: bytes, headers: Mapping[str, str], secret: bytes) -> bool:
 
 
 def is_push(headers: Mapping[str, str]) -> bool:
-    """Say whether a web hook is about a push."""
+    """Return whether a webhook reports a push."""
     return "push" in (headers.get(name) for name in EVENTS)
 
 
 def read_push(body: bytes) -> Push | None:
-    """Read the payload of a push; None if it is one of a tag.
+    """Parse the payload of a push; return None for a tag.
 
     Raises
     ------
     msgspec.MsgspecError
-        It is not a payload.
+        If the payload is invalid.
     """
     found = msgspec.json.decode(body, type=_Payload)
     if not _HASH.fullmatch(found.after):
@@ -92,18 +92,18 @@ def read_push(body: bytes) -> Push | None:
 
 
 def write_status(url: str, token: str, report: Report, *, timeout_secs: float = 10.0) -> None:
-    """Tell the forge the status of a commit; the last one of a workflow is what it shows.
+    """Set a commit's status on the forge, which shows the latest one for each workflow.
 
     Raises
     ------
     Refused
-        It did not take it; the message has its answer.
+        If the forge is unreachable or rejects it. The message includes the reply.
     """
     body = json.dumps(
         {
             "state": report.state,
             "context": f"agentflow/{report.workflow}",
-            "description": report.text[:LONGEST_TEXT],
+            "description": report.text[:MAX_TEXT],
         }
     ).encode()
     headers = {"Authorization": f"token {token}", "Content-Type": "application/json"}
@@ -116,23 +116,23 @@ def write_status(url: str, token: str, report: Report, *, timeout_secs: float = 
         except urllib.error.HTTPError as error:
             answer = error
         with answer:
-            # Not any success: a proxy's login page comes with 200.
+            # Only 201 counts, because a proxy's login page comes with 200.
             if answer.status == HTTPStatus.CREATED:
                 return
-            said = answer.read(500).decode(errors="replace").strip()
+            detail = answer.read(500).decode(errors="replace").strip()
     except (OSError, HTTPException) as error:
         raise Refused(f"{url} cannot be reached: {error}") from None
     if "Location" in answer.headers:
-        said = f"it redirects to {answer.headers['Location']}; if the forge has moved, change `url` in the configuration"
+        detail = f"it redirects to {answer.headers['Location']}; if the forge has moved, change `url` in the configuration"
     raise Refused(
-        f"{url} did not take the status of {report.commit[:12]}: {answer.status} {answer.reason}: {said}"
+        f"{url} did not accept the status of {report.commit[:12]}: {answer.status} {answer.reason}: {detail}"
     )
 
 
 class _RepeatPost(urllib.request.HTTPRedirectHandler):
-    """Follows the redirect of a renamed repository with the same POST; urllib would send a GET.
+    """Follows a renamed repository's redirect with the same POST, where urllib would send a GET.
 
-    The request has the token, so it goes only to the same server, or from its HTTP to its HTTPS.
+    The request contains the token, so it is only sent to the same server, or from its HTTP to its HTTPS address.
     """
 
     def redirect_request(

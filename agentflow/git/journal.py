@@ -1,6 +1,6 @@
-"""What of the ledger outlives the service, in one SQLite file.
+"""Stores the ledger in an SQLite file, so that it survives a restart of the service.
 
-Law: one `save` is one transaction, on disk before it returns.
+Each `save` is one transaction, synced before it returns.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _encode = msgspec.json.encode
 
 
 class Journal:
-    """The file.
+    """The ledger's file, which one process at a time can open.
 
     Parameters
     ----------
     path : Path
-        It is made if it does not exist, for its owner alone. One process at a time has it.
+        The file. If it does not exist, it is created readable by its owner only.
     """
 
     def __init__(self, path: Path) -> None:
@@ -78,12 +78,12 @@ class Journal:
         run("COMMIT")
 
     def records(self) -> Iterator[Record]:
-        """Read what was stored."""
+        """Yield the stored records."""
         for (body,) in self._file.execute("SELECT body FROM records ORDER BY rowid"):
             yield msgspec.json.decode(body, type=Head | Job | Report)
 
     def save(self, ledger: Ledger) -> None:
-        """Store what has changed since the last time."""
+        """Store the ledger's changes, and clear them."""
         if not ledger.changes:
             return
         try:
@@ -107,5 +107,5 @@ class Journal:
         ledger.changes.clear()
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the file."""
         self._file.close()

@@ -1,6 +1,7 @@
-"""The configuration of `agentflow git serve`: one TOML file, checked as a whole before anything starts.
+"""Reads and validates the TOML configuration of `agentflow git serve`.
 
-Law: secrets are never in it, nor on a command line. It names the files or the variables of the environment that have them.
+Secrets are never in the file or on the command line. The file names the files or environment variables
+that hold them.
 """
 
 from __future__ import annotations
@@ -27,18 +28,18 @@ __all__ = ["FlowSettings", "GitSettings", "read_settings"]
 
 
 class FlowSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A workflow: the file that has it, and the branches whose commits run it.
+    """The configuration of one workflow: its file, and the branches whose commits trigger it.
 
     Attributes
     ----------
     repository : str
-        Owner and name: "data/flows".
+        The owner and name, such as "data/flows".
     path : str
-        The file, from the repository's root.
+        The file's path from the repository's root.
     branches : tuple of str
-        Names, in which `*` stands for anything.
+        Branch names, in which `*` is a wildcard.
     arguments : dict
-        What the function `flow` of the file gets.
+        The arguments for the file's function `flow`.
     """
 
     repository: str
@@ -48,7 +49,7 @@ class FlowSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What the file may have."""
+    """The schema of the file."""
 
     url: str
     workflows: dict[str, FlowSettings]
@@ -62,26 +63,26 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class GitSettings(msgspec.Struct, frozen=True):
-    """What the service goes by.
+    """The validated configuration of the service.
 
     Attributes
     ----------
     url : str
-        Where Gitea or Forgejo is.
+        The URL of Gitea or Forgejo.
     secret : bytes
-        What its web hooks are signed with.
+        The key with which webhooks are signed.
     token : str
-        What it lets in, to read repositories and to write the status of commits.
+        The access token for reading repositories and setting commit statuses.
     state : Path
-        The file that keeps what was run and what has yet to be told.
+        The file that records which commits were run and which statuses are pending.
     poll_secs : float
-        How often branches are looked at for pushes that no web hook told of.
+        How often branches are polled for pushes whose webhook was missed.
     keep_runs : int
-        How many ended runs stay on the cluster, with their values.
+        How many finished runs are kept on the cluster, with their values.
     workflows : dict
-        By name.
+        The workflows, by name.
     variables : tuple of str
-        The variables of the environment that have secrets.
+        The environment variables that hold secrets.
     """
 
     url: str
@@ -98,27 +99,27 @@ class GitSettings(msgspec.Struct, frozen=True):
 
     @property
     def repositories(self) -> tuple[str, ...]:
-        """The repositories that workflows are in."""
+        """The repositories that contain the workflows."""
         return tuple(dict.fromkeys(flow.repository for flow in self.workflows.values()))
 
     def repository(self, name: str) -> Repository:
-        """Say where a repository is read."""
+        """Return the URL and the credentials of a repository."""
         return Repository(f"{self.url}/{name}.git", basic("agentflow", self.token))
 
     def wanted(self, repository: str, branch: str) -> Iterator[str]:
-        """Name the workflows that run when this branch gets a commit."""
+        """Yield the workflows that run for commits to this branch."""
         for name, flow in self.workflows.items():
             if flow.repository == repository and any(fnmatchcase(branch, each) for each in flow.branches):
                 yield name
 
 
 def read_settings(path: str | os.PathLike[str]) -> GitSettings:
-    """Read and check the file.
+    """Read and validate the configuration file.
 
     Raises
     ------
     InvalidConfig
-        If anything in it cannot work; the message names the field.
+        If it is invalid. The message names the field.
     """
     file = path_of(path, "config").absolute()
     try:
@@ -140,12 +141,12 @@ def read_settings(path: str | os.PathLike[str]) -> GitSettings:
 
 
 def _text_of(file: Path) -> str:
-    """Read the configuration or a secret. A file that is not Unicode may be in this machine's encoding."""
+    """Read the configuration or a secret. A file that is not Unicode is decoded with the locale's encoding."""
     return read_text(file, field="config", fallback=locale.getencoding())
 
 
 def _field_advice(message: str) -> str:
-    """Return the next step for a field that msgspec has refused, to append to its message."""
+    """Return advice to append to msgspec's message about an invalid field."""
     if "got `str`" in message and re.match("Expected `(int|float)`", message):
         return "; write the number without quotes"
     unknown = re.search("unknown field `(.*?)`", message)
@@ -196,7 +197,7 @@ def _flow(name: str, flow: FlowSettings, url: str) -> FlowSettings:
 
 
 def _secret(name: str, file: str, variable: str, config: Path) -> str:
-    """Read a secret; an empty one would let anybody in."""
+    """Read a secret from a file or an environment variable. An empty secret is rejected."""
     if bool(file) == bool(variable):
         raise InvalidConfig(f"give one of {name}_file and {name}_env, which say where the {name} is")
     if variable:

@@ -1,9 +1,12 @@
-"""The files of a commit as Python modules, in this process and in those of workers.
+"""Makes the files of a commit importable, in this process and in those of workers.
 
-Law: modules of two commits never meet. Each tree is a package of its own, `git_` and a hash, and what its code imports is
-looked for in the tree before it is looked for elsewhere. Nothing is written to disk.
+Each tree is a separate package, named `git_` plus a hash, so the modules of two commits never mix.
+Imports in its code
+search the tree first. Nothing is written to disk.
 
-What is pickled of such a module takes its tree along, so any process can import it that has agentflow.
+A pickle of a function or class from such a module includes its tree, so any process with agentflow can
+load it. Stored
+pickles refer to `tree_of`, `_found` and `_function_of` by name.
 """
 
 from __future__ import annotations
@@ -29,10 +32,10 @@ from agentflow.user_files.text import wide_encoding
 __all__ = ["SourceTree", "tree_of"]
 
 DOT: Final = "\u2024"
-"""Stands for a dot in the name of a folder, which would separate modules."""
+"""Replaces a dot in a folder's name, which would otherwise separate modules."""
 
 SOURCES: Final = "src"
-"""The folder that many repositories keep their packages in."""
+"""The folder in which many repositories keep their packages."""
 
 _trees: dict[str, SourceTree] = {}
 _lock = threading.Lock()
@@ -46,14 +49,14 @@ class SourceTree:
     commit : str
         The commit's hash.
     folder : str
-        Where the program is: its imports are looked for there, then at the root, then in `src`.
+        The program's folder. Imports search it first, then the root, then `src`.
     packed : bytes
         The files, as a zip archive.
 
     Attributes
     ----------
     package : str
-        The name of the package that its modules belong to.
+        The name of the package that contains its modules.
     """
 
     def __init__(self, commit: str, folder: str, packed: bytes) -> None:
@@ -71,7 +74,7 @@ class SourceTree:
         return tree_of, (self.commit, self.folder, self.packed)
 
     def read(self, path: str) -> bytes:
-        """Return a file."""
+        """Return a file's contents."""
         return self._archive.read(path)
 
     def files_in(self, folder: str) -> Any:
@@ -79,27 +82,27 @@ class SourceTree:
         return zipfile.Path(self._archive, f"{folder}/" if folder else "")
 
     def module(self, path: str) -> types.ModuleType:
-        """Import the module that a file is."""
-        place = path.removesuffix(".py").removesuffix("/__init__")
-        return importlib.import_module(self._name_of(place))
+        """Import the module at a path."""
+        stem = path.removesuffix(".py").removesuffix("/__init__")
+        return importlib.import_module(self._name_of(stem))
 
     def find(self, name: str) -> ModuleSpec | None:
-        """Find a module of the tree by its whole name."""
-        place = "/".join(part.replace(DOT, ".") for part in name.split(".")[1:])
-        inside = f"{place}/__init__.py" if place else "__init__.py"
-        if place and inside in self._files:
-            loader, is_package = TreeLoader(self, place, inside), True
-        elif f"{place}.py" in self._files:
-            loader, is_package = TreeLoader(self, place.rpartition("/")[0], f"{place}.py"), False
-        elif not place or place in self._folders:  # a folder is a package, with or without an __init__.py
-            loader, is_package = TreeLoader(self, place, ""), True
+        """Return the spec of one of the tree's modules, given its full name."""
+        stem = "/".join(part.replace(DOT, ".") for part in name.split(".")[1:])
+        inside = f"{stem}/__init__.py" if stem else "__init__.py"
+        if stem and inside in self._files:
+            loader, is_package = TreeLoader(self, stem, inside), True
+        elif f"{stem}.py" in self._files:
+            loader, is_package = TreeLoader(self, stem.rpartition("/")[0], f"{stem}.py"), False
+        elif not stem or stem in self._folders:  # a folder is a package, with or without an __init__.py
+            loader, is_package = TreeLoader(self, stem, ""), True
         else:
             return None
         origin = loader.get_filename(name)
         return importlib.util.spec_from_loader(name, loader, origin=origin, is_package=is_package)
 
-    def _name_of(self, place: str) -> str:
-        return ".".join([self.package, *(part.replace(".", DOT) for part in place.split("/") if part)])
+    def _name_of(self, stem: str) -> str:
+        return ".".join([self.package, *(part.replace(".", DOT) for part in stem.split("/") if part)])
 
     def _import(
         self,
@@ -109,7 +112,7 @@ class SourceTree:
         fromlist: Sequence[str] | None = (),
         level: int = 0,
     ) -> types.ModuleType:
-        """Do what `import` does in a module of the tree."""
+        """Implement `__import__` for the tree's modules."""
         top = name.partition(".")[0]
         root = None if level or top in sys.stdlib_module_names else self._root_of(top)
         if root is None:
@@ -119,13 +122,14 @@ class SourceTree:
         return found if fromlist else sys.modules[f"{within}.{top}"]
 
     def _root_of(self, top: str) -> str | None:
-        """Find the folder in which a module lies, if it is one of the tree's."""
+        """Return the root folder that contains a top-level module, or None if it is not in the tree."""
         for root in self._roots:
-            place = f"{root}/{top}" if root else top
-            if f"{place}.py" in self._files or f"{place}/__init__.py" in self._files:
+            stem = f"{root}/{top}" if root else top
+            if f"{stem}.py" in self._files or f"{stem}/__init__.py" in self._files:
                 return root
         for root in self._roots:
-            # As elsewhere, a folder without an __init__.py counts only if nothing else has the name.
+            # As with namespace packages, a folder without an __init__.py counts only if no other module has
+            # the name.
             if f"{root}/{top}".strip("/") in self._folders:
                 is_elsewhere = top in sys.modules or importlib.util.find_spec(top) is not None
                 return None if is_elsewhere else root
@@ -133,16 +137,16 @@ class SourceTree:
 
 
 class TreeLoader(importlib.abc.SourceLoader):
-    """Loads one module of a tree; tracebacks and debuggers get its source from here too.
+    """Loads one module of a tree, and provides its source to tracebacks and debuggers.
 
     Parameters
     ----------
     tree : SourceTree
-        Whose module.
+        The tree that contains the module.
     folder : str
-        Where `importlib.resources` looks for files beside it.
+        The folder in which `importlib.resources` finds its data files.
     file : str
-        Its source; empty for a folder without an `__init__.py`.
+        The path of its source; empty for a folder without an `__init__.py`.
     """
 
     def __init__(self, tree: SourceTree, folder: str, file: str) -> None:
@@ -151,7 +155,7 @@ class TreeLoader(importlib.abc.SourceLoader):
         self._file = file
 
     def exec_module(self, module: types.ModuleType) -> None:
-        """Run the module's code, with imports that find the tree."""
+        """Run the module's code, with imports that search the tree."""
         # Python's own error for such a file only says that it has null bytes.
         if self._file and (encoding := wide_encoding(self._tree.read(self._file))):
             raise InvalidConfig(
@@ -161,7 +165,7 @@ class TreeLoader(importlib.abc.SourceLoader):
         super().exec_module(module)
 
     def get_filename(self, name: str) -> str:
-        """Name the file as `git show` takes it."""
+        """Return the file's name in the form that `git show` accepts."""
         return f"{self._tree.commit[:12]}:{self._file}"
 
     def get_data(self, path: str) -> bytes:
@@ -188,7 +192,7 @@ class _Resources(TraversableResources):
 
 
 def tree_of(commit: str, folder: str, packed: bytes) -> SourceTree:
-    """Return this process's tree of a commit, made if there is none yet."""
+    """Return this process's tree for a commit and folder, creating it if necessary."""
     package = package_of(commit, folder)
     with _lock:
         if package not in _trees:
@@ -197,7 +201,7 @@ def tree_of(commit: str, folder: str, packed: bytes) -> SourceTree:
 
 
 def package_of(commit: str, folder: str) -> str:
-    """Name the package of a tree: the same in every process."""
+    """Return the name of a tree's package, which is the same in every process."""
     return "git_" + hashlib.sha256(f"{commit}/{folder}".encode()).hexdigest()[:16]
 
 
@@ -205,7 +209,7 @@ def package_of(commit: str, folder: str) -> str:
 
 
 class TreeFinder:
-    """The finder of `sys.meta_path` that knows the trees."""
+    """Finds the modules of all trees. It is installed in `sys.meta_path`."""
 
     @staticmethod
     def find_spec(
@@ -217,7 +221,7 @@ class TreeFinder:
 
 
 def _reduce(thing: Any, usual: Callable[[Any], Any]) -> Any:
-    """Pickle a function, class or module of a tree as the tree and its name there."""
+    """Pickle a tree's function, class or module as the tree and a qualified name."""
     is_module = isinstance(thing, types.ModuleType)
     module = thing.__name__ if is_module else getattr(thing, "__module__", None)
     tree = _trees.get(module.partition(".")[0]) if isinstance(module, str) else None
@@ -232,7 +236,8 @@ def _reduce(thing: Any, usual: Callable[[Any], Any]) -> Any:
         pass
     reduced = usual(thing)
     if isinstance(thing, types.FunctionType) and isinstance(reduced, tuple):
-        # It goes by its code, as a lambda or what a decorator put something else in the place of.
+        # It cannot be found by name, like a lambda or a function that a decorator has replaced, so pickle its
+        # code.
         return _function_of, (tree, *reduced[:2]), *reduced[2:]
     return reduced
 
@@ -245,7 +250,7 @@ def _found(tree: SourceTree, module: str, name: str) -> Any:
 
 
 def _function_of(tree: SourceTree, make: Callable[..., types.FunctionType], given: tuple[Any, ...]) -> Any:
-    """Make a function whose imports find the tree."""
+    """Rebuild a function so that its imports search the tree."""
     made = make(*given)
     made.__globals__["__builtins__"] = tree.builtins
     return types.FunctionType(

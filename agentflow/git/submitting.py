@@ -1,9 +1,11 @@
-"""Submits a workflow from git in a process of its own.
+"""Loads and submits a workflow from git in a subprocess.
 
-Law: the file of a repository runs where the service's secrets are not, and can neither hang nor end the service.
+The repository's code thus runs without the service's secrets in its environment, and cannot hang or crash
+the service.
 
-The service fetches the commit and hands it over with the order, so this process asks no forge. What the file prints goes
-where the service logs.
+The service fetches the commit and passes its files along, so the subprocess never contacts the forge.
+Anything that the
+code prints goes to the service's log.
 """
 
 from __future__ import annotations
@@ -22,35 +24,35 @@ from agentflow._util.janitor import kill_detached, start_detached
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, StorageFailed, Unknown
 
-__all__ = ["Order", "Outcome", "Place", "Submitter", "open_cluster"]
+__all__ = ["ClusterAddress", "Submission", "SubmissionResult", "Submitter", "open_cluster"]
 
 LIMIT_SECS: Final = 300.0
-"""How long a file may take to give its workflow, and the masters to take it."""
+"""The time limit for loading the workflow and submitting it."""
 
 LOADED: Final = b"loaded\n"
-"""The process writes this once it has the workflow: a later delay is not the file's fault, and worth another try."""
+"""The subprocess writes this once it has loaded the workflow. A timeout after that is worth retrying."""
 
 
-class Place(msgspec.Struct, frozen=True):
-    """Where the cluster is: a home, or masters and the folder of a certificate."""
+class ClusterAddress(msgspec.Struct, frozen=True):
+    """The location of a cluster: a home, or the masters' addresses and a certificate folder."""
 
     home: str = ""
     masters: str = ""
     tls: str = ""
 
 
-class Order(msgspec.Struct, frozen=True):
-    """What is to be submitted: a file of a commit, whose files are `packed`."""
+class Submission(msgspec.Struct, frozen=True):
+    """A file of a commit to submit as a workflow. `packed` holds the commit's files."""
 
-    place: Place
+    address: ClusterAddress
     key: str
     origin: Origin
     arguments: dict[str, Any]
     packed: bytes
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """The run, or why there is none; `is_final` if another try would end alike."""
+class SubmissionResult(msgspec.Struct, frozen=True):
+    """The run's id or an error. `is_final` means that a retry would fail in the same way."""
 
     run: str = ""
     error: str = ""
@@ -58,12 +60,12 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class Submitter:
-    """Submits orders, each in another process.
+    """Runs each submission in a subprocess.
 
     Parameters
     ----------
     secrets : tuple of str
-        Variables of the environment that those processes do not get.
+        The environment variables that the subprocesses must not inherit.
     """
 
     def __init__(self, secrets: tuple[str, ...] = ()) -> None:
@@ -71,13 +73,13 @@ class Submitter:
         self._lock = threading.Lock()
         self._running: set[subprocess.Popen[bytes]] = set()
         self.is_closed = False
-        """Whether outcomes say nothing any more."""
+        """Whether `close` was called. Results are then meaningless, since their processes may have been killed."""
 
-    def submit(self, order: Order) -> Outcome:
-        """Submit, and wait until that is done."""
+    def submit(self, submission: Submission) -> SubmissionResult:
+        """Submit a workflow and wait for the result."""
         with self._lock:
             if self.is_closed:
-                return Outcome(error="the service ends")
+                return SubmissionResult(error="the service is stopping")
             process = start_detached(
                 [sys.executable, "-P", "-m", __name__],
                 stdin=subprocess.PIPE,
@@ -86,7 +88,7 @@ class Submitter:
             )
             self._running.add(process)
         try:
-            written, _ = process.communicate(pickle.dumps(order), timeout=LIMIT_SECS)
+            written, _ = process.communicate(pickle.dumps(submission), timeout=LIMIT_SECS)
         except subprocess.TimeoutExpired:
             written = None
         finally:
@@ -95,66 +97,63 @@ class Submitter:
                 kill_detached(process)
             until_killed, _ = process.communicate()
         if written is None and until_killed.startswith(LOADED):
-            return Outcome(error=f"the cluster did not take the workflow within {LIMIT_SECS:g} s")
+            return SubmissionResult(error=f"the cluster did not accept the workflow within {LIMIT_SECS:g} s")
         if written is None:
-            return Outcome(
-                error=f"{order.origin.path} gave no workflow within {LIMIT_SECS:g} s", is_final=True
+            return SubmissionResult(
+                error=f"{submission.origin.path} gave no workflow within {LIMIT_SECS:g} s", is_final=True
             )
         answer = written.removeprefix(LOADED)
         if not answer:
-            said = f"the process of {order.origin.path} ended with status {process.returncode}"
-            return Outcome(error=said, is_final=True)
-        return msgspec.msgpack.decode(answer, type=Outcome)
+            message = f"the process of {submission.origin.path} ended with status {process.returncode}"
+            return SubmissionResult(error=message, is_final=True)
+        return msgspec.msgpack.decode(answer, type=SubmissionResult)
 
     def close(self) -> None:
-        """End what goes on; it can be submitted again by the same key."""
+        """Kill the running subprocesses. Their idempotency keys make it safe to submit them again."""
         with self._lock:
             self.is_closed = True
             for process in self._running:
                 kill_detached(process)
 
 
-def open_cluster(place: Place) -> Any:
-    """Connect to the cluster; one at a home is started if it does not run."""
-    if place.masters:
+def open_cluster(address: ClusterAddress) -> Any:
+    """Connect to the cluster, starting it if it is a stopped home."""
+    if address.masters:
         from agentflow.remote.connected_cluster import connect
 
-        return connect(place.masters, tls=place.tls)
+        return connect(address.masters, tls=address.tls)
     from agentflow.cluster.cluster import Cluster
     from agentflow.remote.home import Home
 
-    Home(place.home).settings()  # or what is wrong with it: no home is made here
-    return Cluster(home=place.home)
+    Home(address.home).settings()  # raises if there is no home, which must not be created here
+    return Cluster(home=address.home)
 
 
-def submit(order: Order, on_loaded: Callable[[], object] = lambda: None) -> Outcome:
-    """Submit in this process; `on_loaded` is called when the file has given its workflow."""
-    from agentflow.git.source_tree import tree_of
+def submit(submission: Submission, on_loaded: Callable[[], object] = lambda: None) -> SubmissionResult:
+    """Submit in this process. `on_loaded` is called once the workflow has been loaded."""
     from agentflow.git.workflows import load
 
-    origin = order.origin
     try:
-        tree = tree_of(origin.commit, origin.path.rpartition("/")[0], order.packed)
-        flow = load(tree, origin, order.arguments)
+        flow = load(submission.packed, submission.origin, submission.arguments)
     except (Exception, SystemExit) as error:
         fact = str(error) if isinstance(error, InvalidConfig) else f"{type(error).__name__}: {error}"
-        return Outcome(error=fact, is_final=True)
+        return SubmissionResult(error=fact, is_final=True)
     on_loaded()
     try:
-        with open_cluster(order.place) as cluster:
-            return Outcome(run=cluster.submit(flow, idempotency_key=order.key).id)
+        with open_cluster(submission.address) as cluster:
+            return SubmissionResult(run=cluster.submit(flow, idempotency_key=submission.key).id)
     except (Unknown, NoQuorum, NoResponders, StorageFailed, OSError) as error:
-        return Outcome(error=f"{type(error).__name__}: {error}")
+        return SubmissionResult(error=f"{type(error).__name__}: {error}")
     except AgentflowError as error:
-        return Outcome(error=str(error), is_final=True)
+        return SubmissionResult(error=str(error), is_final=True)
 
 
 def main() -> None:
-    """Read an order, and write what came of it: as plain data, because the file may have written it."""
+    """Read a submission from standard input and write the result, as plain data because untrusted code has run here."""
     with open(os.dup(1), "wb") as answer:
         os.dup2(2, 1)
-        outcome = submit(pickle.loads(sys.stdin.buffer.read()), lambda: os.write(answer.fileno(), LOADED))
-        answer.write(msgspec.msgpack.encode(outcome))
+        result = submit(pickle.loads(sys.stdin.buffer.read()), lambda: os.write(answer.fileno(), LOADED))
+        answer.write(msgspec.msgpack.encode(result))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Makes the workflow that a file of a repository describes.
+"""Loads the workflow that a file in a repository defines.
 
-A file gives its workflow in the variable `flow`: a `Workflow`, or a function that returns one.
+The file must set the variable `flow` to a `Workflow`, or to a function that returns one.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from agentflow.core.origin import Origin
 from agentflow.core.scheduling import Workflow
 from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import InvalidConfig
-from agentflow.git.addresses import Repository, checked_path, checked_ref, read_url
+from agentflow.git.addresses import checked_path, checked_ref, read_url
 from agentflow.git.commits import Commit, read_commit
-from agentflow.git.source_tree import SourceTree, tree_of
+from agentflow.git.source_tree import tree_of
 
-__all__ = ["NAME", "TIMEOUT_SECS", "from_git", "load", "plant"]
+__all__ = ["MAX_BYTES", "NAME", "TIMEOUT_SECS", "from_git", "load", "pack"]
 
 NAME: Final = "flow"
 
 TIMEOUT_SECS: Final = 60.0
 
-MOST_BYTES: Final = 256 << 20
+MAX_BYTES: Final = 256 << 20
 
 
 def from_git(
@@ -35,32 +35,23 @@ def from_git(
     ref: Any = "main",
     arguments: Mapping[str, Any] | None = None,
     timeout: float | None = TIMEOUT_SECS,
-    max_bytes: int = MOST_BYTES,
+    max_bytes: int = MAX_BYTES,
 ) -> Workflow:
-    """Do what `Workflow.from_git` says."""
+    """Implement `Workflow.from_git`."""
     repository, ref, path = read_url(url), checked_ref(ref), checked_path(path)
     limit = checked_timeout(timeout)
     commit = read_commit(
         repository, ref, timeout_secs=float("inf") if limit is None else limit, max_bytes=max_bytes
     )
-    return load(plant(commit, path), origin_of(repository, ref, commit, path), arguments or {})
-
-
-def origin_of(repository: Repository, ref: str, commit: Commit, path: str) -> Origin:
-    """Say where a file comes from."""
-    return Origin(repository.url, ref, commit.hash, path)
-
-
-def plant(commit: Commit, path: str) -> SourceTree:
-    """Make the tree in which a program at this path is imported."""
-    return tree_of(commit.hash, path.rpartition("/")[0], pack(commit, path))
+    return load(pack(commit, path), Origin(repository.url, ref, commit.hash, path), arguments or {})
 
 
 def pack(commit: Commit, path: str) -> bytes:
-    """Give the files that go with a workflow; a commit is the same bytes in every process."""
+    """Return a commit's files as a zip archive, which has identical bytes in every process."""
     if path not in commit.files:
         raise InvalidConfig(
-            f"commit {commit.hash[:12]} has no file {path!r}; {_near(path, list(commit.files))}", field="path"
+            f"commit {commit.hash[:12]} has no file {path!r}; {_suggestions(path, list(commit.files))}",
+            field="path",
         )
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
@@ -69,9 +60,10 @@ def pack(commit: Commit, path: str) -> bytes:
     return buffer.getvalue()
 
 
-def load(tree: SourceTree, origin: Origin, arguments: Mapping[str, Any]) -> Workflow:
-    """Import a file and take its workflow."""
+def load(packed: bytes, origin: Origin, arguments: Mapping[str, Any]) -> Workflow:
+    """Import a file from the result of `pack`, and return its workflow."""
     where = f"{origin.path} of commit {origin.commit[:12]}"
+    tree = tree_of(origin.commit, origin.path.rpartition("/")[0], packed)
     found = getattr(tree.module(origin.path), NAME, None)
     if isinstance(found, Workflow):
         if arguments:
@@ -80,7 +72,7 @@ def load(tree: SourceTree, origin: Origin, arguments: Mapping[str, Any]) -> Work
                 "one",
                 field="arguments",
             )
-        # The module is imported once, and whoever asks may change the workflow.
+        # The module is cached, and the caller may modify the workflow.
         flow = copy.deepcopy(found)
     elif callable(found):
         flow = found(**arguments)
@@ -96,8 +88,8 @@ def load(tree: SourceTree, origin: Origin, arguments: Mapping[str, Any]) -> Work
     return flow
 
 
-def _near(path: str, files: list[str]) -> str:
-    """Name the Python files that may be meant."""
+def _suggestions(path: str, files: list[str]) -> str:
+    """Describe the Python files that the user may have meant."""
     name = path.rpartition("/")[2]
     python = [each for each in files if each.endswith(".py")]
     some = [each for each in python if each.rpartition("/")[2] == name] or python

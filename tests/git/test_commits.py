@@ -10,7 +10,7 @@ import pytest
 from git_checkout import Checkout
 
 from agentflow.errors import InvalidConfig, Refused, TimedOut
-from agentflow.git import program
+from agentflow.git import commits
 from agentflow.git.addresses import Repository, read_url
 from agentflow.git.commits import SMALL_FILE, read_commit, read_heads
 
@@ -103,7 +103,7 @@ def test_no_hook_or_filter_runs_and_no_folder_stays(checkout, tmp_path, monkeypa
 
 @pytest.mark.parametrize("look_secs", [0.001, 30.0], ids=["while it comes", "when it is there"])
 def test_what_is_too_large_is_refused(checkout, monkeypatch, look_secs):
-    monkeypatch.setattr(program, "LOOK_SECS", look_secs)
+    monkeypatch.setattr(commits, "POLL_SECS", look_secs)
     checkout.commit({"data.bin": os.urandom(300_000).hex()})
     with pytest.raises(Refused, match=r"more than 0 MB; allow more with max_bytes="):
         read(checkout, max_bytes=100_000)

@@ -119,6 +119,6 @@ def test_a_status_follows_a_renamed_repository(forge, status):
 )
 def test_a_status_that_was_not_stored_is_refused_and_goes_to_no_other_host(forge, status, location, said):
     forge.answer = (status, location)
-    with pytest.raises(Refused, match=f"did not take the status.*{said}"):
+    with pytest.raises(Refused, match=f"did not accept the status.*{said}"):
         tell(forge)
     assert not forge.stored

@@ -20,9 +20,9 @@ def test_what_was_stored_is_what_goes_on(tmp_path):
     with closing(Journal(path)) as journal:
         before.push("data/flows", "main", "a" * 40, 1.0)
         journal.save(before)
-        (start, told) = before.due(1.0)
+        (start, reported) = before.due(1.0)
         assert isinstance(start, Start)
-        before.told(told.report)
+        before.reported(reported.report)
         before.started(start.job, "run-1", 2.0)
         journal.save(before)
     with closing(Journal(path)) as journal:

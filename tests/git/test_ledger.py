@@ -5,7 +5,7 @@ import random
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agentflow.git.ledger import REPORT_SECS, Ledger, Look, Release, Report, Start, Tell, Watch
+from agentflow.git.ledger import REPORT_SECS, Ledger, Poll, Release, Report, SendReport, Start, Watch
 
 REPOSITORY = "data/flows"
 KEPT = 5
@@ -38,7 +38,7 @@ class World:
         self.runs = {}
         self.noted = set()
         self.released = set()
-        self.told = {}
+        self.reported = {}
         self.is_kind = False
         self.ledger = ledger()
 
@@ -90,19 +90,19 @@ class World:
         if not self.effects:
             return
         effect, have = self.effects.pop(self.chance.randrange(len(self.effects)))
-        if isinstance(effect, Look) and have is None and not self.fails():
+        if isinstance(effect, Poll) and have is None and not self.fails():
             self.effects.append((effect, dict(self.branches)))  # the answer is on its way
             return
-        if (isinstance(effect, Look) and have is None) or (not isinstance(effect, Look) and self.fails()):
-            self.ledger.put_off(effect, self.now)
+        if (isinstance(effect, Poll) and have is None) or (not isinstance(effect, Poll) and self.fails()):
+            self.ledger.postpone(effect, self.now)
         else:
             self.succeed(effect, have)
         self.save()
 
     def succeed(self, effect, heads):
         match effect:
-            case Look():
-                self.ledger.seen(effect, heads, self.now)
+            case Poll():
+                self.ledger.polled(effect, heads, self.now)
                 before = heads if self.listed_first is None else self.listed_first
                 self.listed_first = dict(before.items() & heads.items())
             case Start(job):
@@ -121,19 +121,19 @@ class World:
                 if self.chance.random() < 0.5:
                     self.ledger.ended(job, outcome, "", self.now)
                 else:
-                    self.ledger.put_off(effect, self.now)
+                    self.ledger.postpone(effect, self.now)
             case Release(job):
                 report = self.stored.get((Report, job.key))
-                known = self.told[job.key] if report is None else report.state
+                known = self.reported[job.key] if report is None else report.state
                 assert known == self.runs[job.key][1], "a run is released only after its outcome is stored"
                 self.released.add(job.key)
                 self.ledger.released(job)
-            case Tell(report):
-                self.told[report.key] = report.state
+            case SendReport(report):
+                self.reported[report.key] = report.state
                 if self.fails():
-                    self.ledger.put_off(effect, self.now)  # its answer got lost
+                    self.ledger.postpone(effect, self.now)  # its answer got lost
                 else:
-                    self.ledger.told(report)
+                    self.ledger.reported(report)
 
     def crash(self):
         self.effects.clear()
@@ -167,7 +167,7 @@ def test_each_pushed_commit_runs_once_and_the_forge_learns_how_it_ended(seed):
     for branch, commit in newest:
         for workflow in wanted(REPOSITORY, branch):
             assert (workflow, commit) in world.runs, f"{commit} of {branch} was missed"
-    assert world.told == {key: outcome for key, (_, outcome) in world.runs.items()}
+    assert world.reported == {key: outcome for key, (_, outcome) in world.runs.items()}
     assert len(world.runs) - len(world.released) == min(KEPT, len(world.runs))
     assert not world.ledger._reports
     assert not world.ledger._open
@@ -219,12 +219,12 @@ def test_it_runs_what_a_reader_of_the_whole_story_would_run(events):
         if event == "ask":
             if look is not None:
                 continue
-            (look,) = (each for each in book.due(now) if isinstance(each, Look))
+            (look,) = (each for each in book.due(now) if isinstance(each, Poll))
             jobs = []
         elif isinstance(event, dict):
             if look is None:
                 continue
-            jobs, look = book.seen(look, event, now), None
+            jobs, look = book.polled(look, event, now), None
         else:
             jobs = book.push(REPOSITORY, *event, now)
         wished = {
@@ -239,9 +239,9 @@ def test_it_runs_what_a_reader_of_the_whole_story_would_run(events):
 def test_what_was_there_before_the_service_is_not_run():
     book = ledger()
     (look,) = book.due(0.0)
-    assert book.seen(look, {"main": "a", "draft": "b"}, 0.0) == []
+    assert book.polled(look, {"main": "a", "draft": "b"}, 0.0) == []
     (look,) = book.due(60.0)
-    assert [job.key for job in book.seen(look, {"main": "b", "new": "c"}, 60.0)] == [
+    assert [job.key for job in book.polled(look, {"main": "b", "new": "c"}, 60.0)] == [
         ("etl", "b"),
         ("check", "b"),
         ("check", "c"),
@@ -251,10 +251,10 @@ def test_what_was_there_before_the_service_is_not_run():
 def test_a_push_that_is_newer_than_a_list_of_branches_stands():
     book = ledger()
     (look,) = book.due(0.0)
-    book.seen(look, {"main": "a"}, 0.0)
+    book.polled(look, {"main": "a"}, 0.0)
     (look,) = book.due(60.0)
     book.push(REPOSITORY, "main", "b", 60.0)
-    assert book.seen(look, {"main": "a"}, 61.0) == []
+    assert book.polled(look, {"main": "a"}, 61.0) == []
     assert book.push(REPOSITORY, "main", "b", 62.0) == []
 
 
@@ -264,9 +264,9 @@ def test_a_forge_that_takes_no_status_is_given_up_after_a_week():
     now, last, tries = 0.0, 0.0, 0
     while now < 2 * REPORT_SECS:
         for effect in book.due(now):
-            if isinstance(effect, Tell):
+            if isinstance(effect, SendReport):
                 tries, last = tries + 1, now
-            book.put_off(effect, now)
+            book.postpone(effect, now)
         now += 300.0
     assert tries > 1_000
     assert REPORT_SECS < last < REPORT_SECS + 600.0

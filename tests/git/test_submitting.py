@@ -10,7 +10,7 @@ import pytest
 from agentflow.core.origin import Origin
 from agentflow.git import submitting
 from agentflow.git.commits import Commit
-from agentflow.git.submitting import Order, Outcome, Place, Submitter
+from agentflow.git.submitting import ClusterAddress, Submission, SubmissionResult, Submitter
 from agentflow.git.workflows import pack
 
 COMMIT = "a" * 40
@@ -18,8 +18,12 @@ COMMIT = "a" * 40
 
 def order(text, **arguments):
     packed = pack(Commit(COMMIT, {"x.py": text.encode()}), "x.py")
-    return Order(
-        Place(home="/nowhere"), "key", Origin("https://git.lab/x", "main", COMMIT, "x.py"), arguments, packed
+    return Submission(
+        ClusterAddress(home="/nowhere"),
+        "key",
+        Origin("https://git.lab/x", "main", COMMIT, "x.py"),
+        arguments,
+        packed,
     )
 
 
@@ -28,21 +32,21 @@ def test_what_a_file_raises_is_the_outcome_and_it_sees_no_secret(monkeypatch):
     monkeypatch.setenv("OTHER", "thing")
     text = "import os\nprint('hello')\nraise OSError(os.environ.get('HOOK_SECRET'), os.environ['OTHER'])"
     outcome = Submitter(("HOOK_SECRET",)).submit(order(text))
-    assert outcome == Outcome(error="OSError: [Errno None] thing", is_final=True)
+    assert outcome == SubmissionResult(error="OSError: [Errno None] thing", is_final=True)
 
 
 def test_a_file_that_ends_its_process_or_never_ends_does_not_hold_up_the_service(monkeypatch):
     ended = Submitter().submit(order("import os\nos._exit(3)"))
-    assert ended == Outcome(error="the process of x.py ended with status 3", is_final=True)
+    assert ended == SubmissionResult(error="the process of x.py ended with status 3", is_final=True)
     monkeypatch.setattr(submitting, "LIMIT_SECS", 0.5)
     hung = Submitter().submit(order("while True: pass"))
-    assert hung == Outcome(error="x.py gave no workflow within 0.5 s", is_final=True)
+    assert hung == SubmissionResult(error="x.py gave no workflow within 0.5 s", is_final=True)
 
 
 @pytest.mark.parametrize(
     ("in_place_of_submit", "error"),
     [
-        ("threading.Event().wait()", "the cluster did not take the workflow"),
+        ("threading.Event().wait()", "the cluster did not accept the workflow"),
         ("raise StoreUnavailable('away')", "StoreUnavailable: away"),
     ],
 )
@@ -92,7 +96,7 @@ def test_a_service_that_ends_waits_for_no_file(tmp_path):
             time.sleep(0.01)
         submitter.close()
         assert hung.result(timeout=60).run == ""
-    assert submitter.submit(order("")) == Outcome(error="the service ends")
+    assert submitter.submit(order("")) == SubmissionResult(error="the service is stopping")
 
 
 def test_a_cluster_that_is_not_there_is_told():
