@@ -8,7 +8,7 @@ from typing import Final
 
 from agentflow.cli.output import TextConsole
 from agentflow.errors import InvalidConfig
-from agentflow.manifests.secrets import secrets_of
+from agentflow.manifests.kubernetes import secrets_of
 from agentflow.transport.certificate_folder import CertificateFolder
 from agentflow.transport.certificates import Role
 

@@ -62,8 +62,7 @@ def deploy(
     from agentflow.manifests.folder import write_files
     from agentflow.manifests.image import OWN_PACKAGES, PACKAGES, image_files
     from agentflow.manifests.kubernetes import kubernetes_files, kubernetes_steps
-    from agentflow.manifests.node_commands import founders_in
-    from agentflow.manifests.plan import VALUES, Plan
+    from agentflow.manifests.plan import VALUES, Plan, founders_in
 
     folder = out or Path(target.value)
     plan = Plan(

@@ -1,14 +1,13 @@
-"""The manifest for Docker Compose: a cluster on one machine, with a container for each node.
+"""The Docker Compose manifest: a cluster on one machine, with one container per node.
 
-Law: masters can be reached from the machine itself, and from nowhere else.
+The masters' ports are published on loopback only.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from agentflow.manifests.node_commands import DATA, METRICS_PORT, TLS, master_command, worker_command
-from agentflow.manifests.plan import NOTEBOOK, Plan
+from agentflow.manifests.plan import DATA, METRICS_PORT, NOTEBOOK, TLS, Plan, master_command, worker_command
 from agentflow.manifests.templates import fill
 from agentflow.transport.tcp.addresses import PORT
 
@@ -23,14 +22,14 @@ READY: Final = (
 
 
 def compose_files(plan: Plan, *, user: str) -> dict[str, str]:
-    """Return the manifest, and the folders that its containers share with the machine.
+    """Return the manifest, and placeholder files for the folders that its containers mount, by path.
 
     Parameters
     ----------
     plan : Plan
-        What shall run.
+        The cluster to run.
     user : str
-        Numbers of the user and the group that own the folder, as "1000:1000".
+        The ids of the user and group that own the folder, such as "1000:1000".
     """
     values = ["./values:/values"] if plan.keeps_values_itself else []
     masters = (
@@ -65,7 +64,7 @@ def compose_files(plan: Plan, *, user: str) -> dict[str, str]:
 
 
 def compose_steps(plan: Plan) -> list[str]:
-    """Return the commands that start the cluster, in the folder of the manifest."""
+    """Return the commands that start the cluster when run in the manifest's folder."""
     return [plan.certificates, f"docker build --tag {plan.image} .", "docker compose up --detach"]
 
 

@@ -1,7 +1,4 @@
-"""Writes the files of a deployment.
-
-Law: a file that somebody changed is not overwritten unless they say so, and then nothing else is lost.
-"""
+"""Writes the files of a deployment, and replaces files that the user has changed only on request."""
 
 from __future__ import annotations
 
@@ -24,25 +21,25 @@ def write_files(
     kept: Collection[str] = (),
     overwrite: bool,
 ) -> None:
-    """Write all files, or none if others are in their place.
+    """Write all files, or none if any would replace a file with different contents.
 
     Parameters
     ----------
     folder : path
-        Where; it is made if it does not exist.
+        The target folder, which is created if necessary.
     files : mapping
-        Their texts by their paths.
+        The text of each file, by relative path.
     copies : mapping
-        Files that are copied, by their paths in the folder.
+        The files to copy, by their relative path in the target.
     kept : collection of str
-        Files that stay as they are if they exist.
+        Files that are left unchanged if they exist.
     overwrite : bool
-        Whether other files with other texts may be replaced.
+        Whether to replace other files that have different contents.
 
     Raises
     ------
     InvalidConfig
-        If the folder has other files of these names, or a file to copy is missing.
+        If an existing file has different contents, or a file to copy is missing.
     """
     place = path_of(folder, "out")
     if place.exists() and not place.is_dir():
@@ -65,7 +62,7 @@ def write_files(
 
 
 def _is_free(path: Path, text: str) -> bool:
-    """Whether a file may be written there: it does not exist, or has this text."""
+    """Return whether a file is missing or already has this text."""
     try:
         return not path.exists() or (path.is_file() and read_text(path, field="out") == text)
     except InvalidConfig:  # It is not text, so it differs.

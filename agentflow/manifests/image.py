@@ -1,4 +1,4 @@
-"""The Dockerfile of the image that all containers use, and what is copied into it."""
+"""The Dockerfile and build context of the image that all containers use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PACKAGES: Final = "packages"
 """The folder whose contents are installed."""
 
 OWN_PACKAGES: Final = f"{PACKAGES}/requirements.txt"
-"""What tasks import, which only people know: it is written once and never replaced."""
+"""The user's requirements for tasks. It is written once and never replaced."""
 
 STORES: Final = {
     "s3": "s3fs",
@@ -26,22 +26,22 @@ STORES: Final = {
     "abfs": "adlfs",
     "abfss": "adlfs",
 }
-"""The package with which fsspec reaches the values, by the beginning of their URL."""
+"""The fsspec package for each URL scheme of the values."""
 
 _WHEEL: Final = re.compile(r"agentflow_cluster-[\w.+]+-py3-none-any\.whl")
 
 
 def image_files(plan: Plan, *, python: tuple[int, int], wheel: str | None = None) -> dict[str, str]:
-    """Return the files of the image by their paths.
+    """Return the image's files by path.
 
     Parameters
     ----------
     plan : Plan
-        What shall run.
+        The cluster to run.
     python : tuple
-        The release of Python, as (3, 13).
+        The Python version, such as (3, 13).
     wheel : str, optional
-        The name of agentflow's wheel in the folder `packages`; without one, this version comes from PyPI.
+        The name of agentflow's wheel in the folder `packages`. By default this version is installed from PyPI.
     """
     if wheel is not None and not _WHEEL.fullmatch(wheel):
         raise InvalidConfig(
@@ -54,7 +54,7 @@ def image_files(plan: Plan, *, python: tuple[int, int], wheel: str | None = None
         "Dockerfile": fill("image/Dockerfile", base="python:{}.{}-slim-bookworm".format(*python)),
         ".dockerignore": f"# Keys and values stay out of the image.\n*\n!{PACKAGES}\n",
         f"{PACKAGES}/agentflow.txt": "\n".join([package, *([store] if store else [])]) + "\n",
-        OWN_PACKAGES: "# What your tasks import, a package a line.\n",
-        # The folder is there, and what is put into it never gets into git.
+        OWN_PACKAGES: "# What your tasks import, one package per line.\n",
+        # Creates the folder, and keeps its keys out of git.
         "certs/.gitignore": "*\n",
     }

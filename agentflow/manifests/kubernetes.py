@@ -1,30 +1,35 @@
-"""The manifests for Kubernetes: masters and workers as stateful sets, and a notebook among them.
+"""The Kubernetes manifests: stateful sets of masters and workers, a notebook, and secrets with their certificates.
 
-Law: a pod's name is its node's name, so that one template serves all masters, and one all workers.
+Each node is named after its pod, so one template serves all masters and one all workers.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import base64
+import json
+from pathlib import Path
+from typing import Any, Final
 
-from agentflow.manifests.node_commands import master_command, worker_command
-from agentflow.manifests.plan import Plan
+from agentflow.errors import InvalidConfig
+from agentflow.manifests.plan import Plan, master_command, worker_command
 from agentflow.manifests.templates import fill
+from agentflow.transport.certificate_folder import CertificateFolder
+from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Role, read_pem
 
-__all__ = ["kubernetes_files", "kubernetes_steps"]
+__all__ = ["kubernetes_files", "kubernetes_steps", "secrets_of"]
 
 POD: Final = "$(POD_NAME)"
-"""What Kubernetes replaces by the pod's name."""
+"""Kubernetes expands this to the pod's name."""
 
 LOG: Final = "--log-json"
-"""Whatever collects the logs of pods reads JSON."""
+"""Log collectors expect JSON."""
 
 DOMAIN: Final = ".masters"
-"""What follows a master's name in the network: the headless service."""
+"""The suffix of a master's host name, which is the headless service."""
 
 
 def kubernetes_files(plan: Plan) -> dict[str, str]:
-    """Return the manifests by their paths; `kubectl apply -k` takes their folder."""
+    """Return the manifests by path. Their folder is the argument for `kubectl apply -k`."""
     files = {
         "namespace.yaml": fill("kubernetes/namespace.yaml", name=plan.name),
         "masters.yaml": fill(
@@ -57,7 +62,7 @@ def kubernetes_files(plan: Plan) -> dict[str, str]:
 
 
 def kubernetes_steps(plan: Plan) -> list[str]:
-    """Return the commands that start the cluster, in the folder of the manifests."""
+    """Return the commands that start the cluster when run in the manifests' folder."""
     has_registry = "/" in plan.image
     return [
         plan.certificates,
@@ -70,7 +75,7 @@ def kubernetes_steps(plan: Plan) -> list[str]:
 
 
 def _parts(image: str) -> tuple[str, str, str]:
-    """Split an image into its name, and its tag or digest as kustomize calls them.
+    """Split an image into its name, the kustomize field for its tag or digest, and that field's value.
 
     Examples
     --------
@@ -83,3 +88,36 @@ def _parts(image: str) -> tuple[str, str, str]:
     folder, slash, last = name.rpartition("/")
     last, _, tag = last.partition(":")
     return folder + slash + last, "newTag", tag or "latest"
+
+
+def secrets_of(folder: Path) -> str:
+    """Return the secrets `masters`, `workers` and `clients` as a list for `kubectl apply`.
+
+    Each has `ca.pem`, and `NAME.cert.pem` and `NAME.key.pem` for each of its nodes. The authority's key
+    is never included.
+    """
+    certificates = CertificateFolder(folder)
+    # A role without nodes has an empty secret, so that the key of its last node is removed too.
+    found: dict[Role, dict[str, bytes]] = {role: {} for role in Role}
+    for name, (identity, _) in certificates.nodes().items():
+        of_role = found[identity.role]
+        place = certificates.folder / name
+        of_role[AUTHORITY] = read_pem(place / AUTHORITY)
+        for file in (CERTIFICATE, KEY):
+            of_role[f"{name}.{file}"] = read_pem(place / file)
+    if not any(found.values()):
+        raise InvalidConfig(f"{folder} has no certificates; make them with `agentflow certs`", field="folder")
+    return json.dumps(
+        {
+            "apiVersion": "v1",
+            "kind": "List",
+            "items": [_secret(f"{role.value}s", files) for role, files in sorted(found.items())],
+        },
+        indent=1,
+    )
+
+
+def _secret(name: str, files: dict[str, bytes]) -> dict[str, Any]:
+    # Not `stringData`: the server does not track its keys, so `kubectl apply --server-side` would never remove one.
+    data = {file: base64.b64encode(content).decode() for file, content in files.items()}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}

@@ -18,9 +18,8 @@ from pods import objects_in
 from agentflow.errors import InvalidConfig
 from agentflow.manifests.compose import compose_files
 from agentflow.manifests.folder import write_files
-from agentflow.manifests.kubernetes import kubernetes_files
+from agentflow.manifests.kubernetes import kubernetes_files, secrets_of
 from agentflow.manifests.plan import Plan
-from agentflow.manifests.secrets import secrets_of
 from agentflow.manifests.templates import scalar
 
 BUCKET = "s3://a:b@bucket/va lues?x=$HOME&y=$(POD_NAME)#'\"{}[]: !"

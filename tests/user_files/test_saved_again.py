@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from agentflow.cli import app
 from agentflow.errors import InvalidConfig
 from agentflow.git.source_tree import tree_of
-from agentflow.manifests.secrets import secrets_of
+from agentflow.manifests.kubernetes import secrets_of
 from agentflow.transport.certificates import Role, issue, make_authority
 from agentflow.transport.tcp.credentials import Credentials
 

@@ -3,10 +3,10 @@ name: @{name}
 
 x-node: &node
   image: @{image}
-  # Owns this folder, and so can read the keys in certs/ and write to values/: `id -u`, `id -g`.
+  # The owner of this folder (`id -u`, `id -g`), who can read the keys in certs/ and write to values/.
   user: @{user}
   restart: unless-stopped
-  # A leader hands over and a worker says goodbye; what hangs is killed after this time.
+  # Time for an orderly shutdown, such as transferring leadership. A container that hangs is then killed.
   stop_grace_period: 40s
   init: true
   read_only: true
@@ -14,7 +14,7 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# Shown by `docker compose ps`. Nothing is restarted because of it: without a majority, no master is ready.
+# Shown by `docker compose ps`. It triggers no restart, because no master is ready without a majority.
 x-ready: &ready
   test: @{ready}
   interval: 10s

@@ -1,17 +1,17 @@
 # The image of every container: masters, workers and the notebook.
-# The notebook pickles functions and the workers read them, so all have the Python that wrote this file.
+# Workers unpickle the notebook's functions, so all use the Python version that generated this file.
 FROM @{base}
 
-# Your packages are in packages/requirements.txt. Pip writes bytecode, as the containers cannot do that later, and does not stay.
+# List your packages in packages/requirements.txt. Pip compiles bytecode, since the containers are read-only, and is then removed.
 COPY packages /tmp/packages
 RUN cd /tmp/packages \
  && pip install --no-cache-dir --requirement agentflow.txt --requirement requirements.txt \
  && pip uninstall --yes pip setuptools wheel
 
-# Whoever the containers run as can write to a new volume that is mounted here.
+# A new volume that is mounted here is writable by whichever user the container runs as.
 RUN install --directory --mode=1777 /var/lib/agentflow
 
-# Only /tmp and the volumes can be written to.
+# Only /tmp and the volumes are writable.
 ENV HOME=/tmp
 WORKDIR /tmp
 USER 10001:10001

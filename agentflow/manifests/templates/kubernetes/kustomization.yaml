@@ -3,7 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: @{name}
 resources: @{resources}
-# The image of all containers. An upgrade changes it here.
+# The image of all containers. Change it here to upgrade.
 images:
   - name: agentflow
     newName: @{image}

@@ -1,4 +1,4 @@
-# Gives each master a name: master-0.masters, master-1.masters, ...
+# Gives each master a host name: master-0.masters, master-1.masters, ...
 apiVersion: v1
 kind: Service
 metadata:
@@ -21,7 +21,7 @@ metadata:
 spec:
   serviceName: masters
   replicas: @{replicas}
-  # All start at once: the first is ready only when a majority is there. Updates still go one by one.
+  # Start all at once, because none is ready until a majority is up. Updates still replace one at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   # A master that comes back with an empty disk could vote twice.
@@ -44,7 +44,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A leader hands over within 2 seconds. What hangs ends itself after 30.
+      # A leader transfers leadership within 2 seconds, and a process that hangs terminates itself after 30.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
@@ -54,7 +54,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # On machines of their own where there are enough.
+      # Spread the masters over separate machines if possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -85,7 +85,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 150
-          # Whether the process answers, never whether there is a leader: else a cut network would restart all masters.
+          # Checks only that the process responds. If it required a leader, a partition would restart all masters.
           livenessProbe:
             httpGet:
               path: /live
@@ -93,7 +93,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether it knows a leader and has its log. Updates and evictions wait for it.
+          # Checks that it knows a leader and has caught up. Updates and evictions wait for it.
           readinessProbe:
             httpGet:
               path: /ready
@@ -116,7 +116,7 @@ spec:
               mountPath: /var/lib/agentflow
             - name: tmp
               mountPath: /tmp
-            # Of all masters' keys, the container sees its own. Such mounts do not change while it runs: renewed
+            # The container sees only its own key. subPath mounts are not updated while it runs, so renewed
             # certificates need `kubectl rollout restart`.
             - name: certificates
               mountPath: /etc/agentflow/tls/ca.pem
@@ -141,13 +141,13 @@ spec:
     - metadata:
         name: data
       spec:
-        # A disk of one machine; never a network file system, on which SQLite's locks may not hold.
+        # Use a block device, never a network file system, on which SQLite's locks may not hold.
         accessModes: [ReadWriteOnce]
         resources:
           requests:
             storage: 10Gi
 ---
-# Machines are emptied one master at a time.
+# Draining machines evicts one master at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

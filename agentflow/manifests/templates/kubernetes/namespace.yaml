@@ -3,5 +3,5 @@ kind: Namespace
 metadata:
   name: @{name}
   labels:
-    # Kubernetes refuses every pod here that could gain rights on its machine.
+    # Kubernetes rejects any pod in this namespace that could gain privileges on its node.
     pod-security.kubernetes.io/enforce: restricted

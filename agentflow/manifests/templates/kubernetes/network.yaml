@@ -1,4 +1,4 @@
-# Certificates decide who may do what; this keeps everybody else from even connecting.
+# Certificates control access. This policy also stops other pods from connecting at all.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -7,10 +7,10 @@ spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: agentflow
-  # Tasks may connect to wherever they need to.
+  # Outgoing connections are not restricted, because tasks need them.
   policyTypes: [Ingress]
   ingress:
-    # Masters, workers and the notebook talk to masters and workers.
+    # Masters, workers and the notebook connect to masters and workers.
     - from:
         - podSelector:
             matchLabels:

@@ -6,7 +6,7 @@ metadata:
   name: notebook
 spec:
   replicas: 1
-  # Two would share one disk.
+  # During a rolling update, two pods would share one disk.
   strategy:
     type: Recreate
   selector:

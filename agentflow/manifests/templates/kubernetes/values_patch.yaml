@@ -1,4 +1,4 @@
-# Workers and the notebook get the folder of the values.
+# Mounts the volume of values in the workers and the notebook.
 patches:
   - target:
       name: worker|notebook

@@ -1,4 +1,4 @@
-# `kubectl scale statefulset worker --replicas=N` starts more of them, once they have certificates.
+# `kubectl scale statefulset worker --replicas=N` adds workers, once they have certificates.
 apiVersion: v1
 kind: Service
 metadata:
@@ -56,7 +56,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-          # Keys of the bucket and whatever else tasks need, such as AWS_ACCESS_KEY_ID.
+          # Credentials for the bucket and for tasks, such as AWS_ACCESS_KEY_ID.
           envFrom:
             - secretRef:
                 name: environment
@@ -73,7 +73,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 150
-          # Restarted after five minutes without an answer: a task that holds Python's lock delays it.
+          # Restarted after five minutes without a reply. A task that holds the GIL delays replies.
           livenessProbe:
             httpGet:
               path: /live
@@ -87,7 +87,7 @@ spec:
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 5
-          # What the tasks need; a worker above its limit is killed, and its tasks start elsewhere.
+          # Size these for your tasks. A worker that exceeds its limit is killed, and its tasks are retried elsewhere.
           resources:
             requests:
               cpu: "1"
