@@ -28,7 +28,7 @@ def test_what_was_stored_is_what_goes_on(tmp_path):
     with closing(Journal(path)) as journal:
         after = ledger(journal.records())
     assert after.push("data/flows", "main", "a" * 40, 3.0) == []
-    assert [type(each).__name__ for each in after.due(3.0)] == ["Watch", "Tell"]
+    assert [type(each).__name__ for each in after.due(3.0)] == ["Watch", "SendReport"]
     assert path.stat().st_mode & 0o077 == 0, "for its owner alone"
 
 
