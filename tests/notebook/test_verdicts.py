@@ -44,8 +44,8 @@ def test_a_notebook_shows_what_was_broken_first_and_says_what_the_others_mean():
     sim = everything()
     sim.ask("b", "<blue>")
     shown = sim.check()._repr_mimebundle_()["text/html"]
-    assert "1 promise broken, " in shown
+    assert "1 property violated, " in shown
     rows = re.findall("<tr><td>(.*?)</td><td>(.*?)</td><td>(.*?)</td></tr>", shown)
-    assert rows[0][:2] == ("agreement", "broken")
+    assert rows[0][:2] == ("agreement", "violated")
     assert "&lt;blue&gt;" in rows[0][2]
-    assert ("election safety", "kept", "At most one leader is elected in a term.") in rows
+    assert ("election safety", "satisfied", "At most one leader is elected in a term.") in rows

@@ -168,4 +168,4 @@ def test_the_picture_of_an_exercise_has_the_clock_values_although_its_nodes_are_
 
     report = exercises.get("lamport_clock").check(Clock, test="a message arrives after it was sent")
     assert {f"time={time}" for time in range(7)} <= {*texts_in(report._repr_html_())}
-    assert "told b" in texts_in(report.outcomes[0].sim.diagram(state=True, by="events").html())
+    assert "request b" in texts_in(report.outcomes[0].sim.diagram(state=True, by="events").html())

@@ -532,6 +532,12 @@ PriorityTaskQueue = TaskQueue
 """An alias of `TaskQueue`, which had this name in release 0.4."""
 
 
+def waiting_times(queue: TaskQueue) -> list[tuple[int, int, float]]:
+    """Return the priority, the number of retries and the seconds waited of each task in a queue, for its display."""
+    now = queue._clock()
+    return [(int(each.priority), each.retries, now - each.at) for each in list(queue._entries.values())]
+
+
 def priority_score(priority: TaskPriority, waited_secs: float, retry_count: int) -> int:
     """Return the score of a task that has waited and been retried this much, counting whole seconds.
 

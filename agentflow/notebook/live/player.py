@@ -117,7 +117,7 @@ class PlayerScene(ClusterScene):
         return self.past(sim, at) if at < sim.now else (sim, tail)
 
     def steps(self, sim: Any) -> list[Step]:
-        """Return the steps of the scenario's narration that still match the trace."""
+        """Return the steps of the scenario's story that still match the trace."""
         return still_true(sim.story, sim.trace.since(0)) if sim.story else []
 
     def snapshot_at_cursor(self, sim: Any, reading: ClusterReading, steps: Sequence[Step]) -> dict[str, Any]:

@@ -95,6 +95,12 @@ class _Film:
         stacked = width < STACKED
         self.stage = self.inner if stacked else self.inner * 0.42
         self.side = 0.0 if stacked else self.stage + 20
+        count = len(self.masters)
+        self.r = 24.0 if count <= 5 else 19.0 if count <= 9 else 14.0
+        self.high = 216.0 if count <= 4 else 264.0 if count <= 9 else 320.0
+        if self.side:
+            # Match the height of the logs and captions beside the ring.
+            self.high = max(self.high, 27.0 * count + LINES * LINE_PX + 72)
         self.at = self._places()
 
     def _seconds(self) -> float:
@@ -145,11 +151,6 @@ class _Film:
     def _places(self) -> dict[str, Place]:
         """Position the masters on a ring, and the other nodes in rows below."""
         count = len(self.masters)
-        self.r = 24.0 if count <= 5 else 19.0 if count <= 9 else 14.0
-        self.high = 216.0 if count <= 4 else 264.0 if count <= 9 else 320.0
-        if self.side:
-            # Match the height of the logs and captions beside the ring.
-            self.high = max(self.high, 27.0 * count + LINES * LINE_PX + 72)
         around = [
             (math.sin(2 * math.pi * i / count), -math.cos(2 * math.pi * i / count)) for i in range(count)
         ]

@@ -1,4 +1,4 @@
-"""The graph of a workflow, coloured by state, with the critical path as a heavier line."""
+"""The graph of a workflow, coloured by state, with the critical path as a thick line."""
 
 from __future__ import annotations
 

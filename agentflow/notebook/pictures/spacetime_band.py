@@ -431,7 +431,7 @@ MARK_PX: Final = 13.0
 """The distance between simultaneous marks, if there is space."""
 
 Point: TypeAlias = tuple[Literal["mark", "sent", "ended"], int]
-"""A mark by its index in the story, or one end of a message by the message's number."""
+"""A mark by its index in the chart, or one end of a message by the message's number."""
 
 _Event: TypeAlias = tuple[int, bool, str, Point]
 """(sequence number, whether it is a mark, node, point)."""

@@ -1,4 +1,7 @@
 // The panel of a cluster.
+//
+// The queue, the elections and the logs are drawn here although `pictures` also draws them. As SVG they would triple the
+// size of a snapshot, fit only one browser's width, and lose their tooltips each time they are replaced.
 
 import { h, patch, button, caption, count, fit, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
@@ -13,7 +16,7 @@ const SINGLY = 8;
 const ABSENT = 4;
 const LAYERS = ["low", "medium", "high", "urgent"];
 
-/** The times without a leader, of the reigns that are told. */
+/** Return the intervals without a leader between the terms in the snapshot. */
 function vacancies({ reigns, now, closed }) {
   return reigns.flatMap(([, , , ended], i) => {
     const next = i + 1 < reigns.length ? reigns[i + 1][2] : closed ? ended : now;
@@ -21,7 +24,7 @@ function vacancies({ reigns, now, closed }) {
   });
 }
 
-/** The depth of the queue: each sample holds until the next, so it goes in steps. */
+/** Draw the depth of the queue as a step function: each sample holds until the next. */
 function queue(data) {
   const width = 300;
   const height = 62;

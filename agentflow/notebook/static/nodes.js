@@ -1,4 +1,4 @@
-// The masters: the ring with its messages, the logs, elections over time. Shared by the panel and the player.
+// Draws the masters: the ring with its messages, the logs, elections over time. Shared by the panel and the player.
 
 import { h, patch, bar, button, caption, count, fit, seconds, still, term } from "./dom.js";
 

@@ -12,7 +12,7 @@ from agentflow._util.text import short_repr
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
-from agentflow.core.scheduling.queue import TaskQueue
+from agentflow.core.scheduling.queue import TaskQueue, waiting_times
 from agentflow.errors import AgentflowError
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus
@@ -74,34 +74,32 @@ class LeaseStatus(msgspec.Struct, frozen=True):
 def waiting_in_cluster(cluster: Any) -> QueueStatus:
     """Read the tasks that wait in the cluster's queue."""
 
-    def look() -> tuple[float, list[tuple[int, int, float]]]:
-        entries = [
-            (priority, retries, entry.at) for entry, priority, retries in cluster.plane().queue.waiting()
+    def look() -> list[tuple[int, int, float]]:
+        now = cluster.now
+        return [
+            (priority, retries, now - each.at) for each, priority, retries in cluster.plane().queue.waiting()
         ]
-        return cluster.now, entries
 
-    now, entries = cluster.read(look)
-    return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(entries, now))
+    return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(cluster.read(look)))
 
 
 def waiting_in_queue(queue: TaskQueue) -> QueueStatus:
     """Read the tasks that wait in a standalone `TaskQueue`."""
     stats = queue.stats()  # first, because it moves delayed tasks that are due into the queue
-    entries = [(int(e.priority), e.retries, e.at) for e in list(queue._entries.values())]
     return QueueStatus(
         "queue",
-        _scored(entries, queue._clock()),
+        _scored(waiting_times(queue)),
         tuple(task.id for task in queue.tasks()[:10]),
         stats.delayed,
         stats.dead_letters,
     )
 
 
-def _scored(entries: Iterable[tuple[int, int, float]], now: float) -> tuple[tuple[int, float, float], ...]:
+def _scored(entries: Iterable[tuple[int, int, float]]) -> tuple[tuple[int, float, float], ...]:
     """Add the score that determines each task's position in the queue."""
     found = []
-    for priority, retries, at in entries:
-        waited = max(0.0, now - at)
+    for priority, retries, seconds in entries:
+        waited = max(0.0, seconds)
         score = entry_score(priority, retries) + AGEING_PER_SECOND * waited
         found.append((priority, score, waited))
     return tuple(found)

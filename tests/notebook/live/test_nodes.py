@@ -106,7 +106,7 @@ def test_events_of_one_instant_are_gone_through_one_by_one(sim, player):
     data = player.look()
     assert (data["number"], data["past"]) == (2, True)
     assert data["nodes"][1]["decided"] == []
-    assert data["event"]["text"] == "b gets ADD from a"
+    assert data["event"]["text"] == "b receives ADD from a"
     player.do("step")
     assert player.look()["number"] == 3
     player.do("scrub", value=1)

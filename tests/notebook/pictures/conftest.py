@@ -115,7 +115,7 @@ def make_cluster(masters=3, workers=4, terms=3, name="master", title="demo", **c
             for i in range(workers)
         ),
         "reigns": reigns,
-        "stands": candidacies,
+        "candidacies": candidacies,
         "queue": tuple(QueuePoint(i / 10, i % 7, 3, i % 3, 1) for i in range(100)),
         "waiting": QueuePoint(terms + 2.0, 1, 2, 3, 4, 0.8),
         "runs": (RunSummary("run-1", "stdlib", (147, 86, 64, 412, 2, 3, 1, 1), 0.5),),

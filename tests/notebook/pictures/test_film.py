@@ -42,7 +42,7 @@ def test_the_last_picture_shows_the_leader_and_the_committed_logs(sim, width, tm
     assert seen.outside() == []
     assert f"{sim.leader}: leader, term 1" in still
     assert still.count("entry 2, term 1, committed") == 5
-    assert "answers c1: done" in seen.words
+    assert "replies to c1: done" in seen.words
 
 
 def test_a_film_is_still_where_motion_is_not_wanted(sim):
@@ -102,5 +102,5 @@ def test_a_live_cluster_has_a_film_too():
     with af.Cluster(masters=3, workers=0) as cluster:
         cluster.client("c").set("x", 1)
         film = cluster.film()
-    assert "leads term 1" in film.svg()
+    assert "is the leader in term 1" in film.svg()
     assert repr(film).startswith("<Film")

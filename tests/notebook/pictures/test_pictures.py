@@ -202,7 +202,7 @@ def test_a_run_that_ended_with_its_cluster_is_not_called_done(new_run, read):
 def test_retries_are_marked_in_the_gantt_and_counted_at_the_box(new_run, read):
     status = new_run(6, failed=(3,))
     assert "1 retry" in read(run.gantt_svg(status)).words
-    assert "2 tries" in run.graph_svg(status)
+    assert "2 attempts" in run.graph_svg(status)
 
 
 def test_the_attempts_show_the_time_without_a_leader_and_who_was_killed(new_run, read):
@@ -248,7 +248,7 @@ def test_one_master_one_worker_and_one_task_have_cards(new_cluster, new_run, rea
     failing = new_run(10, failed=(3,))
     seen = read(run.task_svg(failing, 3))
     assert seen.outside() == []
-    assert "try 2 on worker-3: lost" in seen.words
+    assert "attempt 2 on worker-3: lost" in seen.words
 
 
 # --- colours and text ----------------------------------------------------------------------------------------

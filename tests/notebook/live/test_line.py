@@ -17,7 +17,7 @@ def test_a_line_says_who_leads_what_is_up_what_runs_and_what_is_wrong():
     sim.run_until(lambda s: s.leader)
     sim.run_for(3)
     well = line_text(cluster_line(published(sim)))
-    assert well == f"Simulation: {sim.leader} leads, 3 of 3 masters, 2 of 2 workers, 0 of 8 slots busy"
+    assert well == f"Simulation: leader {sim.leader}, 3 of 3 masters, 2 of 2 workers, 0 of 8 slots busy"
     flow = af.Workflow("<b>bold</b>")
     flow.map(int, range(20), duration=100)
     sim.submit(flow)

@@ -59,7 +59,7 @@ def test_decisions_log_lines_timers_and_what_users_say_have_words(read):
     sim.timeout("a")
     drawn = sim.diagram().svg()
     words = read(drawn).words
-    for said in ("told x", "decides x", "voted already", "timer patience"):
+    for said in ("request x", "decides x", "voted already", "timer patience"):
         assert said in words
     assert "<title>a: decides x at 0.000 s</title>" in drawn
 
@@ -101,7 +101,7 @@ def test_what_a_node_holds_stands_on_its_line_from_where_it_changed(read):
     for state in ("phase", lambda node: node.phase):
         words = read(sim.diagram(state=state).svg()).words
         assert all(said in words for said in ("idle", "asking", "done"))
-    assert "voted" not in read(sim.diagram(state="votes").svg()).words.split("told")[0]
+    assert "voted" not in read(sim.diagram(state="votes").svg()).words.split("request")[0]
     assert "x" in read(sim.diagram(state="voted").svg()).words
     assert sim.trace.digest() == before
 

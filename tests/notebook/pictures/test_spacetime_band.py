@@ -59,6 +59,6 @@ def test_a_message_leaves_from_the_request_that_sent_it():
     drawn = sim.run_for(1).diagram().svg()
     first, cause, leaves = (
         float(re.search(rf"<title>{title}[^<]*</title><path d='M([\d.]+)", drawn)[1])
-        for title in ("a: told None", "a: told b", "a → b")
+        for title in ("a: request None", "a: request b", "a → b")
     )
     assert first < cause == leaves
