@@ -1,10 +1,12 @@
-"""What those who run a cluster for others look at: logs, traces and metrics.
+"""Logs, traces and metrics for the operators of a cluster.
 
-Nothing here is imported until somebody asks for it.
+These modules are imported only when they are used.
 
-* `logs` configures agentflow's logger and writes records as lines, for people or as JSON.
-* `master_log` and `work_log` tell the log what masters decide: elections, lost workers, failed tasks.
-* `traces` sends a node's spans to a collector; `agentflow.execution.tracing` makes them.
-* `metrics` writes Prometheus' text format from the readings of each process. A `Meter` makes them: from `TraceCounts`, which
-  counts what the trace tells, and from what the nodes are at the moment. `metrics_catalogue` names every metric.
+* `logs` configures agentflow's logger, and `log_lines` formats records as text or JSON.
+* `master_log` logs the decisions of masters: elections, lost workers and failed tasks.
+* `traces` exports a node's spans to a collector; `agentflow.execution.tracing` creates them.
+* `metrics_catalogue` defines every metric. In each process a `Meter` produces a `Reading` from the
+  current state of its nodes and from `TraceCounts`, which counts trace records. `metrics` renders
+  readings in Prometheus' text format, and `cluster_metrics` collects them for a whole cluster.
+* `metrics_files` generates the configuration, alerts and dashboard for Prometheus and Grafana.
 """

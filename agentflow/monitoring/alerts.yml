@@ -3,8 +3,8 @@ groups:
   - name: agentflow
     rules:
       - alert: AgentflowNoLeader
-        # no master has led for 30 seconds
-        # A master that is gone has no series, and a sum of nothing is empty, not 0. So this starts from the jobs that should
+        # there has been no leader for 30 seconds
+        # A master that is down has no series, and the sum of no series is empty, not 0. So this starts from the jobs that should
         # have a leader: those with a master today or in the last day, and the named one if a node of it does not answer.
         expr: >-
           group by (job) (
@@ -16,12 +16,12 @@ groups:
           severity: critical
         annotations:
           summary: No master of {{ $labels.job }} leads
-          description: Nothing is submitted or started. See that a majority of the masters is up and that they reach each other.
+          description: No runs can be submitted and no tasks start. Check that a majority of the masters is up and that they can reach each other.
 
       - alert: AgentflowNodeDown
         # a node has not answered for a minute
-        # A node that has gone tells nothing of itself: Prometheus remembers for a day which ones there were.
-        # Of the named job all targets are nodes, also those that never answered.
+        # A node that is down reports nothing, so look back one day for the nodes that existed.
+        # All targets of the named job are nodes, including those that never answered.
         expr: >-
           (up == 0 and on (job, instance) last_over_time(agentflow_build_info[1d]))
           or up{job="agentflow"} == 0
@@ -31,7 +31,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ or $labels.node $labels.instance }} of {{ $labels.job }} is down'
-          description: Look at the end of its log, then start it again. It takes up its work by itself.
+          description: Check the end of its log, then restart it. It rejoins the cluster automatically.
 
       - alert: AgentflowLeaderChanges
         # more than 3 leaders were elected in 15 minutes
@@ -40,7 +40,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.job }} has elected {{ $value | printf "%.0f" }} leaders in 15 minutes'
-          description: Masters that are busy, or whose disks are slow, miss heartbeats. Give them more, or a longer --election-timeout-ms.
+          description: Masters miss heartbeats when they are overloaded or their disks are slow. Give them more resources or a longer --election-timeout-ms.
 
       - alert: AgentflowMasterBehind
         # a master is 1,000 entries behind the others for 2 minutes
@@ -52,7 +52,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.node }} of {{ $labels.job }} is {{ $value | printf "%.0f" }} entries behind'
-          description: If another master is lost now, the cluster may stand still until this one has caught up. Look at its disk and its network.
+          description: If another master is lost now, the cluster may stall until this one has caught up. Check its disk and its network.
 
       - alert: AgentflowDiskSlow
         # one in 100 writes to a master's disk takes more than 0.1 seconds, for 10 minutes
@@ -63,16 +63,16 @@ groups:
           severity: warning
         annotations:
           summary: 'The disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} for a write'
-          description: Every submission and report waits for a majority of the disks. Masters need disks of their own.
+          description: Every submission and report waits for a majority of the disks. Give the masters dedicated disks.
 
       - alert: AgentflowDiskFails
-        # a master's disk has refused a write
+        # a master's disk has failed a write
         expr: sum by (job, node) (increase(agentflow_disk_failures_total[5m])) > 0
         labels:
           severity: critical
         annotations:
           summary: The disk of {{ $labels.node }} refuses writes
-          description: The master is silent until its disk works again. See whether it is full.
+          description: The master does not respond until its disk works again. Check whether it is full.
 
       - alert: AgentflowWorkersLost
         # a worker was declared dead in the last 15 minutes
@@ -81,7 +81,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.job }} has lost workers'
-          description: Their tasks start elsewhere. Workers that die again and again are often out of memory.
+          description: Their tasks are rescheduled. Workers that die repeatedly are often out of memory.
 
       - alert: AgentflowTasksWait
         # a task has waited for more than 10 minutes, for 5 minutes
@@ -91,7 +91,7 @@ groups:
           severity: warning
         annotations:
           summary: 'A task of {{ $labels.job }} has waited for {{ $value | humanizeDuration }}'
-          description: Either all slots are taken, or no worker offers what the task asks for. run.explain(task) says which.
+          description: Either all slots are taken, or no worker has the resources that the task needs. run.explain(task) says which.
 
       - alert: AgentflowTasksFail
         # more than a fifth of the attempts fail, for 5 minutes
@@ -106,13 +106,13 @@ groups:
           description: run.frames.errors() has the errors of a run, the most frequent first.
 
       - alert: AgentflowPeersRefused
-        # somebody was refused in the last 15 minutes
+        # a peer was refused in the last 15 minutes
         expr: sum by (job, reason) (increase(agentflow_peers_refused_total[15m])) > 0
         labels:
           severity: warning
         annotations:
           summary: '{{ $labels.job }} refuses peers: {{ $labels.reason }}'
-          description: The node's log says whom. Certificates may have expired, or somebody tries to get in.
+          description: The node's log names the peers. Certificates may have expired, or this may be an intrusion attempt.
 
       - alert: AgentflowCertificateExpires
         # the certificate of a node expires in less than a week
@@ -121,7 +121,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The certificate of {{ $labels.node }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}'
-          description: Run the same `agentflow certs` again and copy the node its folder. Nothing is restarted.
+          description: Run the same `agentflow certs` again and copy the new folder to the node. No restart is needed.
 
       - alert: AgentflowLocksLost
         # a lock was lost while it was held, in the last 15 minutes
@@ -129,5 +129,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Work of {{ $labels.job }} has lost its lock
-          description: The database did not answer in time, or the holder stood still. Only fencing tokens keep its writes out.
+          summary: A lock holder in {{ $labels.job }} has lost its lock
+          description: The database did not answer in time, or the holder was stalled. Only fencing tokens can reject its later writes.

@@ -15,8 +15,7 @@ from tornado.web import Application
 from agentflow._util.views import at_end
 from agentflow.ids import NodeId
 from agentflow.monitoring.meter import Meter
-from agentflow.monitoring.metrics import text_of
-from agentflow.monitoring.metrics_page import MetricsPage
+from agentflow.monitoring.metrics import MetricsPage, text_of
 from agentflow.monitoring.metrics_samples import Reading, Sample, unpack_reading
 from agentflow.transport.http import WebServer
 from agentflow.transport.tcp import Tally

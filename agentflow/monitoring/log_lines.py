@@ -1,6 +1,6 @@
-"""Log records as lines: for people, or as JSON for programs.
+"""Formats log records as text for people, or as JSON for log collectors.
 
-Law: a record is one line of JSON, whatever is in it; what was given as `extra=` never replaces a field of ours.
+A JSON record is always one line, whatever it contains. Fields passed as `extra=` never replace the standard ones.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from agentflow.execution.current_task import STAMP
 __all__ = ["JsonFormatter", "TextFormatter"]
 
 _STANDARD: Final = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", STAMP}
-"""What every record has; the rest came with `extra=`."""
+"""The attributes that every record has; all others were passed as `extra=`."""
 
 
 class JsonFormatter(logging.Formatter):
-    """Writes a record as one JSON object on one line.
+    """Formats a record as one JSON object on one line.
 
-    It has `time` (UTC), `level`, `logger` and `message`; `node`, `term`, `run`, `task`, `attempt` and `worker` where they
-    are known; `error` with the traceback; `trace_id` and `span_id` inside a span of OpenTelemetry; and what was given as
-    `extra=`.
+    The object always has `time` (UTC), `level`, `logger` and `message`. It has `node`, `term`, `run`,
+    `task`, `attempt` and `worker` if they are known, `error` if there is a traceback, `trace_id` and
+    `span_id` inside an OpenTelemetry span, and all fields passed as `extra=`.
 
     Parameters
     ----------
     node : str, optional
-        Stands in records that name no node.
+        The `node` field of records that have none.
 
     Examples
     --------
@@ -46,7 +46,7 @@ class JsonFormatter(logging.Formatter):
         self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
-        """Give the line."""
+        """Return the record as a line of JSON."""
         fields = self._fields(record)
         try:
             return msgspec.json.encode(fields, enc_hook=_text).decode()
@@ -55,7 +55,7 @@ class JsonFormatter(logging.Formatter):
 
     def _fields(self, record: logging.LogRecord) -> dict[str, Any]:
         stamp: dict[str, Any] = getattr(record, STAMP, {})
-        # Names that begin with "_" are notes of other libraries: Ray puts one into every record of its process.
+        # Names that begin with "_" are private to other libraries; Ray adds one to every record.
         given = {
             name: value
             for name, value in record.__dict__.items()
@@ -79,7 +79,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class TextFormatter(logging.Formatter):
-    """Writes a record for people: time, level, message, and in brackets the task that logged it.
+    """Formats a record as text: the time, the level, the message and, in brackets, the task that logged it.
 
     Examples
     --------
@@ -93,11 +93,11 @@ class TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)s %(message)s")
 
     def format(self, record: logging.LogRecord) -> str:
-        """Give the line and its traceback, with control characters escaped."""
+        """Return the line and its traceback, with control characters escaped."""
         return visible_lines(super().format(record))
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        """Give the line without a traceback."""
+        """Return the line without a traceback."""
         line, stamp = super().formatMessage(record), getattr(record, STAMP, None)
         if stamp is None:
             return line
@@ -105,13 +105,13 @@ class TextFormatter(logging.Formatter):
 
 
 def _utc(created: float) -> str:
-    """Spell an instant, to the millisecond."""
+    """Format a Unix time in ISO 8601, to the millisecond."""
     seconds, part = divmod(int(created * 1000), 1000)
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(seconds))}.{part:03}Z"
 
 
 def _text(value: Any) -> str:
-    """Spell a value that JSON has no form for; a `str` that raises must not lose the record."""
+    """Convert a value to text that JSON can encode. A failing `__str__` must not lose the record."""
     try:
         return sendable(str(value))
     except Exception as error:
@@ -119,7 +119,7 @@ def _text(value: Any) -> str:
 
 
 def _span() -> dict[str, str]:
-    """Name the span of OpenTelemetry in which the record was made, if the program uses that."""
+    """Return the ids of the current OpenTelemetry span, if there is one."""
     traces = sys.modules.get("opentelemetry.trace")
     context = traces.get_current_span().get_span_context() if traces else None
     if context is None or not context.is_valid:

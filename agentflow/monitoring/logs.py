@@ -1,7 +1,7 @@
-"""Configuring the log.
+"""Configures logging.
 
-Law: agentflow logs to the logger `agentflow`, and configures nothing until somebody calls `configure_logging`. That touches
-the loggers it is given, never the root.
+agentflow logs to the `agentflow` logger and configures nothing until `configure_logging` is called. That
+changes only the loggers that it is given, never the root logger.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ __all__ = ["LineHandler", "TaskRecords", "configure_logging", "write_with"]
 OURS: Final = "agentflow"
 
 _before: Final[dict[logging.Logger, tuple[logging.Handler, int, bool]]] = {}
-"""For each logger that writes here: the handler that we gave it, and its level and `propagate` without us."""
+"""For each configured logger, the handler that was added and its previous level and `propagate`."""
 
 
 class LineHandler(logging.StreamHandler[Any]):
-    """Writes records as lines to a stream; without one, to what `sys.stderr` is at the moment.
+    """Writes records as lines to a stream, by default to the current `sys.stderr`.
 
     Parameters
     ----------
     json : bool
         Whether each line is a JSON object.
     node : str, optional
-        The node whose process this is.
+        The node that this process runs.
     stream : file, optional
-        Where to write.
+        The stream to write to.
     """
 
     def __init__(self, *, json: bool, node: str = "", stream: TextIO | None = None) -> None:
@@ -46,34 +46,36 @@ class LineHandler(logging.StreamHandler[Any]):
 
     @property
     def stream(self) -> Any:
-        """Where to write: a notebook and a test replace `sys.stderr` now and then."""
+        """The stream. `sys.stderr` is looked up each time, because notebooks and tests replace it."""
         return self._given or sys.stderr
 
     @stream.setter
     def stream(self, stream: Any) -> None:
-        """Take no note of what `sys.stderr` was when the handler was made."""
+        """Ignore the stream that the base class stores."""
 
 
 class TaskRecords(logging.Handler):
-    """Writes what other loggers say in a process that only runs tasks; what a task says is printed as well, where it runs.
+    """The last-resort handler of a worker process: it logs the records of loggers that have no handler.
+
+    A record from a task in this process is also printed, so that it is captured with the attempt's output.
 
     Parameters
     ----------
     printed : Handler
-        Prints it, so that it stays with the attempt.
+        Prints a task's record.
     written : Handler
-        Writes it to the log.
+        Writes a record to the node's log.
     """
 
     writes_rest = True
-    """Tells tasks in other processes to send their records here too."""
+    """Makes tasks in other processes forward such records to this one."""
 
     def __init__(self, printed: logging.Handler, written: logging.Handler) -> None:
         super().__init__(written.level)
         self._printed, self._written = printed, written
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Hand on a record."""
+        """Pass a record to the handlers."""
         if hasattr(record, STAMP) and record.process == os.getpid():
             self._printed.handle(record)
         self._written.handle(record)
@@ -86,22 +88,22 @@ def configure_logging(
     loggers: str | Iterable[str] = (),
     stream: TextIO | None = None,
 ) -> None:
-    """Write agentflow's log: elections, workers that come and go, failed tasks, refused peers.
+    """Enable agentflow's log of elections, joining and lost workers, failed tasks and refused peers.
 
-    Calling it again replaces the settings. Log records of tasks carry their run, task and attempt from then on, as the
-    attribute `agentflow`, also for handlers of your own.
+    Calling it again replaces the settings. From then on, the log records of tasks have an `agentflow`
+    attribute with their run, task and attempt, which your own handlers can read too.
 
     Parameters
     ----------
     json : bool
-        Whether each line is a JSON object, for programs that collect logs.
+        Whether each line is a JSON object, for log collectors.
     level : int, str or None
-        The least level that is written, such as `"WARNING"`; None to write nothing more and leave the loggers as they
-        were.
+        The minimum level, such as `"WARNING"`. None turns the log off and restores the loggers' previous
+        settings.
     loggers : str or list of str
-        Loggers of yours that are to write the same way.
+        The names of your own loggers that should write in the same format.
     stream : file, optional
-        Where to write; by default standard error.
+        The stream to write to; by default standard error.
 
     Examples
     --------
@@ -115,8 +117,8 @@ def configure_logging(
     for name in names:
         if not isinstance(name, str) or name in ("", "root"):
             raise InvalidConfig(
-                f"loggers names loggers of yours, such as 'etl', not {name!r}: the root logger is your program's. Give a "
-                "handler of its own the formatter agentflow.monitoring.log_lines.JsonFormatter()",
+                f"loggers must be names of your own loggers, such as 'etl', not {name!r}. To format the root logger's "
+                "records, give one of its handlers the formatter agentflow.monitoring.log_lines.JsonFormatter()",
                 field="loggers",
             )
     if level is None:
@@ -127,13 +129,13 @@ def configure_logging(
         handler.setLevel(level)
     except (TypeError, ValueError):
         raise InvalidConfig(
-            f"level must be a level of logging, such as 'INFO' or 'WARNING', not {level!r}", field="level"
+            f"level must be a logging level, such as 'INFO' or 'WARNING', not {level!r}", field="level"
         ) from None
     write_with(handler, names)
 
 
 def write_with(handler: logging.Handler, names: Iterable[str] = ()) -> None:
-    """Write the records of agentflow's logger and of these with a handler, and with none that was given before."""
+    """Send the records of agentflow's logger and of `names` to `handler`, replacing the previous configuration."""
     _restore()
     for logger in map(logging.getLogger, dict.fromkeys([OURS, *names])):
         _before[logger] = handler, logger.level, logger.propagate
@@ -145,7 +147,7 @@ def write_with(handler: logging.Handler, names: Iterable[str] = ()) -> None:
 
 
 def _restore() -> None:
-    """Leave the loggers as they were."""
+    """Restore the loggers' previous settings."""
     for logger, (handler, level, propagate) in _before.items():
         logger.removeHandler(handler)
         logger.setLevel(level)

@@ -1,25 +1,30 @@
-"""What one process has to tell of its nodes, whenever somebody asks.
+"""`Meter`: collects the metrics of the nodes in one process, on demand.
 
-Law: a record of the trace is counted before the trace forgets it. Nothing is counted, and nothing costs anything, before the
-first meter of a process is made.
+Every trace record is counted before the trace drops it. Until a process creates its meter, nothing is
+counted and metrics cost nothing.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 from agentflow._util.forks import free_in_children
 from agentflow.core.agents.machine import AgentMachine
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
+from agentflow.core.scheduling import TaskPriority
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.monitoring.metrics_counts import TraceCounts
 from agentflow.monitoring.metrics_samples import Reading, Sample, sample_of
-from agentflow.monitoring.metrics_state import agent_samples, master_samples, plane_samples, worker_samples
+from agentflow.observe.tables.rows import standing_of
 from agentflow.runtime.host import Host
 from agentflow.transport.tcp import Reason as Refused
 from agentflow.transport.tcp import Tally
@@ -30,27 +35,29 @@ _M = TypeVar("_M")
 
 _log = logging.getLogger("agentflow")
 
-AT_ONCE: Final = 5_000
-"""So many records are counted before whoever else wants to count gets a turn: the loop may wait for it."""
+BATCH_RECORDS: Final = 5_000
+"""The number of records counted per acquisition of the lock, for which the event loop may be waiting."""
+
+_WORKER_STATES: Final = ("ACTIVE", "BUSY", "DRAINING", "OFFLINE")
 
 
 class Meter:
-    """Reads the metrics of the nodes of one host.
+    """Collects the metrics of the nodes of one host.
 
     Parameters
     ----------
     host : Host
-        The nodes.
+        The host of the nodes.
     roles : callable
-        Says which nodes are masters and workers.
+        Returns the role, `master` or `worker`, of each node that has its own `node` label.
     rest : str
-        The value of the label `node` for all others together.
+        The value of the `node` label for all other nodes together.
     locks : LockTally, optional
-        The locks that are taken here.
+        The lock counters of this process.
     refused : callable, optional
-        Gives whom this process refused, if others connect to it.
+        Returns the counts of refused peers, if this process accepts connections.
     expires : callable, optional
-        Gives the Unix time at which this process's certificate expires, if it has one.
+        Returns the Unix time at which this process's certificate expires, if it has one.
     """
 
     def __init__(
@@ -70,47 +77,47 @@ class Meter:
         self._refused = refused
         self._expires = expires
         self._named: set[NodeId] = set()
-        """Those whose counts have begun."""
+        """The nodes whose counters have been initialized."""
         self._counted = 0
         self._guard = free_in_children(threading.Lock())
         self._counts = TraceCounts(each.id for each in self._machines(Master) if each.raft.is_leader)
-        host.trace.on_trim = self._forget
+        host.trace.on_trim = self._before_trim
 
     def catch_up(self) -> None:
-        """Count what has happened since the last time; from any thread."""
+        """Count the trace records added since the last call. This is thread-safe."""
         trace = self._host.trace
         goal = trace.next
         while self._counted < goal:
             with self._guard:
-                news = trace.held(self._counted, AT_ONCE)
-                self._counted = news[-1].seq + 1 if news else goal
-                self._counts.feed(news)
+                records = trace.held(self._counted, BATCH_RECORDS)
+                self._counted = records[-1].seq + 1 if records else goal
+                self._counts.feed(records)
 
     def read(self) -> Reading:
-        """Give all that is known now; to be called between two turns."""
+        """Return the current values of all metrics. This must be called between two turns."""
         self.catch_up()
         serving = [each for each in self._machines(Master) if each.is_serving]
         leader = max(serving, key=lambda each: each.raft.term, default=None)
         samples = [*self._of_nodes(), *self._of_process()]
         if leader is not None:
-            samples += plane_samples(leader.plane, self._host.driver.now + leader.clock.ahead)
+            samples += _plane_samples(leader.plane, self._host.driver.now + leader.clock.ahead)
         return Reading(tuple(samples), 0 if leader is None else leader.raft.term)
 
-    def _forget(self) -> None:
-        """Count what the trace is about to forget; an error here must not reach whoever appends to it."""
+    def _before_trim(self) -> None:
+        """Count the records that the trace is about to drop. Errors must not reach the code that appends to it."""
         try:
             self.catch_up()
         except Exception:
-            _log.exception("the metrics missed part of what happened")
+            _log.exception("the metrics could not count some trace records")
 
     def _machines(self, kind: type[_M]) -> list[_M]:
         return [seat.machine for seat in self._host.hosted.values() if isinstance(seat.machine, kind)]
 
     def _of_nodes(self) -> Iterator[Sample]:
         for master in self._machines(Master):
-            yield from master_samples(master)
+            yield from _master_samples(master)
         for worker in self._machines(Worker):
-            yield from worker_samples(worker)
+            yield from _worker_samples(worker)
         roles = {node: role for node, role in self._roles().items() if node in self._host.hosted}
         for node, role in roles.items():
             yield Sample("node_up", (node, role), float(self._host.state(node) == "up"))
@@ -126,7 +133,7 @@ class Meter:
     def _of_process(self) -> Iterator[Sample]:
         here, locks = (self._rest,), self._locks
         if self._rest not in self._named:
-            yield from agent_samples(self._machines(AgentMachine), self._rest)
+            yield from _agent_samples(self._machines(AgentMachine), self._rest)
         if self._refused is not None:
             refused = {each.reason: each.count for each in self._refused()}
             for reason in map(str, Refused):
@@ -140,3 +147,53 @@ class Meter:
         yield Sample("lock_requests_total", (*here, "refused"), locks.refused)
         yield Sample("locks_lost_total", here, locks.lost)
         yield sample_of("lock_wait_seconds", here, locks.waits)
+
+
+def _master_samples(master: Master) -> Iterator[Sample]:
+    """Yield a master's role, term and log indexes."""
+    node, raft = (master.id,), master.raft
+    yield Sample("raft_is_leader", node, float(master.is_serving))
+    yield Sample("raft_term", node, raft.term)
+    yield Sample("raft_commit_index", node, raft.commit)
+    yield Sample("raft_applied_index", node, raft.applied)
+    yield Sample("raft_log_entries", node, raft.log.last - raft.log.base)
+
+
+def _plane_samples(plane: Plane, now: float) -> Iterator[Sample]:
+    """Yield the cluster-wide metrics in the leader's tables."""
+    yield Sample("runs_submitted_total", (), plane.made[0])
+    yield Sample("runs_open", (), sum(not run.done for run in plane.runs.values()))
+    for state in StateCode:
+        yield Sample("tasks", (state.name,), sum(run.counts[state] for run in plane.runs.values()))
+    queue = plane.queue
+    yield Sample("queue_entered_total", (), queue.entered)
+    for priority in TaskPriority:
+        yield Sample("queue_tasks", (priority.name,), queue.depth[priority])
+    oldest = queue.oldest()
+    yield Sample("queue_oldest_seconds", (), 0.0 if math.isinf(oldest) else max(0.0, now - oldest))
+    yield from _registered(plane)
+
+
+def _registered(plane: Plane) -> Iterator[Sample]:
+    workers = [worker for worker in plane.workers.values() if worker.reason != "removed"]
+    standing = Counter((worker.group, standing_of(worker)) for worker in workers)
+    for group in dict.fromkeys(worker.group for worker in workers):
+        alive = [worker for worker in workers if worker.group == group and worker.alive]
+        for state in _WORKER_STATES:
+            yield Sample("workers", (group, state), standing[group, state])
+        yield Sample("worker_slots", (group,), sum(worker.slots for worker in alive))
+        yield Sample("worker_slots_used", (group,), sum(min(worker.busy, worker.slots) for worker in alive))
+
+
+def _worker_samples(worker: Worker) -> Iterator[Sample]:
+    """Yield whether a worker is registered, and how many attempts it is running."""
+    yield Sample("worker_registered", (worker.id,), float(worker.leader is not None))
+    yield Sample("attempts_running", (worker.id,), len(worker.running))
+
+
+def _agent_samples(agents: Iterable[AgentMachine], node: str) -> Iterator[Sample]:
+    """Yield totals over all agents of a process. Their names are unbounded, so they cannot be labels."""
+    stats = [agent.stats() for agent in agents]
+    yield Sample("agents", (node,), len(stats))
+    yield Sample("agent_mailbox_messages", (node,), sum(each.mailbox for each in stats))
+    yield Sample("agent_requests_open", (node,), sum(each.pending_requests for each in stats))

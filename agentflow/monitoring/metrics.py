@@ -1,39 +1,38 @@
-"""Metrics in Prometheus' text format: those of a cluster, and of one process.
+"""Renders metrics in Prometheus' text format, and serves them over HTTP.
 
-Law: each text comes from a registry of its own, so nothing is registered twice, however often a cell runs.
-
-`prometheus_client` comes with JupyterLab, and is imported here alone.
+Each rendering uses a new registry, so running a cell again never registers a metric twice.
 """
 
 from __future__ import annotations
 
 import platform
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.core import Metric as Family
+from tornado.web import RequestHandler
 
 from agentflow import __version__
 from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX, Metric
 from agentflow.monitoring.metrics_samples import Reading, Sample
 
-__all__ = ["CONTENT_TYPE", "text_of"]
+__all__ = ["MetricsPage", "text_of"]
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Collector(Protocol):
-    """What `prometheus_client` reads."""
+    """The interface of a `prometheus_client` collector."""
 
     def collect(self) -> Iterable[Family]:
-        """Give metrics with their values."""
+        """Return metric families with their samples."""
         ...
 
 
 def text_of(readings: Iterable[Reading], *more: Collector) -> str:
-    """Write what processes tell, and what other collectors have."""
+    """Render the readings of some processes, and the metrics of further collectors."""
     registry = CollectorRegistry()
     registry.register(_Readings(readings))
     for each in more:
@@ -41,19 +40,37 @@ def text_of(readings: Iterable[Reading], *more: Collector) -> str:
     return generate_latest(registry).decode()
 
 
+class MetricsPage(RequestHandler):
+    """Responds with the text that `read()` returns, or with status 503 if that times out."""
+
+    def initialize(self, read: Callable[[], Awaitable[str]]) -> None:
+        """Store the function that returns the text."""
+        self.read = read
+
+    async def get(self) -> None:
+        """Handle a scrape."""
+        try:
+            text = await self.read()
+        except TimeoutError:
+            self.set_status(503)
+            return
+        self.set_header("Content-Type", CONTENT_TYPE)
+        self.finish(text)
+
+
 class _Readings:
-    """Gives samples to `prometheus_client`."""
+    """A collector for the samples of several readings."""
 
     def __init__(self, readings: Iterable[Reading]) -> None:
         build = Sample("build_info", (__version__, platform.python_version()), 1.0)
         self._samples: dict[str, dict[tuple[str, ...], Sample]] = {"build_info": {build.labels: build}}
-        # Of two leaders the later one knows what the whole cluster does.
+        # If two leaders report cluster-wide metrics, the one with the higher term wins.
         for reading in sorted(readings, key=lambda each: -each.term):
             for sample in reading.samples:
                 self._samples.setdefault(sample.metric, {}).setdefault(sample.labels, sample)
 
     def collect(self) -> Iterator[Family]:
-        """Give each metric that has a value."""
+        """Yield each metric that has a sample."""
         for name, metric in METRICS.items():
             if name in self._samples:
                 yield _family(metric, self._samples[name].values())
@@ -75,7 +92,7 @@ def _family(metric: Metric, samples: Iterable[Sample]) -> Family:
 
 
 def _buckets(metric: Metric, sample: Sample) -> list[tuple[str, float]]:
-    """Count as Prometheus does: each bucket has all that are no longer than its bound."""
+    """Return cumulative bucket counts, as Prometheus expects."""
     total, found = 0, []
     for bound, count in zip((*map(str, metric.buckets), "+Inf"), sample.counts, strict=True):
         total += count

@@ -1,6 +1,6 @@
-"""Counts what happened, from the trace.
+"""Derives counters and histograms from trace records.
 
-Law: each record is counted once, in its order; so what is counted never goes down, whatever the trace forgets.
+Each record is counted once and in order, so the counters never decrease when the trace drops old records.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from agentflow.observe.tables.elections import candidacies
 __all__ = ["TraceCounts"]
 
 _DROPS: Final = frozenset({"down", "no such node", "partition", "cut", "loss", "not a neighbour"})
-"""Why a message is dropped; a network of somebody's own may have other words."""
+"""The known reasons for dropping a message. A custom network's other reasons are counted as `other`."""
 
 COMPLETED, FAILED = Settlement.COMPLETED, Settlement.FAILED
-"""By name, an enumeration's member costs more than the call of an empty function."""
+"""Module-level aliases: looking up a member on the enum class is slower than a function call."""
 
 _DEAD: Final = frozenset(map(str, Reason))
 
-_FIRST: Final = {
+_INITIAL: Final = {
     "master": (
         ("elections_total", "won"),
         ("elections_total", "lost"),
@@ -42,6 +42,7 @@ _FIRST: Final = {
     "worker": (("attempts_total", "completed"), ("attempts_total", "failed"), ("stalled_seconds_total", "")),
     "agent": tuple(("dead_letters_total", reason) for reason in sorted(_DEAD)),
 }
+"""The counters that start at 0 for a node of each role, as (metric, label value)."""
 
 
 class TraceCounts:
@@ -50,21 +51,21 @@ class TraceCounts:
     Parameters
     ----------
     leading : iterable of str
-        Who leads at the first record.
+        The nodes that are leaders at the first record.
     """
 
     def __init__(self, leading: Iterable[NodeId] = ()) -> None:
         self._counts: defaultdict[tuple[str, NodeId, str], float] = defaultdict(float)
-        self._spans: dict[tuple[str, NodeId], Durations] = {}
+        self._histograms: dict[tuple[str, NodeId], Durations] = {}
         self._leading = set(leading)
         self._writes: defaultdict[NodeId, dict[str, float]] = defaultdict(dict)
-        """When each write that is under way began."""
+        """The start time of each write in progress."""
         self._appended: defaultdict[NodeId, deque[tuple[Index, float]]] = defaultdict(deque)
-        """What a leader has written and nobody has heard to be committed."""
+        """The last index and the time of each of a leader's writes that is not committed yet."""
         self._unreported: defaultdict[NodeId, set[AttemptId]] = defaultdict(set)
-        """Attempts that have ended and that no report named: reports are repeated."""
+        """The finished attempts that no report has included yet. Reports are resent, and must count only once."""
         self._election: list[Record] = []
-        """What was told of elections that are not decided."""
+        """The records of elections that are still undecided."""
         self._readers: dict[str, Callable[[Record], None]] = {
             "send": self._sent,
             "drop": self._dropped,
@@ -78,19 +79,19 @@ class TraceCounts:
             "finish": self._finished,
             "unwanted": self._unwanted,
             "stalled": self._stalled,
-            "dead_letter": self._died,
+            "dead_letter": self._dead_letter,
             "crash": self._went_down,
             "stop": self._went_down,
             "remove": self._went_down,
         }
 
     def expect(self, node: NodeId, role: str) -> None:
-        """Begin at 0: who sees a number for the first time cannot tell that it has grown."""
-        for metric, word in _FIRST[role]:
-            self._counts.setdefault((metric, node, word), 0.0)
+        """Start a node's counters at 0, because Prometheus sees no increase in the first value of a series."""
+        for metric, label in _INITIAL[role]:
+            self._counts.setdefault((metric, node, label), 0.0)
 
     def feed(self, records: Iterable[Record]) -> None:
-        """Count more of the trace."""
+        """Count more records."""
         readers = self._readers
         for record in records:
             read = readers.get(record.kind)
@@ -100,24 +101,24 @@ class TraceCounts:
             self._decide()
 
     def samples(self) -> Iterator[Sample]:
-        """Give all that was counted."""
-        for (metric, node, word), value in self._counts.items():
-            yield Sample(metric, (node, word) if word else (node,), value)
-        for (metric, node), spans in self._spans.items():
-            yield sample_of(metric, (node,), spans)
+        """Yield the current values."""
+        for (metric, node, label), value in self._counts.items():
+            yield Sample(metric, (node, label) if label else (node,), value)
+        for (metric, node), histogram in self._histograms.items():
+            yield sample_of(metric, (node,), histogram)
 
     def fold(self, named: Collection[NodeId], rest: NodeId) -> None:
-        """Count those that have no name here, and those that are gone, under one."""
+        """Merge the values of all nodes that are not in `named`, including removed ones, into those of `rest`."""
         for key in [key for key in self._counts if key[1] not in named and key[1] != rest]:
-            metric, _, word = key
-            self._counts[metric, rest, word] += self._counts.pop(key)
-        for at in [at for at in self._spans if at[1] not in named and at[1] != rest]:
-            self._of(at[0], rest).merge(self._spans.pop(at))
+            metric, _, label = key
+            self._counts[metric, rest, label] += self._counts.pop(key)
+        for at in [at for at in self._histograms if at[1] not in named and at[1] != rest]:
+            self._histogram(at[0], rest).merge(self._histograms.pop(at))
 
-    def _of(self, metric: str, node: NodeId) -> Durations:
-        found = self._spans.get((metric, node))
+    def _histogram(self, metric: str, node: NodeId) -> Durations:
+        found = self._histograms.get((metric, node))
         if found is None:
-            found = self._spans[metric, node] = Durations(METRICS[metric].buckets)
+            found = self._histograms[metric, node] = Durations(METRICS[metric].buckets)
         return found
 
     # --- messages -------------------------------------------------------------------------------------------
@@ -129,11 +130,11 @@ class TraceCounts:
 
     def _dropped(self, record: Record) -> None:
         if record.message < 0:
-            return  # not a message, but the end of something that nobody waits for any more
-        word = record.payload if record.payload in _DROPS else "other"
-        self._counts["messages_dropped_total", record.source, word] += 1
+            return  # a stale event, not a message
+        label = record.payload if record.payload in _DROPS else "other"
+        self._counts["messages_dropped_total", record.source, label] += 1
 
-    def _died(self, record: Record) -> None:
+    def _dead_letter(self, record: Record) -> None:
         reason = record.payload.get("reason") if isinstance(record.payload, dict) else None
         self._counts["dead_letters_total", record.node, reason if reason in _DEAD else "other"] += 1
 
@@ -148,7 +149,7 @@ class TraceCounts:
     def _reported(self, node: NodeId, completions: Iterable[Completion]) -> None:
         unreported, durations, completed = (
             self._unreported[node],
-            self._of("attempt_duration_seconds", node),
+            self._histogram("attempt_duration_seconds", node),
             0,
         )
         for each in completions:
@@ -178,7 +179,7 @@ class TraceCounts:
     def _written(self, record: Record) -> None:
         began = self._writes[record.node].pop(record.type, None)
         if began is not None:
-            self._of("disk_write_duration_seconds", record.node).add(record.time - began)
+            self._histogram("disk_write_duration_seconds", record.node).add(record.time - began)
 
     def _write_failed(self, record: Record) -> None:
         self._writes[record.node].pop(record.type, None)
@@ -188,7 +189,9 @@ class TraceCounts:
         if type(record.payload) is CommitAdvanced and record.node in self._leading:
             appended = self._appended[record.node]
             while appended and appended[0][0] <= record.payload.index:
-                self._of("commit_duration_seconds", record.node).add(record.time - appended.popleft()[1])
+                self._histogram("commit_duration_seconds", record.node).add(
+                    record.time - appended.popleft()[1]
+                )
 
     # --- elections ------------------------------------------------------------------------------------------
 
@@ -203,19 +206,19 @@ class TraceCounts:
             self._appended.pop(record.node, None)
 
     def _decide(self) -> None:
-        """Count the elections that are over, and keep what was told of the others."""
+        """Count the elections that are decided, and keep the records of the others."""
         began: dict[NodeId, float] = {}
         for each in candidacies(self._election):
             if each.decided is None:
                 began[each.candidate] = each.started
                 continue
             self._counts["elections_total", each.candidate, each.outcome] += 1
-            self._of("election_duration_seconds", each.candidate).add(each.decided - each.started)
+            self._histogram("election_duration_seconds", each.candidate).add(each.decided - each.started)
         self._election[:] = [
             each for each in self._election if each.node in began and each.time >= began[each.node]
         ]
 
-    # --- a node's life --------------------------------------------------------------------------------------
+    # --- stalls and crashes -----------------------------------------------------------------------------
 
     def _stalled(self, record: Record) -> None:
         self._counts["stalled_seconds_total", record.node, ""] += record.payload

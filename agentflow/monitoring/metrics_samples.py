@@ -1,4 +1,4 @@
-"""Values of metrics, as one process has them and tells another."""
+"""Metric values, in the form in which one process sends them to another."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["Reading", "Sample", "pack_reading", "sample_of", "unpack_reading"]
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
-    """A value of a metric; of a histogram the sum, and how many fell into each bucket."""
+    """One value of a metric. For a histogram, `value` is the sum and `counts` has the count of each bucket."""
 
     metric: str
     labels: tuple[str, ...]
@@ -20,14 +20,15 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
 
 
 def sample_of(metric: str, labels: tuple[str, ...], durations: Durations) -> Sample:
-    """Give a histogram's value."""
+    """Return the sample of a histogram."""
     return Sample(metric, labels, durations.sum, tuple(durations.counts))
 
 
 class Reading(msgspec.Struct, frozen=True, array_like=True):
-    """What one process has to tell.
+    """All samples of one process.
 
-    `term` is that of the leader among its nodes, 0 without one: what two leaders say of the whole cluster, the later one knows.
+    `term` is the term of the leader among its nodes, or 0. If two leaders report cluster-wide metrics,
+    the higher term wins.
     """
 
     samples: tuple[Sample, ...]
@@ -39,10 +40,10 @@ _decoder = msgspec.msgpack.Decoder(Reading)
 
 
 def pack_reading(reading: Reading) -> bytes:
-    """Turn what a process has to tell into bytes."""
+    """Serialize a reading."""
     return _encoder.encode(reading)
 
 
 def unpack_reading(data: bytes) -> Reading:
-    """Return what a process told."""
+    """Deserialize a reading."""
     return _decoder.decode(data)

@@ -1,7 +1,7 @@
-"""Sending the spans of a node's process to a collector, as OpenTelemetry's own variables of the environment say.
+"""Exports the spans of a node's process, as configured by OpenTelemetry's standard environment variables.
 
-Law: a node works without its collector. What cannot be exported is said in the log, and the end of the process waits only a
-moment for what is left.
+A node keeps working without its collector: export errors are logged, and at exit the process waits only
+briefly for the remaining spans.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ __all__ = ["begin_traces", "end_traces"]
 _log = logging.getLogger("agentflow")
 
 EXPORTERS: Final = "OTEL_TRACES_EXPORTER"
-"""Names the exporters, separated by commas; without it, or with `none`, a node makes no spans."""
+"""The variable with the comma-separated exporters. If it is unset or `none`, a node creates no spans."""
 
 PROTOCOLS: Final = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
 
 LAST_SECS: Final = 5.0
-"""How long the end of a node waits for spans that are still to be sent."""
+"""How long an exiting node waits for its remaining spans to be sent."""
 
 
 def begin_traces(node: NodeId) -> None:
-    """Let this process export its spans, if its environment asks for it and nobody has seen to that already."""
+    """Set up span export if the environment asks for it and no tracer provider is installed yet."""
     names = [name.strip() for name in os.environ.get(EXPORTERS, "").split(",")]
     names = [name for name in names if name not in ("", "none")]
     if not names:
@@ -38,10 +38,10 @@ def begin_traces(node: NodeId) -> None:
     try:
         _export(node, names)
     except ImportError as error:
-        said = "%s makes no spans: %s. pip install '%s[otel]' brings what is missing"
-        _log.error(said, node, error, DISTRIBUTION, extra={"node": node})
+        message = "%s cannot export spans: %s. Install the missing packages with pip install '%s[otel]'"
+        _log.error(message, node, error, DISTRIBUTION, extra={"node": node})
     except Exception as error:
-        _log.error("%s makes no spans: %s", node, error, extra={"node": node})
+        _log.error("%s cannot export spans: %s", node, error, extra={"node": node})
 
 
 def _export(node: NodeId, names: list[str]) -> None:
@@ -50,7 +50,7 @@ def _export(node: NodeId, names: list[str]) -> None:
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
     if not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-        return  # as under `opentelemetry-instrument`
+        return  # for example under `opentelemetry-instrument`
     provider = TracerProvider(resource=node_resource(node))
     for name in names:
         provider.add_span_processor(BatchSpanProcessor(_exporter(name)))
@@ -58,7 +58,7 @@ def _export(node: NodeId, names: list[str]) -> None:
 
 
 def node_resource(node: NodeId) -> Any:
-    """Describe a node to OpenTelemetry; what the environment says takes precedence."""
+    """Return the OpenTelemetry resource of a node. Attributes from the environment take precedence."""
     from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 
     defaults = {"service.name": "agentflow", "service.instance.id": node}
@@ -67,18 +67,18 @@ def node_resource(node: NodeId) -> Any:
 
 
 def _exporter(name: str) -> Any:
-    """Make the exporter of that name; `otlp` speaks HTTP unless the environment names gRPC."""
+    """Create the exporter with this name. `otlp` uses HTTP unless the environment selects gRPC."""
     if name == "otlp":
-        spoken = next((found for each in PROTOCOLS if (found := os.environ.get(each))), "http/protobuf")
-        name = "otlp_proto_grpc" if spoken == "grpc" else "otlp_proto_http"
+        protocol = next((found for each in PROTOCOLS if (found := os.environ.get(each))), "http/protobuf")
+        name = "otlp_proto_grpc" if protocol == "grpc" else "otlp_proto_http"
     known = entry_points(group="opentelemetry_traces_exporter")
     if name not in known.names:
-        raise ImportError(f"there is no exporter {name!r} here, only {', '.join(sorted(known.names))}")
+        raise ImportError(f"exporter {name!r} is not installed; available: {', '.join(sorted(known.names))}")
     return known[name].load()()
 
 
 def end_traces() -> None:
-    """Send what is left."""
+    """Flush the remaining spans, waiting at most `LAST_SECS`."""
     traces = sys.modules.get("opentelemetry.trace")
     shut_down = getattr(traces and traces.get_tracer_provider(), "shutdown", None)
     if shut_down is None:

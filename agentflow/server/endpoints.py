@@ -18,8 +18,7 @@ from tornado.web import Application, RequestHandler
 
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
-from agentflow.monitoring.metrics import text_of
-from agentflow.monitoring.metrics_page import MetricsPage
+from agentflow.monitoring.metrics import MetricsPage, text_of
 from agentflow.server.node import NodeProcess
 from agentflow.transport.http import WebServer
 

@@ -32,7 +32,7 @@ def test_an_election_is_told_with_its_cause_by_each_master_once(told):
     sim.run_for(5)
     first = sim.leader
     said = news()
-    assert f"INFO {first} leads term 1: it heard from no leader for an election time-out" in said
+    assert f"INFO {first} leads term 1: it heard from no leader for an election timeout" in said
     assert sorted(line for line in said if "follows" in line) == [
         f"INFO {each} follows {first} in term 1" for each in sim.masters if each != first
     ]
@@ -43,7 +43,7 @@ def test_an_election_is_told_with_its_cause_by_each_master_once(told):
     sim.run_for(1)
     said = news()
     assert f"INFO {first} no longer leads term 1: another master began a later term" in said
-    assert f"INFO {sim.leader} leads term 2: the last leader handed over to it" in said
+    assert f"INFO {sim.leader} leads term 2: the previous leader transferred leadership to it" in said
 
 
 def test_a_master_without_a_majority_says_so_once_a_minute(told):
@@ -57,7 +57,7 @@ def test_a_master_without_a_majority_says_so_once_a_minute(told):
         sim.kill(each)
     sim.run_until(lambda s: s.leader is None)
     assert news() == [
-        f"WARNING {leader} no longer leads term 1: it heard from no majority of the masters for an election time-out"
+        f"WARNING {leader} no longer leads term 1: it heard from no majority of the masters for an election timeout"
     ]
     sim.run_for(120)
     said = news()
@@ -87,7 +87,7 @@ def test_the_leader_tells_of_workers_and_of_what_fails(told):
 
 def test_a_log_that_fails_takes_no_master_with_it(told, monkeypatch):
     sim, news = told
-    monkeypatch.setattr(MasterLog, "_changed", None)
+    monkeypatch.setattr(MasterLog, "_log_role_change", None)
     sim.run_until(lambda s: s.leader)
     assert sim.leader is not None
-    assert "could not be told" in "\n".join(news())
+    assert "could not be logged" in "\n".join(news())

@@ -21,7 +21,7 @@ tests:
           - exp_labels: {severity: critical, job: etl}
             exp_annotations:
               summary: No master of etl leads
-              description: Nothing is submitted or started. See that a majority of the masters is up and that they reach each other.
+              description: No runs can be submitted and no tasks start. Check that a majority of the masters is up and that they can reach each other.
       - {alertname: AgentflowNoLeader, eval_time: 75s, exp_alerts: []}
 
   - name: a node that does not answer any more, among others that never were agentflow's
@@ -46,11 +46,11 @@ tests:
           - exp_labels: {severity: warning, job: etl, instance: a}
             exp_annotations:
               summary: a of etl is down
-              description: Look at the end of its log, then start it again. It takes up its work by itself.
+              description: Check the end of its log, then restart it. It rejoins the cluster automatically.
           - exp_labels: {severity: warning, job: notebook, instance: d, node: worker-1, role: worker}
             exp_annotations:
               summary: worker-1 of notebook is down
-              description: Look at the end of its log, then start it again. It takes up its work by itself.
+              description: Check the end of its log, then restart it. It rejoins the cluster automatically.
 
   - name: leaders that change all the time
     interval: 1m
@@ -68,7 +68,7 @@ tests:
           - exp_labels: {severity: warning, job: etl}
             exp_annotations:
               summary: etl has elected 15 leaders in 15 minutes
-              description: Masters that are busy, or whose disks are slow, miss heartbeats. Give them more, or a longer --election-timeout-ms.
+              description: Masters miss heartbeats when they are overloaded or their disks are slow. Give them more resources or a longer --election-timeout-ms.
 
   - name: a master that does not keep up
     interval: 1m
@@ -86,7 +86,7 @@ tests:
           - exp_labels: {severity: warning, job: etl, instance: b, node: m2}
             exp_annotations:
               summary: m2 of etl is 2000 entries behind
-              description: If another master is lost now, the cluster may stand still until this one has caught up. Look at its disk and its network.
+              description: If another master is lost now, the cluster may stall until this one has caught up. Check its disk and its network.
 
   - name: a slow disk, and a full one
     interval: 1m
@@ -113,7 +113,7 @@ tests:
           - exp_labels: {severity: critical, job: etl, node: m1}
             exp_annotations:
               summary: The disk of m1 refuses writes
-              description: The master is silent until its disk works again. See whether it is full.
+              description: The master does not respond until its disk works again. Check whether it is full.
       - {alertname: AgentflowDiskSlow, eval_time: 8m, exp_alerts: []}
       - alertname: AgentflowDiskSlow
         eval_time: 15m
@@ -121,7 +121,7 @@ tests:
           - exp_labels: {severity: warning, job: etl, node: m1}
             exp_annotations:
               summary: The disk of m1 takes 248.5ms for a write
-              description: Every submission and report waits for a majority of the disks. Masters need disks of their own.
+              description: Every submission and report waits for a majority of the disks. Give the masters dedicated disks.
 
   - name: work that fails, waits, or loses its workers and locks; peers that are refused
     interval: 1m
@@ -152,15 +152,15 @@ tests:
           - exp_labels: {severity: warning, job: etl}
             exp_annotations:
               summary: etl has lost workers
-              description: Their tasks start elsewhere. Workers that die again and again are often out of memory.
+              description: Their tasks are rescheduled. Workers that die repeatedly are often out of memory.
       - {alertname: AgentflowLocksLost, eval_time: 4m, exp_alerts: []}
       - alertname: AgentflowLocksLost
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: warning, job: etl}
             exp_annotations:
-              summary: Work of etl has lost its lock
-              description: The database did not answer in time, or the holder stood still. Only fencing tokens keep its writes out.
+              summary: A lock holder in etl has lost its lock
+              description: The database did not answer in time, or the holder was stalled. Only fencing tokens can reject its later writes.
       - {alertname: AgentflowPeersRefused, eval_time: 4m, exp_alerts: []}
       - alertname: AgentflowPeersRefused
         eval_time: 10m
@@ -168,7 +168,7 @@ tests:
           - exp_labels: {severity: warning, job: etl, reason: expired certificate}
             exp_annotations:
               summary: 'etl refuses peers: expired certificate'
-              description: The node's log says whom. Certificates may have expired, or somebody tries to get in.
+              description: The node's log names the peers. Certificates may have expired, or this may be an intrusion attempt.
       - {alertname: AgentflowTasksWait, eval_time: 12m, exp_alerts: []}
       - alertname: AgentflowTasksWait
         eval_time: 20m
@@ -176,7 +176,7 @@ tests:
           - exp_labels: {severity: warning, job: etl}
             exp_annotations:
               summary: A task of etl has waited for 20m 0s
-              description: Either all slots are taken, or no worker offers what the task asks for. run.explain(task) says which.
+              description: Either all slots are taken, or no worker has the resources that the task needs. run.explain(task) says which.
       - {alertname: AgentflowTasksFail, eval_time: 3m, exp_alerts: []}
       - alertname: AgentflowTasksFail
         eval_time: 20m
@@ -201,4 +201,4 @@ tests:
           - exp_labels: {severity: warning, job: etl, node: m1}
             exp_annotations:
               summary: The certificate of m1 of etl expires in 6d 22h 0m 0s
-              description: Run the same `agentflow certs` again and copy the node its folder. Nothing is restarted.
+              description: Run the same `agentflow certs` again and copy the new folder to the node. No restart is needed.
