@@ -133,11 +133,11 @@ class Operation(msgspec.Struct, frozen=True):
         return self.returned == FOREVER
 
     def __str__(self) -> str:
-        asked = f"{self.function}({'' if self.argument is None else brief(self.argument)})"
-        told = "outcome unknown" if self.is_pending else f"-> {brief(self.result)}"
+        call = f"{self.function}({'' if self.argument is None else brief(self.argument)})"
+        outcome = "outcome unknown" if self.is_pending else f"-> {brief(self.result)}"
         where = "" if self.key is None else f" of {brief(self.key)}"
         until = "..." if self.is_pending else f"{self.returned:g}"
-        return f"{self.process}: {asked}{where} {told} [{self.invoked:g}, {until}]"
+        return f"{self.process}: {call}{where} {outcome} [{self.invoked:g}, {until}]"
 
 
 def brief(value: Any) -> str:

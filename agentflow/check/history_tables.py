@@ -225,7 +225,7 @@ def _check_columns(given: list[Any]) -> None:
             f"{'is' if len(lacking) == 1 else 'are'} missing; there are: {', '.join(map(str, given))}. Rename the columns",
             field=lacking[0],
         )
-    # Without its keys, a history would be judged as that of one object.
+    # Without its keys, a history would be checked as that of one object.
     if "key" in missing and (near := next((name for name in strange if nearest(name, ["key"])), None)):
         raise InvalidConfig(
             f"a history has no column {near!r}; did you mean 'key'? Rename it or drop it", field="key"

@@ -17,7 +17,7 @@ from agentflow.ids import NodeId
 
 
 class MailFact(msgspec.Struct, frozen=True):
-    """An event in the life of a message.
+    """An event that concerns one message.
 
     Parameters
     ----------

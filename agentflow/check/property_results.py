@@ -249,12 +249,12 @@ def _function_of(claim: Any) -> tuple[FunctionType | None, Any]:
 
 
 def _wraps_function(function: Any) -> bool:
-    """Whether a function is a decorator's wrapper that leaves the verdict to the function it wraps."""
+    """Return whether a function is a decorator's wrapper that leaves the verdict to the function it wraps."""
     return isinstance(function.__wrapped__, FunctionType) and not _outline(function.__code__).raises
 
 
 def _is_library(function: FunctionType) -> bool:
-    """Whether a function is installed code, whose errors are about its arguments and not about the state."""
+    """Return whether a function is installed code, whose errors are about its arguments and not about the state."""
     package = str(function.__module__).partition(".")[0]
     return package in sys.stdlib_module_names or "-packages" in function.__code__.co_filename
 

@@ -17,7 +17,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 
 
 class TaskFact(msgspec.Struct, frozen=True):
-    """An event in the life of a task.
+    """An event that concerns one task.
 
     Parameters
     ----------

@@ -149,11 +149,11 @@ class StudentProcess:
 
     # --- nodes --------------------------------------------------------------------------------------------
 
-    def begin(self, ctx: Context, life: int, stable: dict[Any, Any]) -> tuple[_Checkpoint, Any]:
+    def begin(self, ctx: Context, incarnation: int, stable: dict[Any, Any]) -> tuple[_Checkpoint, Any]:
         """Start or restart a node; return its checkpoint and the result of its callback."""
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
-        event = dumps_in_grader((ctx.id, ctx.peers, life, state.now, state.random.getstate(), stable))
+        event = dumps_in_grader((ctx.id, ctx.peers, incarnation, state.now, state.random.getstate(), stable))
         return _Checkpoint(self._last, self._forgotten, None, event), self._request(
             "advance", self._last, [event]
         )
@@ -327,8 +327,8 @@ class _ProxyNode(_ProxySlots):
         """Restart the node after a crash."""
         self._begin(ctx, 2)
 
-    def _begin(self, ctx: Context, life: int) -> None:
-        self._checkpoint, done = self._process.begin(ctx, life, dict(self.stable.items()))
+    def _begin(self, ctx: Context, incarnation: int) -> None:
+        self._checkpoint, done = self._process.begin(ctx, incarnation, dict(self.stable.items()))
         self._apply(done, ctx)
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:

@@ -84,7 +84,7 @@ class Nodes:
         number: int,
         name: str,
         peers: tuple[str, ...],
-        life: int,
+        incarnation: int,
         now: float,
         rng_state: Any,
         stable: dict[Any, Any],
@@ -96,7 +96,7 @@ class Nodes:
         if stable:
             written(stored, Stable({}).changes(stable))
         with limited(self.seconds):
-            machine = callbacks(self.make, (name, *peers), rng)(name, stored, life, now)
+            machine = callbacks(self.make, (name, *peers), rng)(name, stored, incarnation, now)
         self.machines[number] = machine
         return self._done(number)
 
