@@ -279,7 +279,7 @@ def worker(
     log_json: Annotated[bool, _LOG_JSON] = False,
 ) -> int:
     """Run a worker of a cluster on several machines."""
-    from agentflow.deploy.checks import places_of
+    from agentflow.deploy.checks import slots_of
     from agentflow.deploy.worker_spec import WorkerSpec
     from agentflow.server.standalone import run_worker
     from agentflow.transport.tcp.addresses import read_address, read_addresses
@@ -289,7 +289,7 @@ def worker(
         masters=read_addresses(masters),
         listen=read_address(listen, free=True) if listen else None,
         spec=WorkerSpec(
-            group, slots or places_of(executor), gpu_count=gpus, executor=named_executor(executor)
+            group, slots or slots_of(executor), gpu_count=gpus, executor=named_executor(executor)
         ),
         objects=objects,
         locks=locks,

@@ -24,6 +24,7 @@ from rich.table import Table
 
 from agentflow.cli.exit_status import report_error
 from agentflow.cli.output import TextConsole
+from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.run import Run
 from agentflow.core.control.commands import AttemptState
@@ -145,7 +146,7 @@ class _FaultScript:
         self._print_events()
 
     def _print_events(self) -> None:
-        trace = self.cluster._deployment.trace
+        trace = backend_of(self.cluster).deployment.trace
         for record in trace.since(self._next_record):
             self._next_record = record.seq + 1
             if record.kind == "serve":

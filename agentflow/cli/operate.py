@@ -16,12 +16,11 @@ from agentflow._util.text import visible, visible_lines
 from agentflow.cli.output import TextConsole, table_of
 from agentflow.cli.signals import StopSignal
 from agentflow.cli.stop import not_running_message, open_home, running_nodes
-from agentflow.cluster.cluster import Cluster
+from agentflow.cluster.api import backend_of
+from agentflow.cluster.cluster import Cluster, observe_home, reach
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.status import ClusterStatus, cluster_status
-from agentflow.remote.connected_cluster import reach
 from agentflow.remote.home import Home
-from agentflow.remote.home_cluster import Onlooker
 
 __all__ = ["run_metrics", "run_runs", "run_status", "run_watch"]
 
@@ -35,7 +34,7 @@ def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
     """Print the nodes and a diagnosis. Return 0 if there is a leader."""
 
     def show(cluster: Cluster) -> int:
-        status, message = cluster_status(cluster), str(cluster.diagnose())
+        status, message = cluster_status(backend_of(cluster)), str(cluster.diagnose())
         if status.leader is None and tls is None:
             message += f'\naf.Cluster(home="{open_home(place).folder}") starts the masters that are down.'
         nodes = [
@@ -77,7 +76,7 @@ def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
     """List the runs, newest last."""
 
     def show(cluster: Cluster) -> int:
-        rows = list(_runs(cluster_status(cluster)))
+        rows = list(_runs(cluster_status(backend_of(cluster))))
         if as_json:
             _print_json(rows)
         elif rows:
@@ -165,7 +164,7 @@ def with_cluster(
     if not running_nodes(home):
         on_stopped(home)
         return NOT_RUNNING
-    with Onlooker(home=home.folder) as cluster:
+    with observe_home(home.folder) as cluster:
         return show(cluster)
 
 

@@ -1,27 +1,38 @@
-"""What a person holds: clusters, runs and their tables.
+"""The objects that users hold: `Cluster` and `Run`.
 
-`Cluster` lives in real time and `agentflow.simulation` in virtual time. Both are a `Facade`, which puts the capabilities
-together: `submit`, `workers`, `masters`, `own_nodes`, `judged`, `faults`, `diagnosis`, `table_source`. Each of them
-derives from `ClusterBase`. Read `base.py` first, then `facade.py`. `reuse` takes values over from an earlier run, `schedule`
-submits work again and again, `as_executor` is a cluster for programs that take an executor.
+`ClusterAPI` has the public methods that `Cluster` shares with `Simulation`. Each method checks its arguments and calls one
+of four collaborators:
 
-`client.set("x", 1)`, from the cell to the masters and back:
+- a `Backend` runs the nodes and provides the clock. `LocalBackend` runs them in this process, `RemoteBackend` connects
+  to other processes, and `VirtualBackend` runs them in virtual time;
+- `Commands` sends a command to the masters and waits for the reply;
+- `RunManager` submits, finds, cancels and retries runs, and its `Retention` frees those that nothing references;
+- `Membership` adds and removes nodes, and injects faults.
 
-1. `KeyValueClient.set` makes a `KeySet`, and `ClusterBase._command` puts it to the client's node by `Cluster._ask`.
-2. `RealtimeDriver.ask` and `Host.ask` queue it for the next turn of the loop, and the cell waits in `wait_until`.
-3. In that turn `Client._local` sends it to the leader. The guide of `agentflow.core.nodes` follows it from there.
-4. `Client._resolve` returns the answer as an effect. `Performer.answer` calls `_command` back, and the cell goes on.
+`cluster.submit(fn, x).result()` passes through these twelve files:
 
-`cluster.submit(flow)`, until its table can be read:
+1. `api`: `ClusterAPI.submit` checks the arguments.
+2. `submit`: `flow_of` wraps the call in a workflow.
+3. `run_manager`: `RunManager.submit` puts the functions and arguments into the object store, and returns a `Run`.
+4. `agentflow.execution.compile`: `compile_flow` splits the workflow into those calls and a `SubmitRun` command.
+5. `commands`: `Commands.send` sends the command and blocks until a majority of the masters has stored it.
+6. `agentflow.deploy.realtime_backend`: `RealtimeBackend.ask` hands it to the client node on the cluster's loop.
+7. `agentflow.core.nodes.client`: `Client` finds the leader, retries, and follows the new run.
+8. `agentflow.core.control.plane`: `Plane.apply` adds the run and assigns its tasks to workers.
+9. `agentflow.execution.call_runner`: `CallRunner` calls the function on a worker and stores its result.
+10. `run_progress`: `RunProgress.update` applies the leader's `Progress` messages and wakes the waiting threads.
+11. `run`: `Run.result` waits until the task has settled.
+12. `results`: `ResultReader.read` returns the value from the store, or raises the task's error.
 
-1. `Submitting._begin` calls `compile_flow`. Functions and arguments stay here, in a `CallTable` in the object store; the
-   masters get a `SubmitRun`, by the same way as the `KeySet` above. `submit` returns a `Run`.
-2. The masters place the tasks (the guide of `agentflow.core.control`), and workers get orders for them.
-3. The guide of `agentflow.execution` follows an order to the user's function and its value to the object store.
-4. The leader tells of every change in a `Progress`, which `RunProgress._hear` takes. `run.result` reads the value.
-5. `run.frames.tasks` reads the same facts from the control plane: `task_rows`, with the columns of `schemas`.
+The guides of `agentflow.core.nodes`, `agentflow.core.control` and `agentflow.execution` describe steps 7 to 9 in detail.
 
-The packages: `deploy` starts nodes, `work` runs tasks, `tables` makes DataFrames, `status` describes a cluster for
-pictures, `waiting` shows how far a run is, `explaining` answers why something does not move, `agents` lets agents talk,
-`tracing` makes spans of OpenTelemetry.
+The other modules:
+
+- `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its cell is rerun.
+- `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
+- `as_executor` with `call_window`, `schedule` with `schedule_names`, `autoscale`: more ways to submit work and to scale.
+- `membership`, `handles`, `keyvalue`: nodes, their handles, and the key-value client.
+- `checking`: `Cluster.check`, and the diagram of a violation.
+- `raftnode`, `queue`: a Raft node and a priority queue that are used without a cluster.
+- `names_elsewhere`: suggestions for method names that other libraries use.
 """

@@ -20,11 +20,13 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from agentflow._util.forks import Birthplace, free_in_children, in_children
 from agentflow.cluster.call_window import CallWindow, Place
-from agentflow.cluster.lost_results import ResultReader
+from agentflow.cluster.results import ResultReader
+from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import Spread
 from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
@@ -36,10 +38,6 @@ from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
 from agentflow.ids import TaskId
-
-if TYPE_CHECKING:
-    from agentflow.cluster.release_runs import Remembering
-    from agentflow.cluster.run import Run
 
 __all__ = ["ClusterExecutor"]
 
@@ -96,14 +94,15 @@ class ClusterExecutor(Executor):
         Settings of every task, as for `Workflow.add`.
     """
 
-    def __init__(self, cluster: Remembering, options: dict[str, Any]) -> None:
+    def __init__(self, runs: RunManager, options: dict[str, Any], is_autoscaled: Callable[[], bool]) -> None:
         for option in options:
             if option not in OPTIONS or option in ("id", "after", "when", "kwargs"):
                 raise InvalidConfig(
                     f"{option!r} is not a setting of all calls; retries=, timeout=, group= and priority= are",
                     field=option,
                 )
-        self._cluster = cluster
+        self._runs, self._backend = runs, runs.backend
+        self._is_autoscaled = is_autoscaled
         node = GivenOptions(options).node("call", ())
         self._group = node.group
         self._settings = {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
@@ -124,10 +123,10 @@ class ClusterExecutor(Executor):
     @property
     def _max_workers(self) -> int:
         """How many calls the cluster runs at once; Dask and others ask an executor for it."""
-        return self._cluster.read(self._count_slots)
+        return self._backend.read(self._count_slots)
 
     def _count_slots(self) -> int:
-        workers = self._cluster.plane().workers.values()
+        workers = self._backend.plane().workers.values()
         return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
@@ -289,15 +288,15 @@ class ClusterExecutor(Executor):
         """Tell the window how many slots the cluster has, and how long the latest calls of some batches took."""
 
         def read() -> tuple[int, list[list[AttemptRow]]]:
-            runs = self._cluster.plane().runs
+            runs = self._backend.plane().runs
             return self._count_slots(), [
                 runs[each.run.id].history[each.measured :] if each.run.id in runs else [] for each in batches
             ]
 
-        slots, attempts = self._cluster.read(read)
+        slots, attempts = self._backend.read(read)
         with self._news:
             # `cluster.adapt` adds a worker only while a task waits at the masters.
-            self._window.slots = slots + bool(getattr(self._cluster, "_adapting", ()))
+            self._window.slots = slots + self._is_autoscaled()
             for batch, rows in zip(batches, attempts, strict=True):
                 batch.measured += len(rows)
                 for row in rows:
@@ -341,8 +340,8 @@ class ClusterExecutor(Executor):
         while True:
             began = time.monotonic()
             try:
-                self._cluster._check_open()
-                run = self._cluster._submit(flow, key, None, settings=settings)
+                self._backend.check_open()
+                run = self._runs.submit(flow, key, settings=settings)
             except (NoQuorum, Unknown) as error:
                 if not self._window.was_answered:
                     raise
@@ -361,21 +360,21 @@ class ClusterExecutor(Executor):
                 self._changed.append(batch)
                 self._news.notify_all()
 
-        batch.run._next_change(batch.seen).add_done_callback(tell)
+        progress_of(batch.run).when_changed(batch.seen).add_done_callback(tell)
 
     def _deliver(self, batch: _Batch) -> None:
         """Give the futures what has ended since the last time."""
-        run = batch.run
+        run = progress_of(batch.run)
         is_over = run.done  # asked first: what ends in between is then told next time
-        settled = run._settled[batch.seen :]
+        settled = run.settled[batch.seen :]
         batch.seen += len(settled)
-        ended = [(at, each) for at in settled if (each := batch.running.pop(run._ids[at], None))]
+        ended = [(at, each) for at in settled if (each := batch.running.pop(run.ids[at], None))]
         self._leave([each for _, each in ended])
-        reader = ResultReader(run, [at for at, _ in ended])
+        reader = ResultReader(self._runs, run, [at for at, _ in ended])
         endings = [_ending(each.future, reader, at) for at, each in ended]  # a lost result needs its call
         if run.ok:  # the calls of a run that failed stay, for `run.rerun` and `run.retry`
             flow = run.flow
-            self._cluster._release_calls(run)
+            self._runs.release_calls(run)
             # A workflow refers to itself, so it would hold the arguments until the next garbage collection.
             vars(flow).update(vars(run.flow))
         for end in endings:
@@ -383,7 +382,7 @@ class ClusterExecutor(Executor):
         if batch.running and not is_over:
             self._follow(batch)
         elif batch.running:
-            lost = run._lost or Closed(f"{run.id} ended without its results", run=run.id)
+            lost = run.lost or Closed(f"{run.id} ended without its results", run=run.id)
             self._fail(list(batch.running.values()), lost)
 
     def _leave(self, ended: list[_Running]) -> None:
@@ -413,7 +412,7 @@ class ClusterExecutor(Executor):
 def _ending(future: Future[Any], reader: ResultReader, at: int) -> Callable[[], None]:
     """Return a call that ends a future as its task did; an exception of the function's is the future's own."""
     try:
-        return functools.partial(future.set_result, reader.outcome(at))
+        return functools.partial(future.set_result, reader.read(at))
     except TaskFailed as error:
         raised = error.__cause__
         return functools.partial(

@@ -10,17 +10,15 @@ import contextlib
 import logging
 import threading
 import time
-from typing import TYPE_CHECKING
 
 from agentflow._util.numeric import seconds, whole
+from agentflow.cluster.membership import Membership
 from agentflow.core.control.placement import new_worker_state
 from agentflow.core.control.plane import Plane
+from agentflow.deploy.backend import Backend
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.ids import NodeId
-
-if TYPE_CHECKING:
-    from agentflow.cluster.workers import Workers
 
 _log = logging.getLogger("agentflow")
 
@@ -43,7 +41,9 @@ class Adaptive:
         How long a worker is idle before it goes.
     """
 
-    def __init__(self, cluster: Workers, least: int, most: int, group: str, idle_secs: float) -> None:
+    def __init__(
+        self, backend: Backend, membership: Membership, least: int, most: int, group: str, idle_secs: float
+    ) -> None:
         low, high, idle = whole(least), whole(most), seconds(idle_secs)
         if low is None or high is None or not 0 <= low <= high or not high:
             raise InvalidConfig(
@@ -53,7 +53,7 @@ class Adaptive:
         if idle is None or not idle >= 0:
             raise InvalidConfig(f"idle_secs={idle_secs!r} is no time", field="idle_secs")
         self.least, self.most, self.group, self.idle_secs = low, high, group, idle
-        self._cluster = cluster
+        self._backend, self._membership = backend, membership
         self._idle_since: dict[NodeId, float] = {}
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._keep, name="agentflow-adapt", daemon=True)
@@ -76,12 +76,12 @@ class Adaptive:
                 self._adapt()
 
     def _adapt(self) -> None:
-        cluster = self._cluster
-        mine = [each for each, spec in cluster._deployment.worker_specs.items() if spec.group == self.group]
-        waiting, idle = cluster.read(lambda: look(cluster.plane(), self.group, mine))
+        backend = self._backend
+        mine = [each for each, spec in backend.deployment.worker_specs.items() if spec.group == self.group]
+        waiting, idle = backend.read(lambda: look(backend.plane(), self.group, mine))
         if len(mine) < self.least or (waiting and len(mine) < self.most):
             _log.info("%d tasks wait for group %r: one more worker", waiting, self.group)
-            cluster.add_worker(self.group)
+            self._membership.add_worker(self.group)
             return
         now = time.monotonic()
         self._idle_since = {each: self._idle_since.get(each, now) for each in idle}
@@ -89,7 +89,7 @@ class Adaptive:
             return
         for worker, since in self._idle_since.items():
             if now - since >= self.idle_secs:
-                cluster.remove_worker(worker, timeout=5.0)
+                self._membership.remove_worker(worker, timeout=5.0)
                 return
 
 

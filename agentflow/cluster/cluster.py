@@ -1,169 +1,127 @@
-"""The live cluster: real masters, workers and locks in this process, on a loop and threads of their own.
-
-Law: what is left behind after `close` is nothing: no thread of ours, no port, no file. Only a user's
-function that will not end keeps its thread, and is reported by name.
-"""
+"""`Cluster`, the cluster in real time, and `connect`."""
 
 from __future__ import annotations
 
 import atexit
 import contextlib
+import importlib
 import os
-import time
 import warnings
-import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.forks import Birthplace, in_children
-from agentflow._util.numeric import whole
-from agentflow._util.other_names import unexpected
+from agentflow._util.forks import in_children
+from agentflow._util.late_annotations import signature_of
+from agentflow._util.paths import path_of
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.text import plural
+from agentflow._util.tracebacks import level_of_caller
 from agentflow._util.views import ended
+from agentflow.check import Verdict
+from agentflow.check.decisions import DECISIONS, checked_decisions
+from agentflow.cluster.api import ClusterAPI
 from agentflow.cluster.autoscale import Adaptive
-from agentflow.cluster.measured import Measured
-from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
-from agentflow.cluster.on_loop import OnLoop
-from agentflow.cluster.one_per_cell import Reusing
-from agentflow.cluster.run_news import News
-from agentflow.cluster.run_retention import KEPT_BYTES, KEPT_RUNS
-from agentflow.cluster.scheduled import Scheduled
-from agentflow.cluster.served import Served
-from agentflow.cluster.work_here import WorkHere
-from agentflow.core.control.commands import SubmitRun
+from agentflow.cluster.checking import STEPS, check_cluster
+from agentflow.cluster.commands import Commands
+from agentflow.cluster.local_backend import LocalBackend
+from agentflow.cluster.one_per_cell import OnePerCell
+from agentflow.cluster.retention import KEPT_BYTES, KEPT_BYTES_ON_DISK, KEPT_RUNS, Retention, checked_limit
+from agentflow.cluster.run_manager import RunManager
 from agentflow.core.raft import RaftConfig
-from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.topology import checked_topology
-from agentflow.deploy.checks import (
-    check_led,
-    check_parts,
-    checked_bytes,
-    checked_masters,
-    checked_seed,
-    checked_speed,
-    checked_type,
-    worker_specs,
-)
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.makers import Maker, checked_nodes
-from agentflow.deploy.masters import nobody
+from agentflow.core.scheduling import HealthCheckConfig, Workflow
+from agentflow.deploy.checks import checked_timeout, checked_type
+from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
+from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
-from agentflow.errors import InvalidConfig, TimedOut, Unpicklable
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.locks import ClusterLocks
-from agentflow.executors.choose import stays_in_process
-from agentflow.executors.packing import pack
-from agentflow.ids import CLIENT, NodeId, RunId
-from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
-from agentflow.objects.memory_limit import MemoryLimit
-from agentflow.runtime.host import Host
-from agentflow.runtime.realtime import RealtimeDriver
-from agentflow.runtime.trace import Trace
-from agentflow.transport.codec import CheckingCodec
+from agentflow.errors import InvalidConfig, Refused, Unpicklable
+from agentflow.ids import NodeId
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
-    from agentflow.agents.bus import Bus
+    from agentflow.cluster.as_executor import ClusterExecutor
+    from agentflow.cluster.schedule import Schedule
+    from agentflow.monitoring.cluster_metrics import MetricsServer
+    from agentflow.remote.backend import RemoteBackend
+    from agentflow.remote.home import Home
+    from agentflow.web.page import Page
 
-ELECTION_SECS = 30.0
-"""How long the first leader may take; on a quiet machine it takes half a second."""
+__all__ = ["Cluster", "LeftRunning", "connect", "observe_home", "open_clusters", "reach"]
 
-FOLLOWERS_WAIT_SECS = 0.5
-"""For how long the masters that do not lead leave commands unapplied while more come."""
-
-GOODBYE_SECS = 1.0
-"""How long `close` waits for functions that still run."""
-
-
-def store_at(place: str | os.PathLike[str] | None, memory_limit: int | str | None) -> ObjectStore:
-    """Where a cluster keeps its values: in memory, or as files in a folder or under a URL."""
-    url = os.fspath(place) if isinstance(place, os.PathLike) else place
-    checked_type("objects", url, str, '"file:///scratch"')
-    if url is None:
-        return MemoryStore(MemoryLimit(memory_limit))
-    if memory_limit not in ("auto", None):
-        raise InvalidConfig(
-            "memory_limit= cannot be combined with objects=: all results are files there, so there is nothing to "
-            "spill; leave out one of them",
-            field="memory_limit",
-        )
-    return DividedStore(FileStore(url, dumps=lambda value: pack(value, "the result")), MemoryStore())
+# These modules are in higher layers. They are imported by name on first use, so a cluster that is never served or
+# measured loads neither Tornado nor the Prometheus client.
+PAGE_MODULE: Final = "agentflow.web.page"
+METRICS_MODULE: Final = "agentflow.monitoring.cluster_metrics"
 
 
-class LeftRunning(UserWarning):
-    """A closed cluster could not end a user's function; its thread ends when the function does."""
-
-
-@errors_end_at_caller(but=["close"])
-class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
-    """A cluster you can hold in a notebook: it starts, elects a leader and returns.
+@errors_end_at_caller()
+class Cluster(ClusterAPI, metaclass=OnePerCell):
+    """A cluster of masters and workers that runs in real time. The constructor returns once a leader is elected.
 
     Parameters
     ----------
     masters : int
-        How many masters; 3 survive the loss of one, 5 of two. Without masters there are no workers and no keys;
-        where there are `nodes` of your own, there are none unless you ask for them.
+        The number of masters: 3 tolerate the loss of one, 5 of two. Workers and the key-value store need masters. If
+        `nodes` is given, the default is 0.
     workers : int or mapping
-        How many workers, or how many per group. A group may name an executor in the place of a number:
+        The number of workers, in total or per group. A group may name an executor in place of a number:
         `{"default": 4, "gpu": client.get_executor()}`.
     max_tasks : int
-        How many tasks each of them runs at once. With `executor="processes"`, the defaults of these two give one process
-        for each core.
+        The number of tasks that each worker runs at once. With `executor="processes"`, the defaults of `workers` and
+        `max_tasks` give one process per core.
     config : RaftConfig, optional
-        Settings of the masters; by default `RaftConfig.fast()`.
+        The masters' Raft settings; by default `RaftConfig.fast()`.
     executor : str, Executor or callable
-        What runs the tasks: "threads", "processes", any `concurrent.futures.Executor`, or a function that
-        gives one for a worker's id.
+        What runs the tasks: "threads", "processes", any `concurrent.futures.Executor`, or a function that returns one
+        for a worker's id.
     name : str, optional
-        A name to be known by. Without one, a cluster made in a notebook is known by its cell.
+        Creating a cluster again with the same name and arguments returns the existing one. In a notebook, a cluster
+        without a name is identified by its cell.
     health : HealthCheckConfig, optional
-        How often workers beat, and when silence means death.
+        The workers' heartbeat interval, and the timeouts after which a worker is suspected or declared offline.
     network : Network, optional
-        The wires between the nodes.
+        The network between the nodes, with its latency and faults.
     seed : int
-        Fixes the election time-outs and the network's chance; the order of real events it cannot fix.
+        Seeds the election timeouts and the network. Real-time events can still occur in any order.
     trace_limit : int
-        How many of the newest events the trace keeps.
+        The number of recent events that the trace keeps.
     speed : float
-        Cluster seconds in one of the wall's: 0.05 slows it for an audience, 0 stops it.
+        Cluster seconds per real second: 0.05 is slow motion for a lecture, and 0 stops time.
     max_result_bytes : int, optional
-        A task whose value is larger fails with `ResultTooLarge`.
+        A task whose result is larger fails with `ResultTooLarge`.
     objects : str or path, optional
-        Where values are kept: a folder, or a URL for fsspec ("file:///scratch", "s3://bucket/results"). By default in this
-        process, by reference. Files can be larger than memory, and processes read them without this one; they go
-        when the cluster is closed. They are pickles: whoever may write there can run code here.
+        Where results are stored: a folder, or an fsspec URL ("file:///scratch", "s3://bucket/results"). By default they
+        stay in this process, by reference. Files can exceed memory, and worker processes read them directly; they are
+        deleted on `close`. They are pickles, so anyone who can write there can run code in this process.
     codec_check : bool
-        Send every message through its bytes and back.
+        Encode and decode every message, as if it crossed a network.
     locks : str, optional
-        The database of the locks, to share them with others: "sqlite:///locks.db",
-        "postgresql+psycopg://...", "mysql+pymysql://..."; by default a file of the cluster's own.
+        The URL of a lock database to share with other programs: "sqlite:///locks.db", "postgresql+psycopg://...",
+        "mysql+pymysql://...". By default the cluster has a private file.
     lock_ttl_secs : timedelta or float
-        How long a lock outlives its holder: a worker that was killed, a kernel that died.
+        How long a lock stays taken after its holder has died.
     keep_bytes, keep_runs : int
-        What stays of runs that have ended and that no variable holds: so many bytes of values and
-        arguments, and the tables of so many runs, the newest. A run that you hold keeps all its values.
+        Limits for finished runs that no variable references: the newest keep their results and arguments up to
+        `keep_bytes` in total, and the newest `keep_runs` keep their tables. A run that you hold keeps all its results.
     replace : bool
-        Close a busy cluster of the same name or cell, and take its place.
+        Close an existing cluster of the same name or cell, even if it is busy, and create a new one.
     nodes : mapping, sequence or class, optional
-        Nodes of your own, by name: classes with callbacks; see `add_node`. As in `Simulation`, a list of classes makes
-        nodes `n1`, `n2` and so on, and one class stands on every node of a graph.
+        Custom nodes by name, as classes with callbacks; see `add_node`. As in `Simulation`, a list of classes creates the
+        nodes `n1`, `n2` and so on, and a single class is used for every node of a graph.
     topology : str, graph or mapping
-        Which of these nodes are neighbours; see `Simulation`.
+        Which custom nodes are neighbours; see `Simulation`.
     home : str or path, optional
-        A folder. Each node is then a process of this machine, and the cluster outlives this one: `close` leaves it
-        running, the same `home` finds it again from another kernel, and `shutdown` ends it. Opening it with another
-        `health`, `executor`, `config`, `linger_secs`, `max_result_bytes` or `lock_ttl_secs` changes that setting and
-        restarts its processes; this is refused while they have an unfinished run.
+        A folder. Each node then runs as a process on this machine, and the cluster outlives this program: `close` leaves
+        it running, another kernel can open the same `home`, and `shutdown` stops it. Opening it with a different `health`,
+        `executor`, `config`, `linger_secs`, `max_result_bytes` or `lock_ttl_secs` changes that setting and restarts the
+        processes, which is refused while a run is unfinished. The attribute `home` describes the folder.
     linger_secs : float, optional
-        After how long without a client or a run a cluster at a home ends by itself; by default a day.
+        A cluster at a home stops after this long without clients or runs; by default after a day.
     memory_limit : int, str or None
-        The memory that this process may use: bytes, or a size such as "4 GB". Above half of it, results are spilled to
-        temporary files. By default it is what the machine, a container or `ulimit` allows; None never spills.
-        A size cannot be combined with `objects`, where all results are files.
+        The memory that this process may use, in bytes or as a size such as "4 GB". Above half of it, results spill to
+        temporary files. The default is the limit of the machine, the container or `ulimit`; None never spills. A size
+        cannot be combined with `objects`, where all results are files.
 
     Examples
     --------
@@ -172,6 +130,9 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     ...     run.result(timeout=60)
     1024
     """
+
+    _backend: RealtimeBackend
+    home: Home
 
     def __init__(
         self,
@@ -195,248 +156,365 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         keep_bytes: int = KEPT_BYTES,
         keep_runs: int = KEPT_RUNS,
         replace: bool = False,
-        nodes: Mapping[NodeId, Maker] | Sequence[Maker] | Maker | None = None,
+        nodes: Mapping[NodeId, NodeFactory] | Sequence[NodeFactory] | NodeFactory | None = None,
         topology: Any = "complete",
         home: str | os.PathLike[str] | None = None,
         linger_secs: float | None = None,
         memory_limit: int | str | None = "auto",
     ) -> None:
-        if linger_secs is not None:
-            raise InvalidConfig(
-                "linger_secs is for a cluster that outlives this process: give it a home= too",
-                field="linger_secs",
-            )
-        assert home is None, "`_kind_for` makes clusters at a home"
-        neighbours = checked_topology(topology)
-        own = checked_nodes(nodes, neighbours)
-        masters = checked_masters(masters, may_be_none=nodes is not None)
-        seed, speed = checked_seed(seed), checked_speed(speed)
-        specs = worker_specs(workers, max_tasks=max_tasks, executor=executor, engines=True)
-        check_led(masters, specs)
-        check_parts(config=config, health=health, network=network, name=name)
-        self._setup()
-        self._max_tasks = specs[0].max_tasks if specs and executor == "processes" else int(max_tasks)
-        self.name = name
-        self._bus: Bus | None = None
-        self.began = time.time()
-        network = Network() if network is None else network
-        network.unless_told(0)
-        host = Host(
-            trace=Trace(trace_limit),
-            network=network,
-            codec=CheckingCodec() if codec_check else None,
-        )
-        self._bench = CallRunner(
-            store_at(objects, memory_limit),
-            checked_bytes("max_result_bytes", max_result_bytes),
-            clock=lambda: self._driver.now,
-            speed=lambda: self._driver.speed,
-        )
-        self._remember(keep_bytes, keep_runs)
-        self._adapting: list[Adaptive] = []
-        self._locks = ClusterLocks(locks, lock_ttl_secs)
-        self._launcher = RunnerLauncher(
-            self._bench,
-            self._make_runner,
-            self._locks,
-            tell=lambda worker, wait: self._ask(worker, wait, nobody),
-        )
-        host.launcher = self._launcher
-        # An audience need not wait for the first election at its own speed.
-        self._driver = RealtimeDriver(
-            host,
-            seed=seed,
-            birthplace=Birthplace(
-                self.called,
-                "make a cluster of this process's own with af.Cluster(...)",
-            ),
-        )
-        try:
-            for each in (executor, *(spec.executor for spec in specs if spec.executor is not None)):
-                self._check_executor(each)
-            self._deployment = self._driver.call(
-                Deployment,
-                host,
-                raft=config or RaftConfig.fast(),
-                health=health
-                or HealthCheckConfig(
-                    heartbeat_interval_secs=0.2, suspect_after_secs=0.6, offline_after_secs=1.0
-                ),
-                masters=masters,
-                seed=seed,
-                executor=executor,
-                patience=FOLLOWERS_WAIT_SECS,
-            )
-            self._deployment.own.topology = neighbours
-            self._deployment.own.guard.inspect_all(own.values())
-            self._driver.call(self._populate, specs, own)
-            if masters:
-                self._await_leader()
-            if speed != 1.0:
-                self._driver.speed = speed
-        except BaseException:
-            self._closed = True
-            self._driver.close()
-            if isinstance(self._bench.objects, DividedStore):
-                self._bench.objects.close()
-            raise
-        self._opened()
+        limits = checked_limit("keep_bytes", keep_bytes), checked_limit("keep_runs", keep_runs)
+        common: dict[str, Any] = {
+            "masters": masters,
+            "workers": workers,
+            "max_tasks": max_tasks,
+            "config": config,
+            "executor": executor,
+            "name": name,
+            "health": health,
+            "network": network,
+            "seed": seed,
+            "trace_limit": trace_limit,
+            "max_result_bytes": max_result_bytes,
+            "locks": locks,
+            "lock_ttl_secs": lock_ttl_secs,
+        }
+        local_only: dict[str, Any] = {
+            "nodes": nodes,
+            "topology": topology,
+            "speed": speed,
+            "objects": objects,
+            "codec_check": codec_check,
+            "memory_limit": memory_limit,
+        }
+        backend: RealtimeBackend
+        if home is None:
+            if linger_secs is not None:
+                raise InvalidConfig(
+                    "linger_secs is for a cluster that outlives this process: give it a home= too",
+                    field="linger_secs",
+                )
+            backend = LocalBackend(**common, **local_only)
+            commands = Commands(backend)
+            runs = RunManager(self, backend, commands, Retention(backend, *limits))
+        else:
+            from agentflow.cluster.shared_runs import SharedRunManager
 
-    def _opened(self) -> None:
-        """Note that it is open: it is closed with the interpreter at the latest."""
+            _check_unused(local_only)
+            backend = _open_remote(home, linger_secs, common)
+            commands = Commands(backend)
+            runs = SharedRunManager(self, backend, commands, Retention(backend, *limits))
+            if backend.site.home is not None:
+                self.home = backend.site.home
+        super().__init__(backend, commands, runs)
+        self._autoscalers: dict[str, Adaptive] = {}
+        self._schedules: list[Schedule] = []
         _open.add(self)
 
-    _has_locks = True
-    _for_a_new_one = "add replace=True"
+    @property
+    def name(self) -> str | None:
+        """The cluster's name, if it has one."""
+        return self._backend.name
 
-    def _sends_functions(self) -> bool:
-        deployment = self._deployment
-        executors = map(deployment.executor_of, list(deployment.worker_specs.values()))
-        return not all(map(stays_in_process, executors))
+    @name.setter
+    def name(self, name: str | None) -> None:
+        self._backend.name = name
 
-    def _goes_on(self) -> bool:
-        """Whether it can be handed back when its cell runs again."""
-        return not self._closed
+    @property
+    def speed(self) -> float:
+        """Cluster seconds per real second. It can be set, and 0 stops time; where the nodes are processes, it is always 1."""
+        return self._backend.driver.speed
 
-    def _open_again(self) -> None:
-        """Do what is due when it is handed back."""
+    @speed.setter
+    def speed(self, value: float) -> None:
+        self._backend.set_speed(value)
 
-    @classmethod
-    def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
-        if arguments.get("home") is None:
-            return cls
-        from agentflow.remote.home_cluster import HomeCluster
+    # --- More ways to submit work ---------------------------------------------------------------------------
 
-        return HomeCluster
+    def as_executor(self, **options: Any) -> ClusterExecutor:
+        """Return a `concurrent.futures.Executor` that runs its calls on this cluster.
 
-    @classmethod
-    def _settled(cls, args: tuple[Any, ...], arguments: dict[str, Any]) -> dict[str, Any]:
-        for name in arguments.keys() & ARGUMENTS_OF_CLUSTER.keys():
-            raise unexpected("Cluster", name, ARGUMENTS_OF_CLUSTER)
-        positional = dict(zip(("masters", "workers"), args, strict=False))
-        given = {**positional, **arguments}
-        if given.get("nodes"):
-            given.setdefault("masters", 0)
-        if whole(given.get("masters")) == 0:
-            given.setdefault("workers", 0)
-        return {name: value for name, value in given.items() if name in arguments or name not in positional}
+        Parameters
+        ----------
+        **options
+            Options for every call's task, as for `Workflow.add`: `retries`, `timeout`, `group`, ...
 
-    def _populate(self, specs: list[Any], own: Mapping[NodeId, Maker]) -> None:
-        deployment = self._deployment
-        if deployment.master_ids:
-            deployment.add_client(CLIENT)
-        for spec in specs:
-            deployment.add_worker(spec)
-        for node_id, make in own.items():
-            deployment.own.add(node_id, make, start=False)
-        for node_id in own:  # each knows all the others when it starts
-            deployment.host.restart(node_id)
+        Returns
+        -------
+        ClusterExecutor
+            Its futures raise the functions' own exceptions. Leaving its `with` block waits for them, and leaves the
+            cluster running.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> with af.Cluster(masters=1, workers=1) as cluster, cluster.as_executor(retries=2) as pool:
+        ...     future = pool.submit(pow, 2, 10)
+        ...     print(future.result(), list(pool.map(abs, [-1, 2])))
+        1024 [1, 2]
+        """
+        from agentflow.cluster.as_executor import ClusterExecutor
+
+        self._backend.check_open()
+        return ClusterExecutor(self._runs, options, is_autoscaled=lambda: bool(self._autoscalers))
+
+    def schedule(
+        self,
+        work: Workflow | Callable[[], Any],
+        *,
+        every: timedelta | float | None = None,
+        cron: str | None = None,
+        name: str | None = None,
+        timezone: str | None = None,
+    ) -> Schedule:
+        """Submit work periodically, for as long as this program keeps the cluster open.
+
+        Each due time gets one run, even if several programs keep the same schedule on a shared cluster. A due time is
+        skipped if the previous run is unfinished, or if no program was running. After the machine has slept, only the
+        last of the missed times gets a run.
+
+        Parameters
+        ----------
+        work : Workflow or callable
+            A workflow, or a function without arguments. If the function returns a workflow, that runs too.
+        every : timedelta or float, optional
+            The interval in seconds. Intervals are counted from 1970, so `every=3600` means on the hour.
+        cron : str, optional
+            A cron expression instead: `"30 6 * * mon-fri"` is 6:30 on weekdays.
+        name : str, optional
+            A new schedule replaces an earlier one of the same name. The default is the name of the work, followed by a
+            digest of the code and arguments for a lambda or a partial. If a default name replaces a schedule with other
+            work or other times, a warning is issued, unless the notebook cell that created that schedule is being rerun.
+        timezone : str, optional
+            The time zone of `cron`, such as `"Europe/Berlin"`; by default this machine's.
+
+        Returns
+        -------
+        Schedule
+            Its `next` is the next due time, `last` is the latest run, and `stop()` ends it. A program that has nothing
+            else to do calls its `wait()`.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> with af.Cluster(masters=1, workers=1) as cluster:
+        ...     nightly = cluster.schedule(lambda: print("report"), cron="0 2 * * *", name="nightly")
+        ...     print(nightly.next.hour)
+        2
+        """
+        from agentflow.cluster.schedule import Schedule, replace_schedules
+
+        self._backend.check_open()
+        schedule = Schedule(self._runs, work, every=every, cron=cron, name=name, timezone=timezone)
+        self._schedules = replace_schedules(self._schedules, schedule)
+        return schedule
 
     def adapt(
         self, least: int = 0, most: int = 8, *, group: str = "default", idle_secs: float = 5.0
     ) -> Adaptive:
-        """Let workers of a group come when tasks wait and go when they are idle.
+        """Add workers to a group while tasks are waiting, and remove them when they are idle.
 
         Parameters
         ----------
         least, most : int
-            Limits to their number; 0 to 8 by default.
+            The minimum and maximum number of workers.
         group : str
-            Of which group.
+            The group to scale. An earlier `adapt` for the same group is stopped.
         idle_secs : float
-            How long a worker is idle before it goes.
+            How long a worker must be idle before it is removed.
 
         Returns
         -------
         Adaptive
-            Its `stop()` leaves the workers as they are then.
+            Its `stop()` ends the scaling and keeps the current workers.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> with af.Cluster(masters=1, workers=0) as cluster:
+        ...     scaling = cluster.adapt(0, 2)
+        ...     cluster.submit(pow, 2, 10).result(timeout=60)
+        1024
         """
-        self._check_open()
-        self._deployment.check_led("workers would have nobody to work for")
-        for other in self._adapting:
-            if other.group == group:
-                other.stop()
-        self._adapting = [other for other in self._adapting if other.group != group]
-        self._adapting.append(made := Adaptive(self, least, most, group, idle_secs))
-        return made
+        backend = self._backend
+        backend.check_open()
+        backend.deployment.check_starts_workers()
+        backend.deployment.check_led("workers would get no tasks")
+        if (earlier := self._autoscalers.pop(group, None)) is not None:
+            earlier.stop()
+        scaler = self._autoscalers[group] = Adaptive(backend, self._membership, least, most, group, idle_secs)
+        return scaler
 
-    def _await_leader(self) -> None:
-        limit = time.monotonic() + 4 * self._deployment.raft.election_timeout_ms / 1000 + ELECTION_SECS
-        while self.leader is None:
-            if time.monotonic() > limit:
-                raise TimedOut(f"no leader was elected; {self.diagnose()}")
-            time.sleep(0.002)
+    # --- Monitoring -----------------------------------------------------------------------------------------
 
-    @property
-    def called(self) -> str:
-        """What sentences call it."""
-        return "the cluster" if self.name is None else f"cluster {self.name!r}"
+    def check(
+        self, *properties: Any, decisions: Iterable[str] = tuple(DECISIONS), steps: int = STEPS
+    ) -> Verdict:
+        """Check the cluster's guarantees against everything that has happened so far.
 
-    def _hand_over(self, command: SubmitRun, timeout: float | None) -> tuple[RunId, News | None]:
-        news = News()
-        run_id = self._command(CLIENT, command, timeout, news=news)
-        return run_id, None if news.ended else news
+        The checks are: Raft's safety properties; that the key-value history is linearizable and each command took effect
+        once; that masters which have applied the same entries hold the same tables; that each task completed once, after
+        its dependencies; and that agents handled each message at most once, in order. Custom nodes must not raise, and
+        must send only to nodes that exist.
 
-    def _lay_bus(self) -> Bus:
-        from agentflow.agents.live import LiveBus
+        The trace keeps only the last `trace_limit` events. A check that would need older ones reports `unknown`.
 
-        def lay() -> Bus:
-            if self._bus is None:
-                self._bus = LiveBus(self._driver, self.began, self.called)
-            return self._bus
+        Parameters
+        ----------
+        *properties
+            Not supported here. Your own properties are evaluated on every state, which only a simulation can revisit.
+        decisions : iterable of str
+            The checks on values passed to `ctx.decide`: `agreement` (no two differ) and `validity` (each was first passed
+            to some node by its user). `()` disables both.
+        steps : int
+            The step limit of the search for a linearization.
 
-        return self._bus or self.read(lay)
+        Examples
+        --------
+        >>> from agentflow import Cluster
+        >>> with Cluster(masters=3, workers=2) as cluster:
+        ...     run = cluster.submit(pow, 2, 10)
+        ...     cluster.kill(cluster.leader)
+        ...     run.result(), cluster.check()
+        (1024, <Verdict ok: cluster>)
+        """
+        if properties:
+            raise Refused(
+                "a live cluster cannot go through its states again to ask properties of your own; "
+                "af.Simulation.replay(cluster).check(...) can"
+            )
+        return check_cluster(self._backend, checked_decisions(decisions), steps, type(self))
 
-    # --- the end ------------------------------------------------------------------------------------------
+    def serve(
+        self,
+        listen: str | int | None = None,
+        *,
+        control: bool = False,
+        token: str | None = None,
+        public_host: str | None = None,
+    ) -> Page:
+        """Serve the live views as a web page. The address is the result's `url`.
+
+        Parameters
+        ----------
+        listen : str or int, optional
+            `PORT`, which is reachable only from this machine, or `HOST:PORT`. The default is port 6768, or any free port
+            if that is taken.
+        control : bool
+            Allow visitors to change the cluster, for example to kill nodes or cancel runs.
+        token : str, optional
+            The secret that the URL must contain on a browser's first visit; by default a random one.
+        public_host : str, optional
+            The host name under which others reach the page, such as that of a proxy: "af.lab" or "af.lab:8443".
+
+        Returns
+        -------
+        Page
+            It is served until its `close()` is called or the cluster is closed. Calling `serve` again with the same
+            arguments returns the same page.
+
+        Raises
+        ------
+        InvalidConfig
+            If it cannot listen there, the token is too short, or `public_host` is not a host name.
+
+        Examples
+        --------
+        >>> from agentflow import Cluster
+        >>> with Cluster(masters=1, workers=1) as cluster:
+        ...     print(cluster.serve(0).url)
+        http://127.0.0.1:.../?token=...
+        """
+        self._backend.check_open()
+        page: Page = importlib.import_module(PAGE_MODULE).serve(
+            self, listen, control=control, token=token, public_host=public_host
+        )
+        return page
+
+    def metrics(self) -> str:
+        """Return the metrics of all nodes in the Prometheus text format.
+
+        Counters start from the events that are still in the trace at the first call, and miss nothing after that.
+
+        Examples
+        --------
+        >>> from agentflow import Cluster
+        >>> with Cluster(masters=1, workers=1) as cluster:
+        ...     print(next(line for line in cluster.metrics().splitlines() if line.startswith("agentflow_raft")))
+        agentflow_raft_is_leader{node="master-1"} 1.0
+        """
+        self._backend.check_open()
+        text: str = importlib.import_module(METRICS_MODULE).metrics_of(self._backend)
+        return text
+
+    def serve_metrics(self, listen: str | int = 9464) -> MetricsServer:
+        """Serve the metrics for Prometheus at `/metrics`.
+
+        Parameters
+        ----------
+        listen : str or int
+            `PORT`, which is reachable only from this machine, or `HOST:PORT`. Port 0 picks a free one.
+
+        Returns
+        -------
+        MetricsServer
+            Its `url` is the address to scrape. It runs until its `close()` is called or the cluster is closed. Calling
+            `serve_metrics` again with the same address returns the same server.
+
+        Raises
+        ------
+        InvalidConfig
+            If it cannot listen there.
+
+        Examples
+        --------
+        >>> from agentflow import Cluster
+        >>> with Cluster(masters=1, workers=1) as cluster:
+        ...     cluster.serve_metrics(0)
+        <metrics at http://127.0.0.1:.../metrics>
+        """
+        self._backend.check_open()
+        server: MetricsServer = importlib.import_module(METRICS_MODULE).serve(self._backend, listen)
+        return server
+
+    # --- Closing --------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """End every node, thread and timer; runs that are not done stay as they are.
+        """Stop all nodes, threads and timers in this process. Unfinished runs raise `Closed` from then on.
 
-        A second time does nothing, nor does it in a forked child: the cluster is the parent's. A function of yours
-        that is still running is waited for a moment, then reported by name in a `LeftRunning` warning.
+        Nodes at a home or on other machines keep running. A task function that is still running is given a moment to
+        finish, and is then named in a `LeftRunning` warning. Closing twice, or in a forked child, does nothing.
         """
-        self._close(stacklevel=3)
+        self._close(shut_down=False)
 
     def shutdown(self) -> None:
-        """End every node, as `close` does; a cluster at a home goes on after `close`, and ends with this."""
-        self._close(stacklevel=3)
+        """Close the cluster, and also stop the nodes that are separate processes.
 
-    def _close(self, stacklevel: int) -> None:
-        if self._closed or not self._driver.birthplace.is_here:
+        A home keeps its runs and results. On several machines, a `LeftRunning` warning names the nodes that could not
+        be reached.
+
+        Raises
+        ------
+        Closed
+            If the nodes are processes and this connection to them is closed.
+        """
+        self._backend.check_can_shut_down()
+        self._close(shut_down=True)
+
+    def _close(self, *, shut_down: bool) -> None:
+        backend = self._backend
+        if backend.closed or backend.is_forked:
             return
-        for adaptive in self._adapting:
-            adaptive.stop()
-        self._end_schedules()
-        self._freeze()
-        self._closed = True
+        for scaler in self._autoscalers.values():
+            scaler.stop()
+        for schedule in self._schedules:
+            schedule.end()  # not `stop`: without a quorum, waiting for its submission would delay the closing
         _open.discard(self)
-        left = self._leave()
-        self._locks.close()
-        if isinstance(self._bench.objects, DividedStore | MemoryStore):
-            self._bench.objects.close()
-        for run in self._runs.values():
-            run._end()
+        warning = backend.close(shut_down=shut_down)
+        self._runs.abandon_all()
         ended(self)
-        if left:
-            warnings.warn(
-                f"{self.called} was closed while {plural(len(left), 'function')} went on, which cannot be stopped from "
-                f"outside: {', '.join(left[:8])}",
-                LeftRunning,
-                stacklevel=stacklevel,
-            )
-
-    def _leave(self) -> list[str]:
-        """End the nodes; name the functions that go on."""
-        self._launcher.is_closing = True
-        self._driver.close()
-        return self._launcher.close(GOODBYE_SECS)
-
-    def __reduce__(self) -> str:
-        raise Unpicklable(
-            "a cluster stays in the process that made it, so a task in another one cannot submit to it. Let the task "
-            "return a Workflow, whose tasks then run in its place, or use executor='threads'",
-            culprit="a Cluster",
-        )
+        ended(backend)
+        if warning:
+            warnings.warn(warning, LeftRunning, stacklevel=level_of_caller())
 
     def __enter__(self) -> Cluster:
         return self
@@ -444,22 +522,30 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._close(stacklevel=3)
+        self.close()
 
-    def _count_runs(self) -> int:
-        return len(self._runs)
+    def __reduce__(self) -> str:
+        if self._backend.deployment.holds_nodes:
+            fact, other_way = "made it, so a task in another one", ", or use executor='threads'"
+        else:
+            fact, other_way = "opened it, so a task", ""
+        raise Unpicklable(
+            f"a cluster stays in the process that {fact} cannot submit to it. Let the task return a Workflow, whose "
+            f"tasks then run in its place{other_way}",
+            culprit="a Cluster",
+        )
 
     def __repr__(self) -> str:
+        backend, deployment = self._backend, self._backend.deployment
         name = f" {self.name!r}" if self.name else ""
-        runs = plural(self._count_runs(), "run")
-        if self._closed:
+        runs = plural(self._runs.count(), "run")
+        if backend.closed:
             return f"<Cluster{name} closed, {runs}>"
-        if not self._driver.birthplace.is_here:
-            return f"<Cluster{name} of process {self._driver.birthplace.pid}, not of this one>"
-        deployment, parts = self._deployment, []
-        own = plural(len(deployment.own.makers), "node of your own", "nodes of your own")
-        if deployment.own.makers or not deployment.master_ids:
-            parts.append(own)
+        if backend.is_forked:
+            return f"<Cluster{name} of process {backend.driver.birthplace.pid}, not of this one>"
+        parts = []
+        if deployment.custom.factories or not deployment.master_ids:
+            parts.append(plural(len(deployment.custom.factories), "node of your own", "nodes of your own"))
         if deployment.master_ids:
             leader = self.leader
             parts += [
@@ -471,17 +557,139 @@ class Cluster(OnLoop, WorkHere, Served, Measured, Scheduled, metaclass=Reusing):
         return f"<Cluster{name} {', '.join(parts)}>"
 
 
-_open: weakref.WeakSet[Cluster] = weakref.WeakSet()
+# --- Clusters of processes --------------------------------------------------------------------------------
+
+
+def connect(
+    masters: str | Iterable[str],
+    *,
+    tls: str | os.PathLike[str],
+    name: str | None = None,
+    objects: str | None = None,
+    locks: str | None = None,
+    lock_ttl_secs: timedelta | float = 10.0,
+    keep_bytes: int = KEPT_BYTES_ON_DISK,
+    keep_runs: int = KEPT_RUNS,
+    trace_limit: int = 250_000,
+    timeout: float = 15.0,
+    replace: bool = False,
+) -> Cluster:
+    """Connect to a cluster whose nodes were started with `agentflow master` and `agentflow worker`.
+
+    Parameters
+    ----------
+    masters : str or iterable of str
+        The masters' addresses: "m1.lab:6767,m2.lab:6767,m3.lab:6767". One that answers is enough.
+    tls : str or path
+        The folder with your certificate, as created by `agentflow certs`.
+    name : str, optional
+        The cluster's name in messages; by default the name in its certificates.
+    objects : str, optional
+        The URL of the object store; by default the one that the workers report.
+    locks : str, optional
+        The URL of the lock database, which must be the same as the workers'.
+    lock_ttl_secs, keep_bytes, keep_runs, trace_limit
+        As for `Cluster`.
+    timeout : float
+        Seconds to wait for a leader.
+    replace : bool
+        Close an existing connection of the same name or cell, and open a new one. Otherwise the same arguments return
+        the existing connection.
+
+    Returns
+    -------
+    Cluster
+        Its `close()` leaves the nodes running, and `shutdown()` stops them. Operations that need access to a node's
+        machine, such as `kill`, are refused.
+
+    Raises
+    ------
+    InvalidConfig
+        If an address or the certificate is invalid.
+    NoResponders
+        If no master answers.
+    Refused
+        If the peer is not a master of this cluster, or does not accept your certificate.
+    TimedOut
+        If there is no leader in time.
+    """
+    from agentflow.remote.connected_site import Contact
+    from agentflow.transport.tcp.addresses import read_addresses
+
+    checked_type("name", name, str, '"etl"')
+    checked_type("objects", objects, str, '"s3://bucket/values"')
+    contact: Any = Contact(read_addresses(masters), path_of(tls, "tls"), objects, checked_timeout(timeout))
+    return Cluster(
+        home=contact,
+        name=name,
+        locks=locks,
+        lock_ttl_secs=lock_ttl_secs,
+        keep_bytes=keep_bytes,
+        keep_runs=keep_runs,
+        trace_limit=trace_limit,
+        replace=replace,
+    )
+
+
+def reach(masters: str, tls: str | os.PathLike[str]) -> Cluster:
+    """Connect even if there is no leader, in order to diagnose the cluster or shut it down."""
+    from agentflow.remote.connected_site import Contact
+    from agentflow.transport.tcp.addresses import read_addresses
+
+    contact: Any = Contact(read_addresses(masters), path_of(tls, "tls"), needs_leader=False)
+    return Cluster(home=contact)
+
+
+def observe_home(folder: str | os.PathLike[str]) -> Cluster:
+    """Open a home as it is, without starting the nodes that are down."""
+    from agentflow.remote.home_site import ObservedFolder
+
+    return Cluster(home=ObservedFolder(folder))
+
+
+def _open_remote(location: Any, linger_secs: float | None, settings: dict[str, Any]) -> RemoteBackend:
+    """Connect to the nodes at a location: the folder of a home, or the `Contact` that `connect` passes as `home=`."""
+    from agentflow.remote.connected_site import Contact, open_connection
+    from agentflow.remote.home_site import open_home
+
+    if isinstance(location, Contact):
+        return open_connection(
+            location,
+            name=settings["name"],
+            locks=settings["locks"],
+            trace_limit=settings["trace_limit"],
+            lock_ttl_secs=settings["lock_ttl_secs"],
+        )
+    return open_home(location, linger_secs=linger_secs, **settings)
+
+
+def _check_unused(local_only: Mapping[str, Any]) -> None:
+    """Raise if an argument that applies only to a cluster in this process differs from its default."""
+    parameters = signature_of(Cluster).parameters
+    for name, value in local_only.items():
+        if value != parameters[name].default:
+            why = (
+                ONLY_IN_THIS_PROCESS
+                if name == "nodes"
+                else "its nodes are processes that keep their values in the home, talk over TCP and go by the machine's clock"
+            )
+            raise InvalidConfig(f"{name}= cannot be combined with home=: {why}", field=name)
+
+
+# --- Open clusters ----------------------------------------------------------------------------------------
+
+_open: set[Cluster] = set()
+"""Strong references: a cluster that no variable holds keeps running, and must be closed at exit."""
 
 
 def open_clusters() -> list[Cluster]:
-    """The clusters of this process that are not closed, oldest first."""
+    """Return the open clusters of this process, oldest first."""
     return sorted(_open, key=lambda cluster: cluster.began)
 
 
 def _close_all() -> None:
-    """At the interpreter's end: leave nothing that would keep it."""
     for cluster in list(_open):
+        # One cluster's failure must not keep the others open, and warnings are of no use at exit.
         with contextlib.suppress(Exception), warnings.catch_warnings():
             warnings.simplefilter("ignore")
             cluster.close()

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from agentflow.cluster.commands import Commands
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import InvalidConfig
-
-if TYPE_CHECKING:
-    from agentflow.cluster.base import ClusterBase
 
 
 class KeyValueClient:
@@ -22,8 +20,8 @@ class KeyValueClient:
     leader makes sure that it still leads (`RaftConfig(lease_reads=True)`: that nobody else can), and answers.
     """
 
-    def __init__(self, home: ClusterBase, name: str) -> None:
-        self._home = home
+    def __init__(self, commands: Commands, name: str) -> None:
+        self._commands = commands
         self.id = name
 
     def __repr__(self) -> str:
@@ -41,7 +39,7 @@ class KeyValueClient:
         timeout : float, optional
             Seconds to wait for a majority.
         """
-        self._home._command(self.id, KeySet(checked_key(key), plain_value(value)), timeout)
+        self._commands.send(self.id, KeySet(checked_key(key), plain_value(value)), timeout)
 
     def set_many(self, values: Mapping[str, Any], *, timeout: float | None = None) -> None:
         """Write many keys, each as `set` does, without waiting for one before the next: ten times as fast and more.
@@ -74,14 +72,14 @@ class KeyValueClient:
             copy, size = _copy_and_size(value)
             commands.append(KeySet(checked_key(key), copy))
             sizes.append(len(key) + size)
-        self._home._many_commands(self.id, commands, sizes, timeout)
+        self._commands.send_many(self.id, commands, sizes, timeout)
 
     def get_many(self, keys: Iterable[str], *, timeout: float | None = None) -> dict[str, Any]:
         """Read many keys, each as `get` does, without waiting for one before the next."""
         if isinstance(keys, str) or not isinstance(keys, Iterable):
             raise InvalidConfig(f"keys must be several keys, such as a list, not {keys!r}", field="keys")
         names = [checked_key(key) for key in keys]
-        answers = self._home._many_commands(
+        answers = self._commands.send_many(
             self.id, [KeyGet(name) for name in names], list(map(len, names)), timeout
         )
         return {name: plain_value(value) for name, value in zip(names, answers, strict=True)}
@@ -89,12 +87,12 @@ class KeyValueClient:
     def get(self, key: str, *, timeout: float | None = None) -> Any:
         """Read a key: never older than any write that was acknowledged before; None if it was never written."""
         # A value of the caller's own: what the masters hold must not change under them.
-        return plain_value(self._home._command(self.id, KeyGet(checked_key(key)), timeout))
+        return plain_value(self._commands.send(self.id, KeyGet(checked_key(key)), timeout))
 
     def cas(self, key: str, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
         """Write a key if it holds `expected`; say whether it did."""
         return bool(
-            self._home._command(
+            self._commands.send(
                 self.id, KeyCas(checked_key(key), plain_value(expected), plain_value(value)), timeout
             )
         )

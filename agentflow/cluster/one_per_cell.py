@@ -1,135 +1,164 @@
-"""Making a cluster again in the same cell gives the cluster that is there.
+"""Returns the existing cluster when a notebook cell that creates one is run again.
 
-Law: at most one live cluster has a name, or belongs to one place in one cell. With the same arguments it
-is handed back, and a notebook says so; with others it is replaced if it is idle, and kept, with `Refused`, if it is not.
+A cluster is identified by its name, or else by its cell and its position in that cell. At most one open cluster has each
+identity. With the same arguments it is returned again. With other arguments it is replaced if it is idle, and `Refused` is
+raised if it is busy.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
+import os
 import weakref
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow._util.cells import current_cell
 from agentflow._util.forks import in_children
 from agentflow._util.late_annotations import signature_of
+from agentflow._util.numeric import whole
+from agentflow._util.other_names import unexpected
 from agentflow._util.tracebacks import without_ours
+from agentflow.cluster.api import backend_of
+from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
+from agentflow.cluster.retention import KEPT_BYTES_ON_DISK
+from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.errors import AgentflowError, Refused
 
-Place: TypeAlias = tuple[str, ...]
+__all__ = ["OnePerCell"]
 
-_made: weakref.WeakValueDictionary[Place, Any] = weakref.WeakValueDictionary()
-_arguments: dict[Place, Any] = {}
-_counting: dict[str, tuple[int, int]] = {}
-_said: dict[Place, tuple[str, int]] = {}
-"""In which execution of which cell it was said last that the cluster of a place goes on."""
+Identity: TypeAlias = tuple[str, ...]
 
-# A forked child makes clusters of its own, whatever its parent has at that place.
-in_children(_made.clear)
+REMOTE_DEFAULTS: Final = {"executor": None, "lock_ttl_secs": None, "keep_bytes": KEPT_BYTES_ON_DISK}
+"""The defaults that differ with `home=`. None keeps the home's setting, so that passing the usual value can change it back."""
+
+_clusters: weakref.WeakValueDictionary[Identity, Any] = weakref.WeakValueDictionary()
+_arguments: dict[Identity, Any] = {}
+_counts: dict[str, tuple[int, int]] = {}
+"""For each cell, its latest execution and the number of clusters that it created before the latest one."""
+_announced: dict[Identity, tuple[str, int]] = {}
+"""The cell execution in which the reuse of each cluster was last announced."""
+
+# A forked child cannot use its parent's clusters.
+in_children(_clusters.clear)
 
 
-class Reusing(type):
-    """Metaclass whose classes are made once a place."""
+class OnePerCell(type):
+    """The metaclass of `Cluster`. It fills in the defaults that depend on other arguments, and reuses instances."""
 
     @property
     def __signature__(cls) -> inspect.Signature:
-        """What is to be given, as the class says it: of a metaclass, people would be shown `*args, **kwargs`."""
-        made: Any = cls
-        whole = signature_of(made.__init__)
-        return whole.replace(parameters=list(whole.parameters.values())[1:], return_annotation=whole.empty)
+        """The signature of `__init__`; help would otherwise show the `*args, **kwargs` of `__call__`."""
+        instance_type: Any = cls
+        full = signature_of(instance_type.__init__)
+        return full.replace(parameters=list(full.parameters.values())[1:], return_annotation=full.empty)
 
-    def _kind_for(cls, arguments: Mapping[str, Any]) -> type:
-        """Return the class to make for these arguments: this one, or one derived from it."""
-        return cls
-
-    def _settled(cls, args: tuple[Any, ...], arguments: dict[str, Any]) -> dict[str, Any]:
-        """Return the named arguments with those that follow from others."""
-        return arguments
-
-    if not TYPE_CHECKING:  # who checks types reads `__init__`, as people do
+    if not TYPE_CHECKING:  # type checkers should use `__init__`
 
         def __call__(cls, *args: Any, **kwargs: Any) -> Any:
-            """Give the living object of this place, or make one."""
-            kind = cls._kind_for(kwargs)
-            kwargs = cls._settled(args, kwargs)
+            """Return the existing cluster of this name or cell, or create one."""
+            kwargs = _with_defaults(args, kwargs)
             try:
-                return _one(kind, functools.partial(type.__call__, kind), args, kwargs)
-            except (
-                AgentflowError
-            ) as error:  # as `errors_end_at_caller` does, and without a frame that a warning would count
+                return _get_or_create(cls, functools.partial(type.__call__, cls), args, kwargs)
+            except AgentflowError as error:
                 error.__traceback__ = without_ours(error.__traceback__)
                 raise
 
 
-def _one(cls: type, make: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    place = place_of(kwargs.get("name"))
-    if place is None:
-        return make(*args, **kwargs)
-    place = (cls.__qualname__, *place)
-    arguments = _arguments_of(cls, args, kwargs)
-    known = _made.get(place)
-    replace = kwargs.get("replace", False)
-    if known is not None and known._goes_on():
-        if _equal(_arguments.get(place), arguments) and not replace:
-            known._open_again()
-            _say_again(known, place)
-            return known
-        busy = [run.id for run in known.runs.values() if not run.done]
-        if busy and not replace:
+def _with_defaults(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    for name in kwargs.keys() & ARGUMENTS_OF_CLUSTER.keys():
+        raise unexpected("Cluster", name, ARGUMENTS_OF_CLUSTER)
+    positional = dict(zip(("masters", "workers"), args, strict=False))
+    given = {**positional, **kwargs}
+    if given.get("nodes"):
+        given.setdefault("masters", 0)
+    if whole(given.get("masters")) == 0:
+        given.setdefault("workers", 0)
+    if given.get("home") is not None:
+        given = {**REMOTE_DEFAULTS, **given}
+    return {name: value for name, value in given.items() if name in kwargs or name not in positional}
+
+
+def _get_or_create(
+    cls: type, create: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Any:
+    identity = _identity(kwargs.get("name"))
+    if identity is None:
+        return create(*args, **kwargs)
+    # A cluster in this process, one at a home and a connection never replace each other.
+    home = kwargs.get("home")
+    identity = (
+        cls.__qualname__,
+        "home" if isinstance(home, str | os.PathLike) else type(home).__name__,
+        *identity,
+    )
+    arguments = _bound_arguments(cls, args, kwargs)
+    existing = _clusters.get(identity)
+    backend = None if existing is None else backend_of(existing)
+    if (
+        existing is not None
+        and isinstance(backend, RealtimeBackend)
+        and backend.is_reusable()
+        and not kwargs.get("replace")
+    ):
+        if _are_equal(_arguments.get(identity), arguments):
+            backend.ensure_running()
+            _announce_reuse(existing, identity)
+            return existing
+        if busy := [run.id for run in existing.runs.values() if not run.done]:
             raise Refused(
-                f"{known!r} exists already and still works on {', '.join(busy)}; "
+                f"{existing!r} exists already and still works on {', '.join(busy)}; "
                 "wait for it, close it, or pass replace=True",
             )
-    # The new one first: arguments that cannot work must not cost the old one.
-    made = make(*args, **kwargs)
-    if known is not None:
-        known.close()
-    _made[place] = made
-    _arguments[place] = arguments
-    return made
+    # The new cluster is created first, so that invalid arguments do not cost the old one.
+    cluster = create(*args, **kwargs)
+    if existing is not None:
+        existing.close()
+    _clusters[identity] = cluster
+    _arguments[identity] = arguments
+    return cluster
 
 
-def _say_again(known: Any, place: Place) -> None:
-    """Say in the notebook that the cluster is not a new one, once in each execution of a cell."""
+def _announce_reuse(cluster: Any, identity: Identity) -> None:
+    """Print that the cluster is not new, once per execution of a cell."""
     cell = current_cell()
-    if cell is None or _said.get(place) == cell:
+    if cell is None or _announced.get(identity) == cell:
         return
-    _said[place] = cell
-    which = f"Cluster {known.name!r}" if known.name else "The cluster of this cell"
-    runs = len(known.runs)
+    _announced[identity] = cell
+    subject = f"Cluster {cluster.name!r}" if cluster.name else "The cluster of this cell"
+    runs = len(cluster.runs)
     kept = f" with its {runs} runs" if runs > 1 else " with its run" if runs else ""
-    print(f"{which} goes on{kept}. For a new one, {known._for_a_new_one}.")
+    advice = "name another home" if hasattr(cluster, "home") else "add replace=True"
+    print(f"{subject} goes on{kept}. For a new one, {advice}.")
 
 
-def _arguments_of(cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """The arguments by name, defaults included: `Cluster(3)` and `Cluster(masters=3)` are the same."""
+def _bound_arguments(cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Return all arguments by name, so that `Cluster(3)` and `Cluster(masters=3)` compare equal."""
     try:
         bound = signature_of(cls).bind(*args, **kwargs)
     except TypeError:
-        return args, kwargs  # the class itself will say what is wrong with them
+        return args, kwargs  # the constructor reports the error
     bound.apply_defaults()
     return {name: value for name, value in bound.arguments.items() if name != "replace"}
 
 
-def place_of(name: str | None) -> Place | None:
-    """What a cluster made now is known by; None in a script without a name."""
+def _identity(name: str | None) -> Identity | None:
+    """Return the identity of a cluster that is created now; None for an unnamed cluster outside a notebook."""
     if isinstance(name, str) and name:
         return ("name", name)
     cell = current_cell()
     if cell is None:
         return None
     cell_id, execution = cell
-    last, count = _counting.get(cell_id, (-1, 0))
+    last, count = _counts.get(cell_id, (-1, 0))
     count = count + 1 if last == execution else 0
-    _counting[cell_id] = (execution, count)
+    _counts[cell_id] = (execution, count)
     return ("cell", cell_id, str(count))
 
 
-def _equal(one: Any, other: Any) -> bool:
+def _are_equal(one: Any, other: Any) -> bool:
     try:
         return bool(one == other)
     except Exception:
-        # Arguments that cannot be compared (arrays, say) are not known to be the same.
-        return False
+        return False  # arguments that cannot be compared, such as arrays, count as different

@@ -6,13 +6,14 @@ Law: a value is taken over only if its task would make it again; in doubt the ta
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
 
-from agentflow.cluster.run import Run
+from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
-from agentflow.errors import InvalidConfig, ObjectLost, Unpicklable
+from agentflow.deploy.backend import Backend
+from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.files import is_as_it_was
@@ -20,27 +21,21 @@ from agentflow.execution.fingerprint import mark_of
 from agentflow.execution.unchanged import CodeMarks, unchanged, warn_of_doubts
 from agentflow.ids import AttemptId, RunId, TaskId
 
-if TYPE_CHECKING:
-    from agentflow.cluster.submit import Submitting
-
 __all__ = ["reusable"]
 
 NAMES_BYTES: Final = 1 << 20
 """Larger values are not searched for the files that they name."""
 
 
-def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> dict[TaskId, AttemptId]:
-    """The tasks whose values a run made already, with the attempts that made them."""
-    if not isinstance(run, Run) or run.id not in home._runs:
-        itself = f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in home.runs else ""
-        raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{itself}", field="reuse")
-    made = {
-        task: attempt for task, attempt in run.values_made().items() if not home._is_gone(run.id, attempt)
-    }
+def reusable(
+    backend: Backend, flow: Workflow, marks: CodeMarks, run: RunProgress, made: Mapping[TaskId, AttemptId]
+) -> dict[TaskId, AttemptId]:
+    """Return those of an earlier run's stored values, `made`, that the tasks of `flow` would compute again."""
+    objects = backend.calls.objects
     payload = ("payload", run.key)
-    if not made or payload not in home._bench.objects:
+    if not made or payload not in objects:
         return {}
-    table: CallTable = home._bench.objects.get(payload)
+    table: CallTable = objects.get(payload)
 
     def call_of(task: TaskId) -> Call | None:
         at = table.position.get(task)  # the workflow may have grown since
@@ -49,16 +44,16 @@ def reusable(home: Submitting, flow: Workflow, marks: CodeMarks, run: Run) -> di
     doubts: dict[TaskId, str] = {}
     compare = functools.partial(unchanged, run.flow, flow, now=marks, call_of=call_of, doubts=doubts)
     same = list(compare(was=run.marks))
-    for later in run._marks_at_retries:
+    for later in run.marks_at_retries:
         same = list(filter(set(compare(was=later)).__contains__, same))
-    sizes = _sizes_of(home, run.id)
+    sizes = _sizes_of(backend, run.id)
 
     def has_its_files(task: TaskId) -> bool:
         attempt = made.get(task, -1)
         if attempt < 0 or sizes.get(attempt, 0) > NAMES_BYTES:
             return True
         try:
-            return is_as_it_was(home._bench.objects.kept(("value", attempt)).value)
+            return is_as_it_was(objects.kept(("value", attempt)).value)
         except (
             ObjectLost,
             Unpicklable,
@@ -83,18 +78,18 @@ def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     return ""
 
 
-def _sizes_of(home: Submitting, run_id: RunId) -> dict[AttemptId, int]:
+def _sizes_of(backend: Backend, run_id: RunId) -> dict[AttemptId, int]:
     """How large the values are that the attempts of a run made."""
 
     def look() -> dict[AttemptId, int]:
-        run = home.plane().runs.get(run_id)
+        run = backend.plane().runs.get(run_id)
         return {} if run is None else {row.attempt: row.bytes for row in run.history}
 
-    return home.read(look)
+    return backend.read(look)
 
 
 def _up_to_date(
-    run: Run, flow: Workflow, tasks: Iterable[TaskId], has_its_files: Callable[[TaskId], bool]
+    run: RunProgress, flow: Workflow, tasks: Iterable[TaskId], has_its_files: Callable[[TaskId], bool]
 ) -> Iterator[TaskId]:
     """Yield those of a run's tasks for which nothing else would come of the tasks before them this time.
 
@@ -103,13 +98,13 @@ def _up_to_date(
     again for whoever needs it. `tasks` has those first that others wait for.
     """
     alike: set[TaskId] = set()
-    position, state, maker = run._position, run._state, run._value
+    position, state, maker = run.position, run.states, run.attempts
     for task in tasks:
         at, needs = position[task], flow.tasks[task]
         before = needs.dependencies
         if state[at] not in (StateCode.COMPLETED, StateCode.SKIPPED) or not alike.issuperset(before):
             continue
-        if at in run._errors:  # it had nothing to do, and may have now
+        if at in run.errors:  # it had nothing to do, and may have now
             continue
         is_tolerant = needs.when is not TriggerRule.ALL_SUCCESS and state[at] == StateCode.COMPLETED
         if is_tolerant and any(maker[position[each]] > maker[at] for each in before):

@@ -1,82 +1,312 @@
-"""A run: one execution of a workflow, held in a notebook; its results, and what one does with it."""
+"""`Run`, the handle for one execution of a workflow."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol, Self
 
 from agentflow._util.other_names import Advising
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.text import plural
 from agentflow._util.tracebacks import without_ours
 from agentflow._util.views import Watchable, find
-from agentflow.cluster.lost_results import ResultReader
 from agentflow.cluster.names_elsewhere import OF_RUN
-from agentflow.cluster.run_progress import Cancelled
-from agentflow.cluster.run_waiting import RunWaiting
-from agentflow.core.control.commands import ErrorReport
+from agentflow.cluster.results import COMPLETED, ResultReader, ResultSource, wait_for
+from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.origin import Origin
-from agentflow.core.scheduling import MapHandle, TaskHandle
+from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.handles import HasOutput, RunOutput
+from agentflow.deploy.backend import Backend
+from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import (
-    AgentflowError,
     InvalidConfig,
     NoSuchTask,
     ObjectLost,
+    Refused,
     TaskCancelled,
     TaskFailed,
-    TaskSkipped,
     UpstreamFailed,
 )
 from agentflow.execution.call_runner import Missing
 from agentflow.execution.compile import task_id_of
-from agentflow.execution.failures import own_error
-from agentflow.execution.slot_lending import is_in_task
-from agentflow.execution.unchanged import marks_of
-from agentflow.ids import AttemptId, TaskId
+from agentflow.execution.slot_lending import is_in_task, lending, order_here
+from agentflow.execution.unchanged import CodeMarks, marks_of
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.observe.diagnosis import diagnose_task
 from agentflow.observe.explaining import Explanation
+from agentflow.observe.tables.frames import RunFrames
+from agentflow.observe.waiting import Watcher
 
-if TYPE_CHECKING:
-    from agentflow.observe.tables.frames import RunFrames
-
-
-COMPLETED = int(StateCode.COMPLETED)
-"""As a plain integer, because it is compared for every result of a map."""
-
-NO_WORD = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
+__all__ = ["Cancelled", "Run", "cluster_of", "draw", "progress_of"]
 
 
-@errors_end_at_caller()
-class Run(RunWaiting, HasOutput, Watchable, Advising):
-    """One execution of a workflow; made by `Cluster.submit`.
+class Cancelled(int):
+    """The number of tasks that were cancelled.
 
     Attributes
     ----------
-    id : str
-        `run-1`, `run-2`, ... in the order the masters took them.
-    flow : Workflow
-        What runs.
-    ends : tuple of str
-        The tasks and maps that no other task waited for when it was submitted.
-    key : str
-        The submission's idempotency key: submitting again with it gives this run.
+    still_running : tuple of str
+        The tasks whose functions are still running, because a Python thread cannot be stopped from outside.
+    """
+
+    still_running: tuple[str, ...]
+
+    def __new__(cls, count: int, still_running: Iterable[str] = ()) -> Cancelled:  # noqa: D102
+        made = super().__new__(cls, count)
+        made.still_running = tuple(still_running)
+        return made
+
+    def __repr__(self) -> str:
+        tasks = plural(int(self), "task")
+        if not self.still_running:
+            return f"<{tasks} cancelled>"
+        return f"<{tasks} cancelled; still running in their threads: {', '.join(self.still_running)}>"
+
+
+class _Manager(ResultSource, Protocol):
+    """The part of `RunManager` that a run uses."""
+
+    cluster: Any
+
+    @property
+    def backend(self) -> Backend: ...
+    def cancel(self, run: RunId) -> Cancelled: ...
+    def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int: ...
+    def forget(self, run: RunId) -> None: ...
+    def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]: ...
+
+
+@errors_end_at_caller()
+class Run(HasOutput, Watchable, Advising):
+    """One execution of a workflow, as returned by `Cluster.submit` and `Cluster.map`.
+
+    A task has *settled* once it has completed, failed, been skipped or been cancelled. A run is done when all its tasks
+    have settled. In a coroutine, `await run` waits for that, and `async for task in run` works like `as_completed`.
+
+    Examples
+    --------
+    >>> import agentflow as af
+    >>> sim = af.Simulation(masters=1, workers=1)
+    >>> run = sim.map(abs, [-1, -2, -3])
+    >>> run.result()
+    [1, 2, 3]
+    >>> run
+    <Run run-1 'map abs': 3 completed>
     """
 
     _other_names = OF_RUN
 
     _aside = frozenset({"marks", "values_made"})
 
+    def __init__(
+        self,
+        run_id: RunId,
+        flow: Workflow,
+        ids: tuple[TaskId, ...],
+        key: str,
+        home: _Manager,
+        ends: tuple[TaskId, ...],
+    ) -> None:
+        self._manager = home
+        self._progress = RunProgress(home.backend, run_id, flow, ids, key, ends)
+
+    # --- Attributes -----------------------------------------------------------------------------------------
+
+    @property
+    def id(self) -> RunId:
+        """`run-1`, `run-2` and so on, in the order in which the masters accepted the runs."""
+        return self._progress.id
+
+    @property
+    def flow(self) -> Workflow:
+        """The workflow that was submitted."""
+        return self._progress.flow
+
+    @property
+    def key(self) -> str:
+        """The idempotency key. Submitting again with this key returns this run."""
+        return self._progress.key
+
+    @property
+    def ends(self) -> tuple[TaskId, ...]:
+        """The final tasks and maps: those that no other task depended on at submission."""
+        return self._progress.ends
+
     @property
     def origin(self) -> Origin | None:
         """The URL, ref, commit and path that `Workflow.from_git` read the workflow from."""
         return self.flow.origin
 
-    # --- results ------------------------------------------------------------------------------------------
+    @property
+    def marks(self) -> CodeMarks | None:
+        """The fingerprints of the workflow's code, which `reuse=` compares."""
+        return self._progress.marks
+
+    @property
+    def tasks(self) -> tuple[TaskId, ...]:
+        """The task ids in order of submission, followed by those that tasks have added."""
+        return tuple(self._progress.ids)
+
+    @property
+    def done(self) -> bool:
+        """Whether every task has settled."""
+        return self._progress.done
+
+    @property
+    def ok(self) -> bool:
+        """Whether the run is done, and no task failed or was cancelled. Skipped tasks do not count against it."""
+        return self._progress.ok
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of tasks in each final state, and the number that are still `unsettled`."""
+        return self._progress.counts
+
+    def __len__(self) -> int:
+        return len(self._progress.ids)
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __repr__(self) -> str:
+        words = {"unsettled": "left"}
+        parts = [f"{count:,} {words.get(name, name.lower())}" for name, count in self.counts.items() if count]
+        return f"<Run {self.id} {self.flow.name!r}: {', '.join(parts) or 'no tasks'}>"
+
+    # --- Waiting --------------------------------------------------------------------------------------------
+
+    def wait(self, timeout: float | None = None, *, progress: bool = True) -> Self:
+        """Block until every task has settled. A failed task does not raise here.
+
+        Parameters
+        ----------
+        timeout : float, optional
+            The maximum number of seconds to wait.
+        progress : bool
+            Show a progress line in a notebook or terminal if the wait takes longer than half a second.
+
+        Returns
+        -------
+        Run
+            This run.
+
+        Raises
+        ------
+        TimedOut
+            If the timeout expires; the run continues. In a simulation also without a timeout, if the run can never
+            finish. The message explains what the first unfinished task is waiting for.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(int, "no number").wait()
+        >>> run.done, run.ok
+        (True, False)
+        """
+        run = self._progress
+        self._check_not_waiting_for_itself()
+        self._wait(lambda: run.done, timeout, "all its tasks", attentive=False, goal="" if progress else None)
+        self._raise_if_lost()
+        return self
+
+    def _wait(
+        self,
+        done: Callable[[], bool],
+        timeout: float | None,
+        what: str | Callable[[], str],
+        *,
+        attentive: bool = True,
+        goal: str | None = None,
+    ) -> None:
+        """Call `wait_for`. Progress is shown unless `goal` is None; it names the awaited task, or is empty for all."""
+        watcher = None if goal is None else functools.partial(self._watcher, goal)
+        wait_for(self._progress, done, timeout, what, attentive=attentive, watcher=watcher)
+
+    def _watcher(self, goal: str = "") -> Watcher:
+        return Watcher(self._progress, self, goal)
+
+    def _raise_if_lost(self) -> None:
+        if self._progress.lost is not None:
+            raise self._progress.lost
+
+    def _check_not_waiting_for_itself(self, task: int = -1) -> None:
+        """Raise if the caller is the task at this position, or, by default, any task of this run."""
+        caller = None if self._progress.done else order_here(self._progress.backend.calls)
+        if caller is not None and caller.run == self.id and task in (-1, caller.task):
+            raise Refused(
+                f"{caller.id!r} is a task of {self.id}, so it would wait for its own end; return the value, or wait for other "
+                "tasks by name: run.result(task)"
+            )
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        backend = self._progress.backend
+        if backend.moves_time and not backend.is_moving:
+            return self.wait()
+        with lending(backend.calls, self.id), self._watcher() as watcher:
+            if not backend.moves_time:
+                watcher.follow()
+            yield from asyncio.wrap_future(self._progress.when_done()).__await__()
+        self._raise_if_lost()
+        return self
+
+    def as_completed(self, timeout: float | None = None) -> Iterator[TaskId]:
+        """Yield the ids of the tasks in the order in which they settle.
+
+        Parameters
+        ----------
+        timeout : float, optional
+            Seconds after which `TimedOut` is raised if tasks are left.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).map(abs, [-1, -2])
+        >>> sorted(run.result(task) for task in run.as_completed())
+        [1, 2]
+        """
+        run, clock = self._progress, self._progress.backend.clock
+        timeout = checked_timeout(timeout)
+        deadline = None if timeout is None else clock() + timeout
+        seen = 0
+        while True:
+            with run.changed:
+                new, done = run.settled[seen:], run.done
+            yield from (run.ids[task] for task in new)
+            seen += len(new)
+            if done and seen == len(run.settled):
+                break
+            self._wait_for_more(seen, None if deadline is None else max(0.0, deadline - clock()))
+        self._raise_if_lost()
+
+    async def __aiter__(self) -> AsyncIterator[TaskId]:
+        run, backend = self._progress, self._progress.backend
+        seen = 0
+        while True:
+            with run.changed:
+                new, done = run.settled[seen:], run.done
+            for task in new:
+                yield run.ids[task]
+            seen += len(new)
+            if done and seen == len(run.settled):
+                break
+            if backend.moves_time and not backend.is_moving:
+                self._wait_for_more(seen, None)
+            else:
+                with lending(backend.calls, self.id):
+                    await asyncio.wrap_future(run.when_changed(seen))
+        self._raise_if_lost()
+
+    def _wait_for_more(self, seen: int, timeout: float | None) -> None:
+        run = self._progress
+        self._wait(lambda: run.done or len(run.settled) > seen, timeout, "more tasks")
+
+    # --- Results --------------------------------------------------------------------------------------------
 
     def result(
         self,
@@ -85,60 +315,72 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         *,
         progress: bool = True,
     ) -> Any:
-        """Give what a task returned, waiting for it.
+        """Wait for a task and return its result.
 
         Parameters
         ----------
         task : str or handle, optional
-            Which one; without it the only task that no other waits for. The handle of a `map` gives a list.
+            The task; by default the workflow's only final task. For the handle of a `map`, the result is a list.
         timeout : float, optional
-            Seconds to wait at most.
+            The maximum number of seconds to wait.
         progress : bool
             As for `wait`.
 
         Raises
         ------
         TaskFailed
-            If its function raised; the exception is the cause.
+            If the task's function raised. Its exception is the cause.
         UpstreamFailed, TaskSkipped, TaskCancelled
-            If it never ran, had nothing to do, or was cancelled.
+            If a dependency failed, the task was skipped, or it was cancelled.
         ObjectLost
-            If its value was released, or is lost and cannot be computed again. A cluster of processes computes a lost
-            value again, and this call waits for it.
+            If the value was released, or is lost and cannot be recomputed. A cluster of processes recomputes a lost
+            value, and this call waits for it.
         TimedOut
-            If the time is over; the run goes on.
+            If the timeout expires; the run continues.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> flow = af.Workflow("sums")
+        >>> total = flow.add(sum, [1, 2, 3])
+        >>> square = flow.add(pow, total, 2)
+        >>> run = af.Simulation(masters=1, workers=1).submit(flow)
+        >>> run.result(), run.result(total)
+        (36, 6)
         """
+        run = self._progress
         if task is None:
             task = self._only_end()
         name = task_id_of(task)
-        shown = None if not progress else "" if self.ends == (name,) else name
+        goal = None if not progress else "" if run.ends == (name,) else name
         if isinstance(task, MapHandle) and task.static:
-            return self._results_of([self._find(each.id) for each in task], timeout, shown)
-        at = self._find(name)
-        self._check_is_not_in(at)
-        reader = ResultReader(self, (at,), timeout)
-        self._wait(lambda: self._done or self._state[at] in SETTLED, timeout, repr(name), shown=shown)
-        if self._lost is not None and self._state[at] not in SETTLED:
-            raise self._lost
-        return reader.outcome(at)
+            return self._results_of([run.find(each.id) for each in task], timeout, goal)
+        at = run.find(name)
+        self._check_not_waiting_for_itself(at)
+        reader = ResultReader(self._manager, run, (at,), timeout)
+        self._wait(lambda: run.done or run.states[at] in SETTLED, timeout, repr(name), goal=goal)
+        if run.states[at] not in SETTLED:
+            self._raise_if_lost()
+        return reader.read(at)
 
-    def _results_of(self, tasks: list[int], timeout: float | None, shown: str | None) -> list[Any]:
-        """Wait for several tasks at once, or for the first in their order that has no value; give what they returned."""
-        ended, reader = 0, ResultReader(self, tasks, timeout)
+    def _results_of(self, tasks: list[int], timeout: float | None, goal: str | None) -> list[Any]:
+        """Return the results of several tasks; stop waiting as soon as the next one in order has no value."""
+        run, completed = self._progress, 0
+        reader = ResultReader(self._manager, run, tasks, timeout)
 
         def is_over() -> bool:
-            nonlocal ended
-            while ended < len(tasks) and self._state[tasks[ended]] == COMPLETED:
-                ended += 1
-            return self._done or ended == len(tasks) or self._state[tasks[ended]] in SETTLED
+            nonlocal completed
+            while completed < len(tasks) and run.states[tasks[completed]] == COMPLETED:
+                completed += 1
+            return run.done or completed == len(tasks) or run.states[tasks[completed]] in SETTLED
 
         if is_in_task():
             for each in tasks:
-                self._check_is_not_in(each)
-        self._wait(is_over, timeout, lambda: repr(self._ids[tasks[ended]]), shown=shown)
-        if self._lost is not None and ended < len(tasks) and self._state[tasks[ended]] not in SETTLED:
-            raise self._lost
-        return [reader.outcome(each) for each in tasks]
+                self._check_not_waiting_for_itself(each)
+        self._wait(is_over, timeout, lambda: repr(run.ids[tasks[completed]]), goal=goal)
+        if completed < len(tasks) and run.states[tasks[completed]] not in SETTLED:
+            self._raise_if_lost()
+        return [reader.read(each) for each in tasks]
 
     def results(
         self,
@@ -147,54 +389,96 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         *,
         progress: bool = True,
     ) -> dict[TaskId, Any]:
-        """Give every task's value, waiting for all.
+        """Wait for all tasks and return their results.
 
         Parameters
         ----------
         errors : {"raise", "skip", "return"}
-            What to do with tasks that have none: raise the first error, leave them out, or put the error in
-            the value's place.
+            How to treat tasks without a result: raise the first error, leave them out, or return the error in place of
+            the result.
         timeout : float, optional
-            Seconds to wait at most.
+            The maximum number of seconds to wait.
         progress : bool
             As for `wait`.
 
         Returns
         -------
         dict
-            Task id to value, in order of submission.
+            The results by task id, in order of submission.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).map(int, ["1", "two", "3"])
+        >>> list(run.results(errors="skip").values())
+        [1, 3]
         """
         if errors not in ("raise", "skip", "return"):
             raise InvalidConfig(f"errors must be 'raise', 'skip' or 'return', not {errors!r}", field="errors")
-        reader = ResultReader(self, None, timeout)
+        reader = ResultReader(self._manager, self._progress, None, timeout)
         self.wait(timeout, progress=progress)
-        return self._known(errors, reader, range(len(self._ids)))
+        return self._read_all(errors, reader, range(len(self)))
 
     def values_so_far(self) -> dict[TaskId, Any]:
-        """Give the values of the tasks that have completed, without waiting for more."""
-        settled = [at for at, state in enumerate(bytes(self._state)) if state in SETTLED]
-        return self._known("skip", ResultReader(self, waits=False), settled)
+        """Return the results of the tasks that have completed, without waiting."""
+        settled = [at for at, state in enumerate(bytes(self._progress.states)) if state in SETTLED]
+        return self._read_all("skip", ResultReader(self._manager, self._progress, waits=False), settled)
 
-    def _known(
+    def _read_all(
         self, errors: Literal["raise", "skip", "return"], reader: ResultReader, tasks: Iterable[int]
     ) -> dict[TaskId, Any]:
-        """Read the values of tasks that have settled."""
         found: dict[TaskId, Any] = {}
+        ids = self._progress.ids
         for at in tasks:
-            name = self._ids[at]
             try:
-                found[name] = reader.outcome(at)
+                found[ids[at]] = reader.read(at)
             except (TaskFailed, UpstreamFailed, TaskCancelled, ObjectLost) as error:
                 if errors == "raise":
                     raise
                 if errors == "return":
-                    found[name] = error
+                    found[ids[at]] = error
         return found
 
+    def values_made(self) -> dict[TaskId, AttemptId]:
+        """Return the attempt that produced each value that is still kept, by task."""
+        return self._progress.kept_values()
+
+    def missing(self) -> list[Missing]:
+        """List the settled tasks that have no result, with their states."""
+        run = self._progress
+        return [
+            Missing(run.ids[at], StateCode(run.states[at]).name)
+            for at in dict.fromkeys(run.settled)
+            if run.states[at] in SETTLED and run.attempts[at] < 0
+        ]
+
+    def output(self, task: TaskId | TaskHandle | MapHandle | None = None) -> RunOutput | list[RunOutput]:
+        """Return a handle to a task's result, to use as an argument in another workflow.
+
+        The run itself serves as the handle of its only final task: `flow.add(fn, run)`.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            The task; by default the only final task.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=1)
+        >>> first = sim.submit(pow, 2, 10)
+        >>> sim.submit(str, first.output("pow")).result()
+        '1024'
+        """
+        task = self._only_end() if task is None else task
+        if isinstance(task, MapHandle) and task.static:
+            return [RunOutput(self._manager.cluster, self.id, self._task_id(each), self) for each in task]
+        return RunOutput(self._manager.cluster, self.id, self._task_id(task), self)
+
     def _only_end(self) -> TaskHandle | MapHandle:
-        ends = self.ends
+        ends = self._progress.ends
         if len(ends) == 1:
-            return self.flow[ends[0]]
+            return self._progress.flow[ends[0]]
         if not ends:
             raise InvalidConfig(f"{self.id} has no tasks, so it has no result", field="task")
         raise InvalidConfig(
@@ -203,99 +487,32 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
             field="task",
         )
 
-    def _find(self, name: TaskId) -> int:
-        at = self._position.get(name)
-        if at is None:
-            raise NoSuchTask(f"{self.id} has no task {name!r}; run.tasks lists them", task=name)
-        return at
+    def _task_id(self, task: TaskId | TaskHandle | MapHandle) -> TaskId:
+        name = task_id_of(task)
+        self._progress.find(name)
+        return name
 
-    def _outcome(self, at: int) -> Any:
-        """Give a settled task's value, or raise what stands in its place."""
-        state, name = self._state[at], self._ids[at]
-        if state == COMPLETED:
-            if at in self._released:
-                if why := self._home.why_no_retry(self.id):
-                    raise ObjectLost(f"the value of {name!r} of {self.id} is gone: {why}", key=name)
-                raise ObjectLost(
-                    f"the value of {name!r} was released when no task needed it any more; submit(keep=...) keeps "
-                    f"it, and run.retry(tasks=[{name!r}]) computes it again",
-                    key=name,
-                )
-            try:
-                return self._home.value_of(self._value[at])
-            except ObjectLost:
-                raise ObjectLost(
-                    f"the value of {name!r} of {self.id} is gone: {self._home.why_gone(self.id, name)}",
-                    key=name,
-                ) from None
-        if state not in SETTLED:
-            raise ObjectLost(f"{name!r} of {self.id} is being computed again; wait for it", key=name)
-        if state == StateCode.CANCELLED:
-            raise TaskCancelled(f"{name!r} of {self.id} was cancelled before it finished", task=name)
-        if state == StateCode.SKIPPED:
-            raise self._skipped(at)
-        raise self._failure(at)
-
-    def _skipped(self, at: int) -> AgentflowError:
-        name, root = self._ids[at], self._roots.get(at)
-        if root is None:
-            told = self._errors.get(at)
-            why = (
-                f": {told.report.message}"
-                if told and told.report.message
-                else ", and nothing failed; run.explain(task) says why"
-            )
-            return TaskSkipped(f"{name!r} of {self.id} was skipped{why}", task=name, root=None)
-        cause = self._ids[root]
-        if self._state[root] == StateCode.CANCELLED:
-            return TaskCancelled(
-                f"{name!r} of {self.id} never ran: {cause!r} before it was cancelled", task=name
-            )
-        failure = self._failure(root)
-        error = UpstreamFailed(
-            f"{name!r} of {self.id} never ran: {cause!r} before it failed: {_reason(self._errors.get(root))}",
-            task=name,
-            root=cause,
-        ).with_traceback(failure.__traceback__)
-        error.__cause__ = failure.with_traceback(None)
-        return error
-
-    def _failure(self, at: int) -> TaskFailed:
-        """The error of a failed task; its traceback leads to where the user's function raised."""
-        name, failure = self._ids[at], self._errors.get(at) or NO_WORD
-        report, raised = failure.report, self._home.error_of(failure.attempt)
-        # The attempt's number counts those of all runs, so in the message it would read as that many tries.
-        where = f" on {failure.worker}" if failure.attempt >= 0 else ""
-        shown = f"\n\n{report.traceback}" if report.traceback and raised is None else ""
-        error = TaskFailed(
-            f"{name!r} of {self.id} failed{where}: {_reason(failure)}{shown}",
-            task=name,
-            attempt=failure.attempt,
-            worker=failure.worker,
-            traceback=report.traceback,
-        )
-        if raised is None:
-            error.__cause__ = own_error(report)
-        else:
-            error.__cause__ = raised.error
-            error.__traceback__ = raised.trace
-        return error
-
-    # --- what one does with it ----------------------------------------------------------------------------
+    # --- Control --------------------------------------------------------------------------------------------
 
     def cancel(self) -> Cancelled:
         """Cancel every task that has not settled.
 
-        A Python thread cannot be stopped: a function that runs goes on to its end, its result is refused, and
-        another thread takes its place meanwhile. A process is killed.
+        A task in a process is killed. A Python thread cannot be stopped, so its function runs to the end and its result
+        is discarded; a new thread takes over the slot meanwhile.
 
         Returns
         -------
         Cancelled
-            How many tasks were cancelled; its `still_running` names those whose functions go on.
+            The number of cancelled tasks. Its `still_running` names those whose functions are still running.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=0).map(abs, [1, 2]).cancel()
+        <2 tasks cancelled>
         """
-        self._check_there()
-        return self._home.cancel(self.id)
+        self._check_known_to_masters()
+        return self._manager.cancel(self.id)
 
     def retry(
         self,
@@ -303,57 +520,71 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
         failed_only: bool = True,
         tasks: TaskId | TaskHandle | MapHandle | Iterable[TaskId | TaskHandle] | None = None,
     ) -> Run:
-        """Run tasks again that have come to their end; what they need and is gone is computed again too.
+        """Run settled tasks again. Inputs that they need and that are no longer stored are recomputed.
 
-        A task that returned a workflow is not called again: the tasks of that workflow are. Nor is one that completed without
-        the values of those that failed (`when="all_done"`): `submit(flow, reuse=run)` computes it too.
+        A task that returned a workflow is not called again; the tasks of that workflow are. A task that completed despite
+        failed dependencies (`when="all_done"`) is not run again either; `submit(flow, reuse=run)` recomputes it.
 
         Parameters
         ----------
         failed_only : bool
-            What failed, was cancelled or never ran because of that; otherwise every task.
+            Retry only the tasks that failed or were cancelled, and those that never ran as a result. If false, run every
+            task again.
         tasks : str, handle, or list of these, optional
-            These tasks instead; their values are kept then, whatever `keep=` said.
+            Run these tasks instead. Their results are then kept, regardless of `keep=`.
 
         Returns
         -------
         Run
-            Itself, under way again.
+            This run.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> inputs = ["42", "not yet"]
+        >>> run = af.Simulation(masters=1, workers=1).submit(lambda: int(inputs.pop())).wait()
+        >>> run.ok, run.retry().result()
+        (False, 42)
         """
-        self._check_there()
+        self._check_known_to_masters()
         if isinstance(tasks, str | TaskHandle) or (isinstance(tasks, MapHandle) and not tasks.static):
             tasks = [tasks.id if isinstance(tasks, MapHandle) else tasks]
-        names = () if tasks is None else tuple(task_id_of(task) for task in tasks)
-        for name in names:
-            self._find(name)
+        names = () if tasks is None else tuple(map(self._task_id, tasks))
         if tasks is None or names:
-            if (marks := marks_of(self.flow)) != self.marks and marks not in self._marks_at_retries:
-                self._marks_at_retries.append(marks)
-            self._home.retry(self, names, not failed_only)
+            run = self._progress
+            if (marks := marks_of(run.flow)) != run.marks and marks not in run.marks_at_retries:
+                run.marks_at_retries.append(marks)
+            self._manager.retry(self, names, not failed_only)
         return self
 
-    def _check_there(self) -> None:
-        """Refuse to ask the masters about a run that they do not know any more."""
-        if isinstance(self._lost, NoSuchTask):
-            raise self._lost
+    def _check_known_to_masters(self) -> None:
+        if isinstance(self._progress.lost, NoSuchTask):
+            raise self._progress.lost
 
     def rerun(self, task: TaskId | TaskHandle | None = None, *, debug: bool = False) -> Any:
-        """Call a task's function here, in this thread, with its real inputs; the run itself does not change.
+        """Call a task's function in this thread with its actual inputs. The run does not change.
 
         Parameters
         ----------
         task : str or handle, optional
-            Which one; the tasks before it have completed. Without it the only task that no other waits for.
+            A task whose dependencies have completed; by default the only final task.
         debug : bool
-            Open the debugger where it raises.
+            Open the debugger if the function raises.
 
         Returns
         -------
         Any
-            What the function returns.
+            The function's result.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=1).submit(int, "two").wait().rerun()
+        Traceback (most recent call last):
+        ValueError: invalid literal for int() with base 10: 'two'
         """
         name = task_id_of(self._only_end() if task is None else task)
-        call = self._home.perform_here(self, self._find(name))
+        call = self._manager.local_call(self._progress, self._progress.find(name))
         try:
             value = call()
             return asyncio.run(value) if asyncio.iscoroutine(value) else value
@@ -363,112 +594,83 @@ class Run(RunWaiting, HasOutput, Watchable, Advising):
             error.__traceback__ = without_ours(error.__traceback__)
             raise
 
-    def output(self, task: TaskId | TaskHandle | MapHandle | None = None) -> RunOutput | list[RunOutput]:
-        """Give what stands for a task's result among the arguments of another workflow's tasks.
-
-        The run itself does so for its only end: `flow.add(fn, run)`.
-
-        Parameters
-        ----------
-        task : str or handle, optional
-            Which one.
-        """
-        task = self._only_end() if task is None else task
-        if isinstance(task, MapHandle) and task.static:
-            return [RunOutput(self._home, self.id, self._ids[self._find(each.id)], self) for each in task]
-        name = task_id_of(task)
-        self._find(name)
-        return RunOutput(self._home, self.id, name, self)
-
     def release(self) -> None:
-        """Drop the run's values and tables on the cluster; what this object knows it keeps."""
-        self._home.forget(self.id)
+        """Delete the run's results and tables from the cluster. This object keeps the states of the tasks."""
+        self._manager.forget(self.id)
 
-    @property
-    def frames(self) -> RunFrames:
-        """The run's tables as DataFrames: `tasks()`, `attempts()`, `results()`, `errors()`."""
-        return self._home.run_frames(self)
-
-    @property
-    def plot(self) -> Any:
-        """Pictures of the run: `view()`, `graph()`, `gantt()`, `utilisation()`, `task(id)`.
-
-        Each gives a picture that shows itself and has `.save("x.svg" | "x.html" | "x.png")`; `gantt` and
-        `utilisation` draw on a matplotlib axis if one is passed.
-        """
-        return drawn("plot", self)
-
-    def gantt(self) -> Any:
-        """Give the picture of every attempt by worker and time."""
-        return self.plot.gantt()
-
-    def graph(self) -> Any:
-        """Give the picture of the graph, coloured by state, with the critical path."""
-        return self.plot.graph()
-
-    def report(self, path: str | os.PathLike[str]) -> Path:
-        """Write one self-contained HTML file: graph, Gantt, elections, workers, slowest tasks, errors, versions.
-
-        Parameters
-        ----------
-        path : str or path
-            Ends in `.html`.
-        """
-        written: Path = drawn("report", self)(path)
-        return written
+    # --- Inspection -----------------------------------------------------------------------------------------
 
     def explain(self, task: TaskId | TaskHandle | None = None) -> Explanation:
-        """Say in words why a task is where it is: what it waits for, or how it ended.
+        """Explain what a task is waiting for, or how it ended.
 
         Parameters
         ----------
         task : str or handle, optional
-            Which one. Without it the only task that no other waits for.
+            The task; by default the only final task.
 
         Returns
         -------
         Explanation
-            A text; `cause` names what it comes down to in one word, and the facts are attributes.
+            A string. Its `cause` names the reason in one word, and the details are attributes.
 
         Examples
         --------
         >>> from agentflow import Simulation
         >>> sim = Simulation(masters=3, workers=1, seed=7)
         >>> _ = sim.run_until(lambda s: len(s.plane().workers) == 1)
-        >>> run = sim.submit(int, group="gpu")
-        >>> said = run.explain("int")
-        >>> said.cause, said.group, said.groups
+        >>> why = sim.submit(int, group="gpu").explain()
+        >>> why.cause, why.group, why.groups
         ('no_group', 'gpu', ('default',))
         """
-        name = task_id_of(self._only_end() if task is None else task)
-        self._find(name)
-        return self._home.explain(self, name)
+        name = self._task_id(self._only_end() if task is None else task)
+        return diagnose_task(self._progress.backend, self.id, name)
 
-    def values_made(self) -> dict[TaskId, AttemptId]:
-        """Give the attempts that made the values which are kept, by task."""
-        with self._changed:
-            return {
-                name: self._value[at]
-                for at, name in enumerate(self._ids)
-                if self._state[at] == StateCode.COMPLETED and at not in self._released
-            }
+    @property
+    def frames(self) -> RunFrames:
+        """The run's tables as DataFrames: `tasks()`, `attempts()`, `results()` and `errors()`."""
+        return RunFrames(self._manager.cluster, self.id, self.values_so_far)
 
-    def missing(self) -> list[Missing]:
-        """List what has no value, with the reason."""
-        return [
-            Missing(self._ids[at], StateCode(self._state[at]).name)
-            for at in dict.fromkeys(self._settled)
-            if self._state[at] in SETTLED and self._value[at] < 0
-        ]
+    @property
+    def plot(self) -> Any:
+        """Pictures of the run: `view()`, `graph()`, `gantt()`, `utilisation()` and `task(id)`.
+
+        Each picture displays itself and has `.save(path)` for SVG, HTML and PNG. `gantt` and `utilisation` draw on a
+        matplotlib axis if one is passed.
+        """
+        return draw("plot", self)
+
+    def gantt(self) -> Any:
+        """Return a Gantt chart of all attempts, by worker and time."""
+        return self.plot.gantt()
+
+    def graph(self) -> Any:
+        """Return a picture of the task graph, coloured by state, with the critical path marked."""
+        return self.plot.graph()
+
+    def report(self, path: str | os.PathLike[str]) -> Path:
+        """Write a self-contained HTML report: graph, Gantt chart, elections, workers, slowest tasks, errors, versions.
+
+        Parameters
+        ----------
+        path : str or path
+            The file to write; it must end in `.html`.
+        """
+        written: Path = draw("report", self)(path)
+        return written
 
 
-def _reason(failure: TaskFailure | None) -> str:
-    report = (failure or NO_WORD).report
-    return f"{report.type}: {report.message}" if report.message else report.type
+def progress_of(run: Run) -> RunProgress:
+    """Return the state behind a run. This is a function so that it stays out of the public API."""
+    return run._progress
+
+
+def cluster_of(run: Run) -> Any:
+    """Return the `Cluster` or `Simulation` that a run belongs to."""
+    return run._manager.cluster
 
 
 def post_mortem(error: BaseException) -> None:
-    """Open the debugger where an exception was raised: IPython's own in a notebook."""
+    """Open the debugger where an exception was raised; in a notebook, IPython's debugger."""
     if "IPython" in sys.modules and sys.modules["IPython"].get_ipython() is not None:
         from IPython.core.debugger import Pdb
 
@@ -481,8 +683,8 @@ def post_mortem(error: BaseException) -> None:
         pdb.post_mortem(error.__traceback__)
 
 
-def drawn(kind: str, subject: Any) -> Any:
-    """Give a view by its kind; those who draw are imported now, and not before."""
-    draw = find(kind, type(subject))
-    assert draw is not None, f"{kind!r} of {type(subject).__name__} is registered by the provider of views"
-    return draw(subject)
+def draw(kind: str, subject: Any) -> Any:
+    """Call the view of this kind; the first call imports the notebook package."""
+    view = find(kind, type(subject))
+    assert view is not None, f"the notebook package registers {kind!r} for {type(subject).__name__}"
+    return view(subject)

@@ -1,319 +1,239 @@
-"""How far a run is, as the leader tells it.
+"""The state of a run's tasks, built from the updates that the leader sends.
 
-Law: a run knows what it was told and asks no leader for it, so it outlives every master that worked on it.
+Reading this state never contacts a master, so it stays available when the masters are down or the cluster is closed.
 """
 
 from __future__ import annotations
 
-import concurrent.futures
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Iterable
+from concurrent.futures import Future
+from typing import Any
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.text import plural
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import Progress, TaskFailure
 from agentflow.core.scheduling import Workflow
-from agentflow.errors import (
-    AgentflowError,
-    Closed,
-)
+from agentflow.deploy.backend import Backend
+from agentflow.errors import AgentflowError, Closed, NoSuchTask
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
-from agentflow.runtime.wait import Waitable
 
-if TYPE_CHECKING:
-    from agentflow.execution.failures import Raised
-    from agentflow.observe.explaining import Explanation
-    from agentflow.observe.tables.frames import RunFrames
-
-
-class Cancelled(int):
-    """How many tasks were cancelled, and which functions run on all the same.
-
-    Attributes
-    ----------
-    still_running : tuple of str
-        Tasks whose functions go on: a Python thread cannot be stopped from outside.
-    """
-
-    still_running: tuple[str, ...]
-
-    def __new__(cls, count: int, still_running: Iterable[str] = ()) -> Cancelled:
-        """Make one of the count and the names."""
-        made = super().__new__(cls, count)
-        made.still_running = tuple(still_running)
-        return made
-
-    def __repr__(self) -> str:
-        tasks = "1 task" if self == 1 else f"{int(self)} tasks"
-        if not self.still_running:
-            return f"<{tasks} cancelled>"
-        return f"<{tasks} cancelled; still running in their threads: {', '.join(self.still_running)}>"
-
-
-class Home(Protocol):
-    """What a run needs of the cluster it runs on."""
-
-    def value_of(self, attempt: AttemptId) -> Any:
-        """Give the value that an attempt returned."""
-        ...
-
-    def error_of(self, attempt: AttemptId) -> Raised | None:
-        """Give what an attempt raised, if it is still kept."""
-        ...
-
-    def cancel(self, run: RunId) -> Cancelled:
-        """Cancel what has not settled; give how many tasks that were."""
-        ...
-
-    def retry(self, run: RunProgress, tasks: tuple[TaskId, ...], everything: bool) -> int:
-        """Run tasks again; give how many."""
-        ...
-
-    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
-        """Have those of the values computed again that the store has lost; return their tasks."""
-        ...
-
-    def _delete_value(self, attempt: AttemptId) -> None:
-        """Delete the value that an attempt returned."""
-        ...
-
-    def perform_here(self, run: RunProgress, at: int) -> Callable[[], Any]:
-        """Give the call of a task, with its real inputs."""
-        ...
-
-    def forget(self, run: RunId) -> None:
-        """Release the run's values and tables."""
-        ...
-
-    def why_no_retry(self, run: RunId) -> str:
-        """Say why a run cannot be retried, and what to do instead; empty if it can."""
-        ...
-
-    def why_gone(self, run: RunId, task: TaskId) -> str:
-        """Say why a value is not there, and how it comes back."""
-        ...
-
-    def run_frames(self, run: RunProgress) -> RunFrames:
-        """Give the run's tables."""
-        ...
-
-    def explain(self, run: RunProgress, task: TaskId) -> Explanation:
-        """Say why a task is where it is."""
-        ...
-
-    def why_left(self, run: RunId) -> str:
-        """Say why the first of a run's tasks that has not settled does not move."""
-        ...
-
-    def counts_of(self, run: RunId) -> Sequence[int] | None:
-        """Count a run's tasks by state, as the masters know them; None if they do not know it."""
-        ...
-
-    def wait(self, signal: Waitable | None, done: Any, timeout: float | None) -> bool:
-        """Wait until `done()`; in virtual time, move time instead."""
-        ...
-
-    def clock(self) -> float:
-        """Seconds on the clock that `wait` goes by."""
-        ...
-
-    @property
-    def moves_time(self) -> bool:
-        """Whether nothing happens unless somebody waits, as in virtual time."""
-        ...
-
-    @property
-    def is_moving(self) -> bool:
-        """Whether somebody moves its time at this moment and calls us, as a handler in virtual time is called."""
-        ...
+__all__ = ["RunProgress"]
 
 
 class RunProgress:
-    """The part of a run that knows how far it is.
+    """Everything that this process knows about one run.
+
+    Tasks are identified by their position in `ids`. `update` runs on the loop's thread and holds `changed`; other threads
+    hold it to read several fields consistently.
 
     Parameters
     ----------
-    run_id : str
-        Which run.
-    flow : Workflow
-        What runs.
+    backend : Backend
+        The cluster. Values that the masters report as released are deleted from its store.
+    run_id, flow, key, ends
+        The attributes of `Run`.
     ids : tuple of str
-        Its tasks, in order of submission.
-    key : str
-        The submission's idempotency key.
-    home : Home
-        The cluster it runs on.
-    ends : tuple of str
-        The tasks and maps that no other task waited for when it was submitted; the workflow may grow since.
+        The tasks that were submitted, in order.
+
+    Attributes
+    ----------
+    marks : CodeMarks or None
+        The fingerprints of the code at submission, for `reuse=`.
+    marks_at_retries : list of CodeMarks
+        The fingerprints at each retry: a task that is retried on a thread sees the globals of that time.
+    states : bytearray
+        The `StateCode` of each task. Only the settled states are reported.
+    attempts : list of int
+        The attempt that produced each task's value, or -1.
+    settled : list of int
+        The tasks in the order in which they settled; a task that was retried appears again.
+    left : int
+        The number of tasks that have not settled.
+    version : int
+        The number of task changes received.
+    released : set of int
+        The tasks whose values the masters have released.
+    errors : dict of int to TaskFailure
+        The error of each failed task, and the reason of each task that skipped itself.
+    roots : dict of int to int
+        For each task that never ran, the upstream task that failed or was cancelled.
+    lost : AgentflowError or None
+        Why no more updates will arrive although the run has not finished.
+    attentive : int
+        The number of threads that wait for single tasks. Without any, waiters are woken only at the end.
     """
 
     def __init__(
         self,
+        backend: Backend,
         run_id: RunId,
         flow: Workflow,
         ids: tuple[TaskId, ...],
         key: str,
-        home: Home,
         ends: tuple[TaskId, ...],
     ) -> None:
+        self.backend = backend
         self.id = run_id
         self.flow = flow
-        self.marks: CodeMarks | None = None
-        # On threads, a task that is retried reads its globals as they are then.
-        self._marks_at_retries: list[CodeMarks] = []
-        self.ends = ends
         self.key = key
-        self._home = home
-        self._ids: list[TaskId] = list(ids)
-        self._position = {task: i for i, task in enumerate(ids)}
-        self._state = bytearray(len(ids))
-        self._value: list[AttemptId] = [-1] * len(ids)
-        # The ends in the order in which they came; a task that was run again has several.
-        self._settled: list[int] = []
-        self._left = len(ids)
-        self._heard = 0
-        self._released: set[int] = set()
-        self._errors: dict[int, TaskFailure] = {}
-        self._roots: dict[int, int] = {}
-        self._done = not ids
-        self._lost: AgentflowError | None = None
-        self._changed = free_in_children(threading.Condition())
-        # How many wait for less than the end: each waking costs, and there are many changes.
-        self._attentive = 0
-        self._listeners: list[concurrent.futures.Future[None]] = []
-        self._enders: list[concurrent.futures.Future[None]] = []
+        self.ends = ends
+        self.submitted = ids
+        self.marks: CodeMarks | None = None
+        self.marks_at_retries: list[CodeMarks] = []
+        self.ids: list[TaskId] = list(ids)
+        self.position = {task: i for i, task in enumerate(ids)}
+        self.states = bytearray(len(ids))
+        self.attempts: list[AttemptId] = [-1] * len(ids)
+        self.settled: list[int] = []
+        self.left = len(ids)
+        self.version = 0
+        self.released: set[int] = set()
+        self.errors: dict[int, TaskFailure] = {}
+        self.roots: dict[int, int] = {}
+        self.done = not ids
+        self.lost: AgentflowError | None = None
+        self.changed = free_in_children(threading.Condition())
+        self.attentive = 0
+        self._on_change: list[Future[None]] = []
+        self._on_end: list[Future[None]] = []
 
-    # --- what the leader tells ----------------------------------------------------------------------------
+    # --- Updates --------------------------------------------------------------------------------------------
 
-    def values_so_far(self) -> Mapping[TaskId, Any]:
-        """Give the values of the tasks that have completed, without waiting for more."""
-        raise NotImplementedError
-
-    def _hear(self, message: Any, final: bool) -> None:
-        """Take news of the run; called on the loop's thread."""
-        with self._changed:
+    def update(self, message: Any, final: bool) -> None:
+        """Apply a `Progress` message, or an error that ends the updates."""
+        with self.changed:
             if isinstance(message, Progress):
-                self._take(message)
+                self._apply(message)
             elif isinstance(message, AgentflowError):
-                self._lost = self._closed() if isinstance(message, Closed) else message
-                self._done = True
-            if self._done or self._attentive:
-                self._changed.notify_all()
-            told, self._listeners = self._listeners, []
-            if self._done:
-                told, self._enders = told + self._enders, []
-        for each in told:
-            if each.set_running_or_notify_cancel():
-                each.set_result(None)
+                self.lost = self._closed_error() if isinstance(message, Closed) else message
+                self.done = True
+            if self.done or self.attentive:
+                self.changed.notify_all()
+            futures, self._on_change = self._on_change, []
+            if self.done:
+                futures, self._on_end = futures + self._on_end, []
+        for future in futures:
+            if future.set_running_or_notify_cancel():
+                future.set_result(None)
 
-    def _end(self) -> None:
-        """The cluster was closed: what has not settled never will."""
-        if not self._done:
-            self._hear(self._closed(), True)
-
-    def _closed(self) -> Closed:
-        left = plural(self._left, "task")
-        return Closed(
-            f"the cluster was closed while {left} of {self.id} {'was' if self._left == 1 else 'were'} left",
-            run=self.id,
-        )
-
-    def _take(self, news: Progress) -> None:
-        for name in news.added:
-            self._position[name] = len(self._ids)
-            self._ids.append(name)
-        self._state.extend(bytes(len(news.added)))
-        self._value.extend([-1] * len(news.added))
-        self._left += len(news.added)
-        settled, states, values = self._settled, self._state, self._value
-        for task, state, value in zip(news.tasks, news.states, news.values, strict=True):
-            was, states[task], values[task] = states[task], state, value
+    def _apply(self, update: Progress) -> None:
+        for name in update.added:
+            self.position[name] = len(self.ids)
+            self.ids.append(name)
+        self.states.extend(bytes(len(update.added)))
+        self.attempts.extend([-1] * len(update.added))
+        self.left += len(update.added)
+        settled, states, attempts = self.settled, self.states, self.attempts
+        for task, state, attempt in zip(update.tasks, update.states, update.values, strict=True):
+            before, states[task], attempts[task] = states[task], state, attempt
             if state in SETTLED:
-                if was not in SETTLED:
+                if before not in SETTLED:
                     settled.append(task)
-                    self._left -= 1
+                    self.left -= 1
             else:
-                self._left += was in SETTLED
-                self._errors.pop(task, None)
-                self._roots.pop(task, None)
-            # It may have been tried again and have ended since: the news says whether this value was released.
-            self._released.discard(task)
-        self._heard += len(news.tasks)
-        self._errors.update(news.errors)
-        self._roots.update(news.roots)
-        for task in news.released:
-            self._released.add(task)
-            self._home._delete_value(self._value[task])
-        self._done = news.done
+                self.left += before in SETTLED
+                self.errors.pop(task, None)
+                self.roots.pop(task, None)
+            # The task may have been retried since its release; the update lists it again if the new value is gone too.
+            self.released.discard(task)
+        self.version += len(update.tasks)
+        self.errors.update(update.errors)
+        self.roots.update(update.roots)
+        for task in update.released:
+            self.released.add(task)
+            self.backend.calls.objects.delete(("value", attempts[task]))
+        self.done = update.done
 
-    def _resume(self, version: int, tasks: Iterable[int]) -> int:
-        """Be under way again, unless news of it came first; give how many changes were heard so far.
+    def abandon(self) -> None:
+        """End an unfinished run with `Closed`, because its cluster is gone."""
+        if not self.done:
+            self.update(self._closed_error(), True)
 
-        Parameters
-        ----------
-        version : int
-            How many changes of the run there were when these tasks had been brought back.
-        tasks : iterable of int
-            Which.
+    def _closed_error(self) -> Closed:
+        left = f"{plural(self.left, 'task')} of {self.id} {'was' if self.left == 1 else 'were'}"
+        return Closed(f"the cluster was closed while {left} left", run=self.id)
+
+    def resume(self, version: int = 0, tasks: Iterable[int] = ()) -> int:
+        """Mark the run as unfinished after a retry, and return `self.version`.
+
+        `tasks` become pending, unless the updates have already reached `version`, the run's version after the retry.
         """
-        with self._changed:
-            if self._heard < version:
+        with self.changed:
+            if self.version < version:
                 for task in tasks:
-                    if task < len(self._ids):
-                        self._left += self._state[task] in SETTLED
-                        self._state[task] = StateCode.PENDING
-            if self._done:
-                self._done, self._lost = False, None
-        return self._heard
+                    if task < len(self.ids):
+                        self.left += self.states[task] in SETTLED
+                        self.states[task] = StateCode.PENDING
+            if self.done:
+                self.done, self.lost = False, None
+        return self.version
 
-    # --- how far it is ------------------------------------------------------------------------------------
+    def reset(self) -> None:
+        """Forget all updates; a simulation that was rewound then repeats those from before its new present."""
+        RunProgress.__init__(self, self.backend, self.id, self.flow, self.submitted, self.key, self.ends)
 
-    @property
-    def done(self) -> bool:
-        """Whether every task has settled."""
-        return self._done
+    # --- Futures --------------------------------------------------------------------------------------------
 
-    @property
-    def tasks(self) -> tuple[TaskId, ...]:
-        """The ids of its tasks, in order of submission; those added meanwhile come last."""
-        return tuple(self._ids)
+    def when_done(self) -> Future[None]:
+        """Return a new future that completes with the run. Cancelling it does not affect the run."""
+        future: Future[None] = Future()
+        with self.changed:
+            if self.done:
+                future.set_result(None)
+            else:
+                self._on_end.append(future)
+        return future
+
+    def when_changed(self, seen: int) -> Future[None]:
+        """Return a future that completes at the next update, or at once if more than `seen` tasks have settled."""
+        future: Future[None] = Future()
+        with self.changed:
+            if self.done or len(self.settled) > seen:
+                future.set_result(None)
+            else:
+                self._on_change.append(future)
+        return future
+
+    # --- Reading --------------------------------------------------------------------------------------------
+
+    def find(self, task: TaskId) -> int:
+        """Return the position of a task, or raise `NoSuchTask`."""
+        at = self.position.get(task)
+        if at is None:
+            raise NoSuchTask(f"{self.id} has no task {task!r}; run.tasks lists them", task=task)
+        return at
 
     @property
     def counts(self) -> dict[str, int]:
-        """How many tasks ended in which state, and how many are still `unsettled`."""
-        counts = {state.name: 0 for state in StateCode if state in SETTLED}
-        with self._changed:
-            for state in SETTLED:
-                counts[state.name] = self._state.count(state)
-            return {**counts, "unsettled": self._left}
+        """The number of tasks in each settled state, and the number that are `unsettled`."""
+        with self.changed:
+            counts = {state.name: self.states.count(state) for state in StateCode if state in SETTLED}
+            return {**counts, "unsettled": self.left}
 
     @property
     def ok(self) -> bool:
-        """Whether it is done and nothing failed or was cancelled; tasks that a rule or their own function skipped are well."""
-        states = self._state
+        """Whether the run has finished, and no task failed or was cancelled."""
+        states = self.states
         return (
-            self._done
-            and self._lost is None
+            self.done
+            and self.lost is None
             and not (StateCode.FAILED in states or StateCode.CANCELLED in states)
         )
 
     @property
-    def _failed_with(self) -> dict[int, TaskFailure]:
-        """The errors of the tasks that failed; a task that skipped itself has only told its reason."""
-        errors = list(self._errors.items())
-        return {task: failure for task, failure in errors if self._state[task] != StateCode.SKIPPED}
+    def failures(self) -> dict[int, TaskFailure]:
+        """The entries of `errors` that are failures, and not reasons for skipping."""
+        errors = list(self.errors.items())
+        return {task: failure for task, failure in errors if self.states[task] != StateCode.SKIPPED}
 
-    def __len__(self) -> int:
-        return len(self._ids)
-
-    def __bool__(self) -> bool:
-        return True
-
-    def __repr__(self) -> str:
-        counts = self.counts
-        words = {"unsettled": "left"}
-        parts = [f"{count:,} {words.get(name, name.lower())}" for name, count in counts.items() if count]
-        return f"<Run {self.id} {self.flow.name!r}: {', '.join(parts) or 'no tasks'}>"
+    def kept_values(self) -> dict[TaskId, AttemptId]:
+        """Return the attempt of each completed task whose value has not been released."""
+        with self.changed:
+            return {
+                name: self.attempts[at]
+                for at, name in enumerate(self.ids)
+                if self.states[at] == StateCode.COMPLETED and at not in self.released
+            }

@@ -10,23 +10,24 @@ import datetime as dt
 import logging
 import threading
 import time
-from typing import TYPE_CHECKING, Any, Final
+import warnings
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from agentflow._util.cells import current_cell
 from agentflow._util.numeric import seconds
+from agentflow._util.tracebacks import level_of_caller
+from agentflow.cluster.run import Run
+from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.schedule_names import Work, default_name, is_same_work, plain_name, work_digest
-from agentflow.cluster.submit import Submitting, flow_of
+from agentflow.cluster.submit import flow_of
 from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling.cron import Cron
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.execution.caller_settings import CallerSettings
 
-if TYPE_CHECKING:
-    from agentflow.cluster.run import Run
-
-__all__ = ["Schedule", "next_time"]
+__all__ = ["Schedule", "next_time", "replace_schedules"]
 
 _log = logging.getLogger("agentflow")
 
@@ -68,7 +69,7 @@ class Schedule:
 
     def __init__(
         self,
-        cluster: Submitting,
+        runs: RunManager,
         work: Work,
         *,
         every: Any,
@@ -91,7 +92,7 @@ class Schedule:
         """Lets the masters notice other work under this name; empty if the caller chose the name."""
         self._cell = current_cell()
         self.last: Run | None = None
-        self._cluster, self._work = cluster, work
+        self._runs, self._work = runs, work
         self._settings = CallerSettings.capture()
         self._every, self._cron = span, None if cron is None else Cron(cron)
         self._zone = None if timezone is None else _zone(timezone)
@@ -186,14 +187,14 @@ class Schedule:
 
     def submit(self, due: float) -> Run | None:
         """Submit the run of a time, unless the one before it is still under way; asked again, it is the same run."""
-        cluster = self._cluster
-        cluster._check_open()
+        backend = self._runs.backend
+        backend.check_open()
         moment = dt.datetime.fromtimestamp(due, dt.UTC).isoformat(timespec="milliseconds")
         key = key_of(self.name, moment)
         # The masters would refuse it too, but only after its functions and arguments were stored.
-        before = cluster.read(lambda: open_run_of(cluster.plane().tables, self.name))
+        before = backend.read(lambda: open_run_of(backend.plane().tables, self.name))
         if before is not None and self.last is None:
-            self.last = cluster.attach(before.id)
+            self.last = self._runs.attach(before.id)
         is_known_done = (
             before is not None and self.last is not None and self.last.id == before.id and self.last.done
         )
@@ -202,7 +203,7 @@ class Schedule:
         else:
             flow, tick = flow_of(self._work, (), {}), Tick(self.name, due, self._digest)
             try:
-                self.last = cluster._submit(flow, key, None, settings=self._settings, tick=tick)
+                self.last = self._runs.submit(flow, key, settings=self._settings, tick=tick)
             except Refused as error:
                 if not getattr(error, "is_left_out", False):
                     raise
@@ -216,6 +217,25 @@ class Schedule:
         last = "" if self.last is None else f", last {self.last.id}"
         state = "stopped" if self._end.is_set() else f"next {self.next:%Y-%m-%d %H:%M:%S}"
         return f"<Schedule {self.name!r} ({self._when()}): {state}{last}>"
+
+
+def replace_schedules(schedules: list[Schedule], new: Schedule) -> list[Schedule]:
+    """Stop the schedules that `new` replaces, start it, and return those that are running."""
+    running = [each for each in schedules if not each.is_stopped]
+    replaced = [each for each in running if new.is_successor_of(each)]
+    for other in running:
+        if other.name == new.name and other not in replaced:
+            warnings.warn(
+                f"the new schedule stops {other!r}, which has the same name but other work or other times. "
+                "To keep both, give each its own name=; to replace one without this warning, give both the same",
+                RuntimeWarning,
+                stacklevel=level_of_caller(),
+            )
+            replaced.append(other)
+    for other in replaced:
+        other.stop()
+    new.start()
+    return [*(each for each in running if each not in replaced), new]
 
 
 class _LocalZone(dt.tzinfo):

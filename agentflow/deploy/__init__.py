@@ -1,7 +1,12 @@
-"""The nodes of a cluster: what a person may ask for, how they are started, and masters that come and go.
+"""The nodes of a cluster, and the interface through which `Cluster` and `Simulation` reach them.
 
-`Cluster` and `Simulation` each hold one `Deployment`, which adds masters, workers and clients to the host. `checks`
-refuses bad settings before anything starts. `masters` starts and stops masters and reads what they hold, `membership`
-follows masters that join or leave until they have, and `worker_spec` describes what a worker offers. `own_nodes` has the
-nodes of a user's own classes and who of them can send to whom, `makers` what makes them.
+`Backend` is that interface. `RealtimeBackend` is the base of the two implementations that run on an event loop.
+
+Every backend has a `Deployment`, which adds masters, workers and clients to a host and reads their state. It never waits;
+the backend's driver advances time.
+
+- `masters` starts and stops masters, and `membership` takes them through Raft's configuration changes.
+- `worker_spec` describes the slots and resources of a worker.
+- `custom_nodes` runs the user's own node classes on a topology.
+- `checks` validates a cluster's arguments before anything is started.
 """

@@ -155,7 +155,7 @@ def worker_specs(
     specs = []
     for group, count in groups.items():
         if engines and _is_engine(count):
-            specs.append(checked_spec(WorkerSpec(group, places_of(count), executor=count)))
+            specs.append(checked_spec(WorkerSpec(group, slots_of(count), executor=count)))
             continue
         amount = whole(count)
         if amount is None:
@@ -187,7 +187,7 @@ def _is_engine(value: Any) -> bool:
     return not (value is None or isinstance(value, bool) or number(value) is not None)
 
 
-def places_of(executor: Any) -> int:
+def slots_of(executor: Any) -> int:
     """How many calls an executor runs at once, as far as it says."""
     if isinstance(executor, str) and executor == "processes":
         return core_count()

@@ -12,10 +12,9 @@ from agentflow.core.nodes.client import Client
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.makers import Maker
+from agentflow.deploy.custom_nodes import CustomNodes, NodeFactory
 from agentflow.deploy.masters import MasterNodes
 from agentflow.deploy.membership import MembershipChanges
-from agentflow.deploy.own_nodes import OwnNodes
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig, NoSuchNode, Refused
 from agentflow.ids import NodeId
@@ -72,7 +71,7 @@ class Deployment(MasterNodes):
         self.worker_specs: dict[NodeId, WorkerSpec] = {}
         self._workers_made = 0
         self._clients: dict[NodeId, None] = {}
-        self.own = OwnNodes(host, seed)
+        self.custom = CustomNodes(host, seed)
 
     @property
     def trace(self) -> Trace:
@@ -106,15 +105,16 @@ class Deployment(MasterNodes):
         """Have a master leave the others, and take it off the host when it has."""
         self.changes.leave(node_id)
 
-    def let_go(self, node_id: NodeId) -> None:
+    def stop_waiting(self, node_id: NodeId) -> None:
         """Nobody waits any more for a master to come or go; it does so when it can."""
-        self.changes.let_go(node_id)
+        self.changes.stop_waiting(node_id)
 
     # --- workers and clients --------------------------------------------------------------------------------
 
     def add_worker(self, spec: WorkerSpec) -> NodeId:
         """Start a worker; give its id."""
-        self.check_led("a worker would have nobody to work for")
+        self.check_starts_workers()
+        self.check_led("a worker would get no tasks")
         self._workers_made += 1
         while (worker_id := f"worker-{self._workers_made}") in self.host.nodes:
             self._workers_made += 1  # a client has that name
@@ -163,14 +163,22 @@ class Deployment(MasterNodes):
         retry = max(0.05, min(self.raft.election_timeout_ms, self.raft.replication_timeout_ms / 3) / 1000)
         return Client(node_id, self.master_ids, retry, first=(incarnation << 32) + 1)
 
-    def remake(self, node_id: NodeId, make: Maker) -> None:
+    def remake(self, node_id: NodeId, make: NodeFactory) -> None:
         """Have the next life of a node of the user's own made by something else."""
-        self.own.makers[node_id] = make
+        self.custom.factories[node_id] = make
 
     def check_led(self, therefore: str) -> None:
         """Refuse what needs masters where there are none."""
         if not self.master_ids:
             raise Refused(f"there are no masters, so {therefore}; make the cluster with masters=3")
+
+    def check_starts_workers(self) -> None:
+        """Raise `Refused` if workers cannot be started from here."""
+        if not self.starts_nodes:
+            raise Refused(
+                "workers of this cluster are started on their machines and register themselves: "
+                "`agentflow worker NAME --masters ...`"
+            )
 
     def check_node(self, node_id: NodeId) -> NodeId:
         """Refuse an id that names no node of the host."""

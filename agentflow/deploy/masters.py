@@ -119,7 +119,7 @@ class MasterNodes:
 
     def ask_master(self, node_id: NodeId, request: ConfigChange | Transfer) -> None:
         """Ask a master to change the membership, or to let another lead; what comes of it is seen there."""
-        self.host.ask(node_id, request, nobody)
+        self.host.ask(node_id, request, ignore_reply)
 
     def membership(self) -> ConfState | None:
         """Who the members are, as the leader has it in force; None without one."""
@@ -192,5 +192,5 @@ def master_config(
     )
 
 
-def nobody(answer: object, final: bool) -> None:
+def ignore_reply(answer: object, final: bool) -> None:
     """Nobody waits for this answer: what came of it is seen in who leads."""

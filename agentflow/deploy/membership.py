@@ -60,7 +60,7 @@ class MembershipChanges:
         """Name a master that is still joining and that nobody waits for."""
         return next((node for node, is_awaited in self.joining.items() if not is_awaited), None)
 
-    def let_go(self, node_id: NodeId) -> None:
+    def stop_waiting(self, node_id: NodeId) -> None:
         """Nobody waits for this master any more; it comes or goes all the same, unless no leader heard of it."""
         if node_id in self.joining:
             self.joining[node_id] = False
@@ -69,7 +69,7 @@ class MembershipChanges:
         else:
             self.leaving.pop(node_id, None)
 
-    def missed_without(self, node_id: NodeId) -> tuple[NodeId, ...]:
+    def missing_without(self, node_id: NodeId) -> tuple[NodeId, ...]:
         """Name the masters out of the leader's reach, if without this one the others would lack a majority."""
         conf = self._masters.membership()
         if conf is None or node_id not in conf.voters:
@@ -142,7 +142,7 @@ class MembershipChanges:
         conf = raft.conf
         for node_id in self.leaving:
             self._begun.add(node_id)
-            if self.missed_without(node_id):
+            if self.missing_without(node_id):
                 continue
             if node_id != raft.id:
                 return ConfigChange.of(remove=[node_id], transition=Transition.IMPLICIT)

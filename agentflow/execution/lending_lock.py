@@ -29,12 +29,12 @@ class LendingLock(BlockingLock):
         lock: DistributedLock,
         key: str,
         *args: Any,
-        home: object,
+        calls: object,
         max_duration: Any = 0.0,
         **settings: Any,
     ) -> None:
         super().__init__(lock, key, *args, max_duration=max_duration, **settings)
-        self._home = home
+        self._calls = calls
         self._description = f"the lock {key!r}"
         self._waits = max_duration != 0.0
 
@@ -47,4 +47,4 @@ class LendingLock(BlockingLock):
             return await super().__aenter__()
 
     def _slot_lent(self) -> AbstractContextManager[None]:
-        return lending(self._home, self._description) if self._waits else nullcontext()
+        return lending(self._calls, self._description) if self._waits else nullcontext()

@@ -45,7 +45,7 @@ class Lender(Protocol):
         """Resume an attempt whose wait has ended."""
         ...
 
-    def is_of(self, home: object) -> bool:
+    def is_of(self, calls: object) -> bool:
         """Return whether the lender belongs to this cluster.
 
         Run ids such as `run-1` are not unique across clusters.
@@ -100,10 +100,10 @@ def is_in_task() -> bool:
     return _here() is not None
 
 
-def order_here(home: object) -> Order | None:
+def order_here(calls: object) -> Order | None:
     """Return the current task's order if the task belongs to this cluster, otherwise None."""
     slot = _here()
-    return None if slot is None or not slot[0].is_of(home) else slot[1]
+    return None if slot is None or not slot[0].is_of(calls) else slot[1]
 
 
 def level_here() -> int:
@@ -113,14 +113,14 @@ def level_here() -> int:
 
 
 @contextmanager
-def lending(home: object, run: RunId) -> Iterator[None]:
+def lending(calls: object, run: RunId) -> Iterator[None]:
     """Lend the current task's slot for the duration of a block that waits for `run`. Outside a task, do nothing."""
     slot = _here()
     if slot is None:
         yield
         return
     lender, order = slot
-    lender.lend(order.attempt, run if lender.is_of(home) else f"{run} of another cluster")
+    lender.lend(order.attempt, run if lender.is_of(calls) else f"{run} of another cluster")
     try:
         yield
     finally:

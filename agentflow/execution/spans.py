@@ -9,7 +9,8 @@ Message attributes follow OpenTelemetry's semantic conventions for messaging.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from concurrent.futures import Future
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 from opentelemetry import context, trace
@@ -21,10 +22,9 @@ from agentflow.core.agents.messages import AgentMessage
 from agentflow.errors import NotYet, TaskSkipped
 from agentflow.execution.current_task import CurrentTask, current_task
 
-if TYPE_CHECKING:
-    from agentflow.cluster.run import Run
-
 __all__ = ["attempt", "begin_attempt", "end", "handling", "stamped", "submit", "traceparent", "within"]
+
+_Run = TypeVar("_Run")
 
 _carrier: Final = TraceContextTextMapPropagator()
 
@@ -65,14 +65,25 @@ def end(span: Span, error: BaseException | None = None) -> None:
 # --- runs -------------------------------------------------------------------------------------------------
 
 
-def submit(name: str, begin: Callable[[str], Run]) -> Run:
+class _Progress(Protocol):
+    id: str
+
+    @property
+    def counts(self) -> dict[str, int]: ...
+    @property
+    def ok(self) -> bool: ...
+    def when_done(self) -> Future[None]: ...
+
+
+def submit(name: str, begin: Callable[[str], _Run], progress_of: Callable[[_Run], _Progress]) -> _Run:
     """Submit a run by `begin(traceparent)`, in a span that ends with the run, or when its cluster is closed here."""
     span = _tracer().start_span(f"run {name}")
     try:
-        run = begin(traceparent(span))
+        handle = begin(traceparent(span))
     except BaseException as error:
         end(span, error)
         raise
+    run = progress_of(handle)
     span.set_attribute("agentflow.run", run.id)
 
     def ended(_: Any) -> None:
@@ -83,8 +94,8 @@ def submit(name: str, begin: Callable[[str], Run]) -> Run:
             span.set_status(Status(StatusCode.ERROR, told))
         span.end()
 
-    run._join().add_done_callback(ended)
-    return run
+    run.when_done().add_done_callback(ended)
+    return handle
 
 
 # --- attempts ---------------------------------------------------------------------------------------------

@@ -290,9 +290,9 @@ class WorkerRunner:
             self.runner.replace(order.batch or attempt)
             self._notify(Wait(attempt, run))
 
-    def is_of(self, home: object) -> bool:
-        """Return whether this worker belongs to a given cluster."""
-        return getattr(home, "_bench", None) is self._calls
+    def is_of(self, calls: object) -> bool:
+        """Return whether this worker belongs to the cluster with this `CallRunner`."""
+        return calls is self._calls
 
     def take_back(self, attempt: AttemptId) -> None:
         """Resume an attempt. It runs alongside any task that has taken its slot in the meantime."""

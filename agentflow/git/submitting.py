@@ -119,7 +119,7 @@ class Submitter:
 def open_cluster(address: ClusterAddress) -> Any:
     """Connect to the cluster, starting it if it is a stopped home."""
     if address.masters:
-        from agentflow.remote.connected_cluster import connect
+        from agentflow.cluster.cluster import connect
 
         return connect(address.masters, tls=address.tls)
     from agentflow.cluster.cluster import Cluster

@@ -21,7 +21,7 @@ from agentflow.ids import NodeId
 from agentflow.model_checker.invariants import while_up
 from agentflow.model_checker.path import Path, follow, senders
 from agentflow.model_checker.space import Event, Space
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
 __all__ = ["Step", "new_simulation", "shortened", "simulated", "steps_of", "tidied"]
@@ -118,7 +118,7 @@ def simulated(space: Space, events: Sequence[Event], eventually: Iterable[Proper
     if path.next_timer()[0]:
         sim.run_for(0)
     else:
-        sim._world.start_nodes()
+        world_of(sim).start_nodes()
         _finish_writes(sim)
     replay = _Replay(sim, path)
     for event in events:
@@ -169,7 +169,7 @@ class _Replay:
     def _match(self) -> bool:
         """Pair up the messages that the last event sent; each node sends them in the same order in both."""
         local = self._path.space.locals
-        pending = {sent.message: sent for _, sent in self._sim._world.driver.pending()}
+        pending = {sent.message: sent for _, sent in world_of(self._sim).driver.pending()}
         theirs = sorted((sent.source, number) for number, sent in pending.items() if number not in self._seen)
         ours = sorted(self._path.sent, key=lambda message: local.messages[message].source)
         self._seen.update(pending)
@@ -182,7 +182,7 @@ class _Replay:
 
 def _finish_writes(sim: Simulation) -> None:
     """Complete pending disk writes. Unlike `run_for(0)`, this does not fire timers of 0 seconds."""
-    while sim._world.host.busy:
+    while world_of(sim).host.busy:
         sim.step()
 
 

@@ -15,7 +15,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.model_checker.counterexample import new_simulation
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
 __all__ = ["cross_check", "random_simulation"]
@@ -41,16 +41,16 @@ def random_simulation(space: Space, seed: int) -> Simulation:
     slowest = rng.choice((10, 1000))
     network = Network(latency_ms=slowest if problem.fifo else (1, slowest))
     sim = new_simulation(space, seed, network)
-    driver, tells = sim._world.driver, list(problem.tells)
+    driver, tells = world_of(sim).driver, list(problem.tells)
     crashes, copies, losses = problem.crash, problem.duplicate, problem.lose
     timeouts = math.inf if problem.timeouts is None else problem.timeouts
-    sim._world.start_nodes()
+    world_of(sim).start_nodes()
     for _ in range(EVENTS):
         pending, name, draw = driver.pending(), rng.choice(space.names), rng.random()
         deadline, count = _next_timers(sim)
         is_timer = deadline <= (pending[0][0] if pending else math.inf)
         is_stuck = is_timer and (deadline == math.inf or count > timeouts)
-        if sim._world.host.busy:
+        if world_of(sim).host.busy:
             sim.step()
         elif sim.node(name) is None and draw < 0.5:
             sim.restart(name)
@@ -79,7 +79,7 @@ def random_simulation(space: Space, seed: int) -> Simulation:
 
 def _next_timers(sim: Simulation) -> tuple[float, int]:
     """Return the earliest timer deadline, and the number of timers that have it."""
-    machines = (sim._world.host.machine(name) for name in sim._world.nodes)
+    machines = (world_of(sim).host.machine(name) for name in world_of(sim).nodes)
     due = [at for each in machines if isinstance(each, CallbackMachine) for at in each.timers.values()]
     first = min(due, default=math.inf)
     return first, due.count(first)

@@ -15,7 +15,7 @@ from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import Property, property_of
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import checked_seed
-from agentflow.deploy.makers import checked_nodes
+from agentflow.deploy.custom_nodes import checked_nodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.exploration import Exploration, ExploreCall

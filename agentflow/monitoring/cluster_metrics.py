@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from tornado.web import Application
 
 from agentflow._util.views import at_end
+from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.ids import NodeId
 from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics import MetricsPage, text_of
@@ -20,15 +21,14 @@ from agentflow.monitoring.metrics_samples import Reading, Sample, unpack_reading
 from agentflow.transport.http import WebServer
 from agentflow.transport.tcp import Tally
 
-if TYPE_CHECKING:
-    from agentflow.cluster.cluster import Cluster
-
 __all__ = ["MetricsServer", "metrics_of", "serve"]
 
 REST: Final = "other"
 """The value of `node` for clients, agents and nodes of people's own, and for the locks of a notebook's process."""
 
-_servers: Final[weakref.WeakKeyDictionary[Cluster, dict[str, MetricsServer]]] = weakref.WeakKeyDictionary()
+_servers: Final[weakref.WeakKeyDictionary[RealtimeBackend, dict[str, MetricsServer]]] = (
+    weakref.WeakKeyDictionary()
+)
 
 
 class MetricsServer:
@@ -42,8 +42,8 @@ class MetricsServer:
         Whether it serves no more.
     """
 
-    def __init__(self, cluster: Cluster, listen: str | int) -> None:
-        known = weakref.ref(cluster)
+    def __init__(self, backend: RealtimeBackend, listen: str | int) -> None:
+        known = weakref.ref(backend)
 
         async def read() -> str:
             there = known()
@@ -64,41 +64,42 @@ class MetricsServer:
         return f"<metrics at {self.url}>"
 
 
-def serve(cluster: Cluster, listen: str | int) -> MetricsServer:
+def serve(backend: RealtimeBackend, listen: str | int) -> MetricsServer:
     """Serve a cluster's metrics; at a place where they are served already, it is the same server."""
-    servers, place = _servers.setdefault(cluster, {}), str(listen)
+    servers, place = _servers.setdefault(backend, {}), str(listen)
     if place not in servers or servers[place].is_closed:
-        servers[place] = server = MetricsServer(cluster, listen)
-        at_end(cluster, server.close)
+        servers[place] = server = MetricsServer(backend, listen)
+        at_end(backend, server.close)
     return servers[place]
 
 
-def metrics_of(cluster: Cluster) -> str:
+def metrics_of(backend: RealtimeBackend) -> str:
     """Write the metrics of all nodes of a cluster."""
-    meter = cluster._meter or cluster._driver.call(_meter_for, cluster)
+    meter = backend.meter or backend.driver.call(_meter_for, backend)
     meter.catch_up()  # here, so that the nodes need not wait for it
-    told = cluster._measures()
+    told = backend.process_metrics()
     readings = [unpack_reading(each) for each in told.values() if each is not None]
     silent = [node for node, each in told.items() if each is None]
-    roles = _roles(cluster)
+    roles = _roles(backend)
     down = Reading(tuple(Sample("node_up", (node, roles[node]), 0.0) for node in silent if node in roles))
-    return text_of([cluster._driver.call(meter.read), *readings, down])
+    return text_of([backend.driver.call(meter.read), *readings, down])
 
 
-def _roles(cluster: Cluster) -> dict[NodeId, str]:
-    deployment = cluster._deployment
+def _roles(backend: RealtimeBackend) -> dict[NodeId, str]:
+    deployment = backend.deployment
     return {
         **dict.fromkeys(deployment.master_ids, "master"),
         **dict.fromkeys(deployment.worker_specs, "worker"),
     }
 
 
-def _meter_for(cluster: Cluster) -> Meter:
-    if cluster._meter is not None:  # another thread was first
-        return cluster._meter
-    known = weakref.ref(cluster)
+def _meter_for(backend: RealtimeBackend) -> Meter:
+    meter: Meter | None = backend.meter
+    if meter is not None:  # another thread was first
+        return meter
+    known = weakref.ref(backend)
 
-    def there() -> Cluster:
+    def there() -> RealtimeBackend:
         found = known()
         assert found is not None, "a cluster reads its own meter"
         return found
@@ -109,9 +110,9 @@ def _meter_for(cluster: Cluster) -> Meter:
             if node not in elsewhere:
                 yield from tallies
 
-    host, locks = cluster._deployment.host, cluster._locks.tally
-    has_peers = bool(cluster.refusals())  # where all nodes are in one process, nobody connects
-    cluster._meter = Meter(
+    host, locks = backend.deployment.host, backend.locks.tally
+    has_peers = bool(backend.refusals())  # where all nodes are in one process, nobody connects
+    meter = backend.meter = Meter(
         host, lambda: _roles(there()), REST, locks=locks, refused=refused if has_peers else None
     )
-    return cluster._meter
+    return meter

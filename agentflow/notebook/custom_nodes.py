@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
-from agentflow.cluster.facade import Facade
+from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
@@ -18,12 +18,15 @@ NODES = 24
 Row = tuple[str, str, str, str]
 
 
-def has_only_custom_nodes(cluster: Facade) -> bool:
+def has_only_custom_nodes(cluster: ClusterAPI) -> bool:
     """Whether a cluster has custom nodes and no masters."""
-    return bool(cluster._deployment.own.makers) and not cluster._deployment.master_ids
+    return (
+        bool(backend_of(cluster).deployment.custom.factories)
+        and not backend_of(cluster).deployment.master_ids
+    )
 
 
-def rows(cluster: Facade) -> list[Row]:
+def rows(cluster: ClusterAPI) -> list[Row]:
     """Return one row for each node: its id, status, attributes and decisions.
 
     Examples
@@ -35,15 +38,15 @@ def rows(cluster: Facade) -> list[Row]:
     >>> rows(Simulation(nodes={"a": Light}, seed=1).run_for(1))
     [('a', 'up', 'colour=red, since=0.0', 'go')]
     """
-    names = list(cluster._deployment.own.makers)[:NODES]
-    host = cluster._deployment.host
+    names = list(backend_of(cluster).deployment.custom.factories)[:NODES]
+    host = backend_of(cluster).deployment.host
     decided: dict[str, list[str]] = {}
     for record in cluster.records():
         if record.kind == "decide":
             decided.setdefault(record.node, []).append(str(record.payload))
 
     def look() -> list[Row]:
-        held = held_by(cluster, names)
+        held = held_by(backend_of(cluster), names)
         return [
             (
                 name,
@@ -64,18 +67,18 @@ def rows(cluster: Facade) -> list[Row]:
     )
 
 
-def custom_nodes_text(cluster: Facade) -> str:
+def custom_nodes_text(cluster: ClusterAPI) -> str:
     """Return a summary line, followed by a line for each node."""
     verdict = violation_of(cluster)
     lines = [repr(cluster), *([] if verdict is None else [f"  {_headline(verdict)}"])]
     for name, state, held, decided in rows(cluster):
         text = [state, held, f"decided {decided}" if decided else ""]
         lines.append(f"  {name}: {'; '.join(filter(None, text))}")
-    more = len(cluster._deployment.own.makers) - NODES
+    more = len(backend_of(cluster).deployment.custom.factories) - NODES
     return "\n".join(clean(line)[:300] for line in [*lines, *([f"  and {more} more"] if more > 0 else [])])
 
 
-def custom_nodes_html(cluster: Facade) -> str:
+def custom_nodes_html(cluster: ClusterAPI) -> str:
     """Return the space-time diagram and a table of the nodes' state. A violation, if any, comes first."""
     verdict = violation_of(cluster)
     if verdict is not None:
@@ -83,7 +86,7 @@ def custom_nodes_html(cluster: Facade) -> str:
     return f"{diagram(cluster).html()}<div class='agentflow'>{folded('as a table', _table(cluster))}</div>"
 
 
-def violation_html(sim: Facade, verdict: Verdict | None) -> str:
+def violation_html(sim: ClusterAPI, verdict: Verdict | None) -> str:
     """Return a diagram that marks the violating event, and a table of the nodes' final state."""
     if verdict is None:
         picture = diagram(sim, state=True)
@@ -94,7 +97,7 @@ def violation_html(sim: Facade, verdict: Verdict | None) -> str:
     return f"{picture.html()}{_table(sim)}"
 
 
-def violation_of(cluster: Facade) -> Verdict | None:
+def violation_of(cluster: ClusterAPI) -> Verdict | None:
     """Return a simulation's verdict if it violated a property. Long runs are not checked and give None."""
     if not isinstance(cluster, Simulation) or cluster.is_moving or len(cluster.trace) > RECORDS:
         return None
@@ -115,7 +118,7 @@ def _headline(verdict: Verdict) -> str:
     return f"✗ violated: {worst.promise}: {verdict_summary(worst)}"
 
 
-def _table(cluster: Facade) -> str:
+def _table(cluster: ClusterAPI) -> str:
     found = rows(cluster)
     shown = 4 if any(decided for *_, decided in found) else 3
     return table(

@@ -16,10 +16,10 @@ from agentflow._util.text import plural
 from agentflow._util.views import view
 from agentflow.agents.agent import AgentCommunication, status_of
 from agentflow.check import Outcome, Verdict
-from agentflow.cluster.facade import Facade
-from agentflow.cluster.handles import MasterHandle, WorkerHandle
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.handles import MasterHandle, WorkerHandle, backend_of_node
 from agentflow.cluster.raftnode import RaftNode
-from agentflow.cluster.run import Run
+from agentflow.cluster.run import Run, progress_of
 from agentflow.core.scheduling import TaskNode, WorkerRegistry, Workflow
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import Refused
@@ -75,12 +75,12 @@ def _some(lines: Iterable[str], limit: int) -> list[str]:
 # --- a cluster ---------------------------------------------------------------------------------------------
 
 
-@view("text", Facade)
-def cluster_text(cluster: Facade) -> str:
+@view("text", ClusterAPI)
+def cluster_text(cluster: ClusterAPI) -> str:
     """Return a summary line, followed by a line for each node."""
     if has_only_custom_nodes(cluster):
         return custom_nodes_text(cluster)
-    status = published(cluster)
+    status = published(backend_of(cluster))
     lines = [panel.describe(status)]
     lines += _some((_master_line(row) for row in master_rows(status)), LINES // 2)
     lines += _some(
@@ -132,12 +132,12 @@ def format_counts(counts: Sequence[int]) -> str:
     )
 
 
-@view("html", Facade)
-def cluster_html(cluster: Facade) -> str:
+@view("html", ClusterAPI)
+def cluster_html(cluster: ClusterAPI) -> str:
     """Return the panel and equivalent tables. A cluster of only custom nodes shows their messages instead."""
     if has_only_custom_nodes(cluster):
         return custom_nodes_html(cluster)
-    status = published(cluster)
+    status = published(backend_of(cluster))
     tables = [
         table(
             "masters", ("id", "role", "term", "commit", "applied", "last"), master_rows(status), TABLE_ROWS
@@ -176,7 +176,7 @@ def difference_html(found: Difference) -> str:
 @view("text", Run)
 def run_text(run: Run) -> str:
     """Return a summary line, followed by the failed, running and retrying tasks."""
-    status = published_run(run)
+    status = published_run(progress_of(run))
     lines = [runs.describe(status) + (f" ({status.note})" if status.note else "")]
     lines += _some((f"  ✗ {task}: {kind}: {message}" for task, kind, message in status.errors), 6)
     lines += _some(
@@ -201,7 +201,7 @@ def task_rows(status: RunStatus) -> list[tuple[str, str, str]]:
 @view("html", Run)
 def run_html(run: Run) -> str:
     """Return the progress bar, graph and Gantt chart, and a table of the tasks."""
-    status = published_run(run)
+    status = published_run(progress_of(run))
     tables = []
     if status.errors:
         tables.append(table("errors", ("task", "exception", "message"), status.errors, 10))
@@ -248,7 +248,7 @@ def workflow_html(flow: Workflow) -> str:
 @view("html", WorkerHandle)
 def node_html(handle: Any) -> str:
     """Return a node's card, or one line if the node was removed."""
-    status = published(handle._home)
+    status = published(backend_of_node(handle))
     known = {*(m.id for m in status.masters), *(w.id for w in status.workers)}
     return (
         node_picture(status, handle.id).html()
@@ -422,17 +422,17 @@ def _code(shown: Experiment) -> str:
 
 # --- named views ----------------------------------------------------------------------------
 
-view("plot", Facade)(ClusterPlots)
+view("plot", ClusterAPI)(ClusterPlots)
 view("plot", Run)(RunPlots)
-view("diagram", Facade)(lambda cluster: partial(diagram, cluster))
-view("film", Facade)(lambda cluster: partial(film, cluster))
+view("diagram", ClusterAPI)(lambda cluster: partial(diagram, cluster))
+view("film", ClusterAPI)(lambda cluster: partial(film, cluster))
 view("picture", Workflow)(workflow_picture)
 view("waiting", Run)(waiting_line)
-view("rich", Facade)(cluster_rich)
+view("rich", ClusterAPI)(cluster_rich)
 view("rich", Run)(run_rich)
 view("styled", ClusterFrames)(lambda frames: partial(styled, frames))
 view("styled", RunFrames)(lambda frames: partial(styled, frames))
-view("report", Facade)(lambda cluster: partial(report.cluster_report, cluster))
+view("report", ClusterAPI)(lambda cluster: partial(report.cluster_report, cluster))
 view("report", Run)(lambda run: partial(report.run_report, run))
 
 # --- live views: anywidget is imported when the first is made ------------------------------------------------
@@ -462,11 +462,11 @@ def _displayed(kind: str, subject: Any) -> bool:
     return kinds.displayed(kind, subject)
 
 
-for _subject, _kind in ((Facade, "cluster"), (Run, "run"), (Simulation, "player")):
+for _subject, _kind in ((ClusterAPI, "cluster"), (Run, "run"), (Simulation, "player")):
     view("widget", _subject)(partial(_live, _kind))
     view("display", _subject)(partial(_displayed, _kind))
 
 for _part in ("line", "runs", "queue", "workers", "locks", "agents", "messages", "refused"):
-    view(f"widget {_part}", Facade)(partial(_live, _part))
+    view(f"widget {_part}", ClusterAPI)(partial(_live, _part))
 
 warm()

@@ -9,8 +9,8 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from agentflow.cluster.facade import Facade
-from agentflow.cluster.run import Run
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.run import Run, progress_of
 from agentflow.notebook.html import clean
 from agentflow.notebook.pictures import panel
 from agentflow.notebook.pictures import run as runs
@@ -35,9 +35,9 @@ STATE_COLOURS: Final = {
 }
 
 
-def cluster_rich(cluster: Facade) -> RenderableType:
+def cluster_rich(cluster: ClusterAPI) -> RenderableType:
     """Return a summary, the masters, the workers and any problems."""
-    status = published(cluster)
+    status = published(backend_of(cluster))
     parts: list[RenderableType] = [Text(clean(panel.describe(status)), style="bold")]
     if status.masters:
         parts.append(_masters(status))
@@ -71,7 +71,7 @@ def role_of(master: MasterStatus, status: ClusterStatus) -> str:
 
 def run_rich(run: Run) -> RenderableType:
     """Return a summary, a progress bar and the failed tasks."""
-    status = published_run(run)
+    status = published_run(progress_of(run))
     parts: list[RenderableType] = [Text(clean(runs.describe(status)), style="bold"), bar(status)]
     parts += [
         Text(clean(f"✗ {task}: {kind}: {message}")[:300], style="red")

@@ -1,10 +1,9 @@
 """The client side of clusters whose nodes are separate processes.
 
-`af.Cluster(home=folder)` runs the nodes on this machine, and `af.connect(addresses)` attaches to nodes on
-other machines.
-The processes themselves are in `agentflow.server`. Both kinds are read and controlled like any other
-cluster, through a
-`ProcessHost`: crashing a node kills its process, and reading a node returns a local mirror of its state.
+`af.Cluster(home=folder)` runs the nodes on this machine, and `af.connect(addresses)` attaches to nodes on other machines.
+Both use a `RemoteBackend`, with a `HomeSite` or a `ConnectedSite` for what differs. The processes themselves are in
+`agentflow.server`. They are read and controlled like the nodes of any other cluster, through a `ProcessHost`: crashing a
+node kills its process, and reading a node returns a local mirror of its state.
 
 1. `home` is the folder that lists the nodes and their addresses; `home_settings` and `home_repair` create
    and repair its

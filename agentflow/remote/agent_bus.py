@@ -23,9 +23,9 @@ import msgspec
 from agentflow._util.forks import free_in_children
 from agentflow.agents.bus import BusMember
 from agentflow.agents.live import LiveBus
-from agentflow.cluster.base import ClusterBase
 from agentflow.core.agents.messages import AgentMessage, Presence, Reset
 from agentflow.core.record import Record
+from agentflow.deploy.backend import Backend
 from agentflow.ids import NodeId
 from agentflow.observe.status.details import MailStatus
 from agentflow.remote.agent_registry import AgentRegistry, NoRegistry
@@ -55,7 +55,7 @@ class ProcessBus(LiveBus):
     ----------
     driver : NetworkedDriver
         Runs this process's host. The bus is its gateway.
-    cluster : ClusterBase
+    backend : Backend
         Provides the trace of all processes.
     registry : AgentRegistry or NoRegistry
         Finds the other processes that have agents.
@@ -66,13 +66,13 @@ class ProcessBus(LiveBus):
     def __init__(
         self,
         driver: NetworkedDriver,
-        cluster: ClusterBase,
+        backend: Backend,
         registry: AgentRegistry | NoRegistry,
         process: NodeId,
     ) -> None:
-        super().__init__(driver, cluster.began, cluster.called)
+        super().__init__(driver, backend.began, backend.called)
         self.process_tag = process.partition(".")[2]
-        self._cluster = cluster
+        self._backend = backend
         self._registry = registry
         self._codec = _ContentCodec()
         self._process_of: dict[NodeId, NodeId] = {}
@@ -321,11 +321,11 @@ class ProcessBus(LiveBus):
 
     def read(self, fn: Callable[[], _T]) -> _T:
         """Call `fn` once the trace includes the events of all processes."""
-        return self._cluster.read(fn)
+        return self._backend.read(fn)
 
     def records(self) -> Iterable[Record]:
         """Return the trace of all processes, oldest first."""
-        return self._cluster.records()
+        return self._backend.records()
 
     def records_since(self, seq: int) -> list[Record]:
         """Return the records of the merged trace from sequence number `seq` on."""

@@ -254,13 +254,6 @@ class ConnectedDeployment(ProcessDeployment):
 
     # --- workers --------------------------------------------------------------------------------------------
 
-    def add_worker(self, spec: WorkerSpec) -> NodeId:
-        """Raise `Refused`: workers are started on their own machines."""
-        raise Refused(
-            "workers of this cluster are started on their machines and register themselves: "
-            "`agentflow worker NAME --masters ...`"
-        )
-
     def remove_worker(self, worker_id: NodeId) -> None:
         """Forget a worker that the masters have removed."""
         self.worker_specs.pop(worker_id, None)

@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from agentflow.agents.bus import BusMember
-from agentflow.cluster.base import ClusterBase
 from agentflow.core.agents.relayed import Answered, Attending, Neighbour, Question
 from agentflow.core.record import Record
+from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders, Refused, RequestTimeout
 from agentflow.ids import NodeId
 from agentflow.remote.agent_bus import ProcessBus
@@ -44,8 +44,8 @@ REGISTER_SECS: Final = 1.0
 class RelayedBus(ProcessBus):
     """A `ProcessBus` that routes through the masters."""
 
-    def __init__(self, driver: NetworkedDriver, cluster: ClusterBase, process: NodeId) -> None:
-        super().__init__(driver, cluster, NoRegistry(), process)
+    def __init__(self, driver: NetworkedDriver, backend: Backend, process: NodeId) -> None:
+        super().__init__(driver, backend, NoRegistry(), process)
         self._process = process
         self._claimed: set[NodeId] = set()
 

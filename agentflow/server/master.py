@@ -25,7 +25,7 @@ from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.masters import master_config, nobody
+from agentflow.deploy.masters import ignore_reply, master_config
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.node_problems import explained
@@ -141,7 +141,7 @@ class MasterProcess(NodeProcess):
     def _sync_wall_clock(self) -> None:
         machine, ahead = self.machine, self.driver.wall_ahead
         if machine is not None and abs(ahead - machine.clock.wall_ahead) > DRIFT_SECS:
-            self.host.ask(self.id, WallClock(ahead), nobody)
+            self.host.ask(self.id, WallClock(ahead), ignore_reply)
 
     def review(self, *, with_progress: bool = False) -> None:
         """Send the master's standing and the members in its log to its peers, and react to their standings."""
@@ -164,7 +164,7 @@ class MasterProcess(NodeProcess):
         if updates != self._proposed_disks:
             self._proposed_disks = updates
             for each in updates[1]:
-                self.host.ask(self.id, each, nobody)
+                self.host.ask(self.id, each, ignore_reply)
         self._campaign(machine)
 
     def _campaign(self, machine: Master) -> None:
@@ -184,7 +184,7 @@ class MasterProcess(NodeProcess):
             and len(ready_voters) >= majority(voters)
             and ready_voters[0] == self.id
         ):
-            self.host.ask(self.id, Campaign(), nobody)
+            self.host.ask(self.id, Campaign(), ignore_reply)
 
     def on_roster(self, master: NodeId, roster: Roster) -> None:
         """Use only the addresses. A master must follow the members in its own log, even while that is behind."""
@@ -235,7 +235,7 @@ class MasterProcess(NodeProcess):
             return
         for worker in gone:
             if worker in machine.plane.workers and worker not in machine.lead.departed:
-                self.host.ask(self.id, Departed(worker), nobody)
+                self.host.ask(self.id, Departed(worker), ignore_reply)
 
     def maintain(self) -> None:
         """Check the size of the tables, and restart the master if its disk has failed: there may be space again.
@@ -275,7 +275,7 @@ class MasterProcess(NodeProcess):
         request = operation.change or operation.transfer
         if request is None:
             raise Refused("the operation names no change")
-        self.host.ask(self.id, request, nobody)
+        self.host.ask(self.id, request, ignore_reply)
 
     def transfer_leadership(self) -> bool:
         """Ask the most up-to-date follower to take over; return False if there is none or this is not the leader."""
@@ -287,7 +287,7 @@ class MasterProcess(NodeProcess):
         if not others:
             return False
         if machine.raft.transferee is None:
-            self.host.ask(self.id, Transfer(max(others, key=lambda each: progress[each].match)), nobody)
+            self.host.ask(self.id, Transfer(max(others, key=lambda each: progress[each].match)), ignore_reply)
         return True
 
     def cluster_info(self) -> ClusterInfo:

@@ -10,7 +10,7 @@ import msgspec
 from agentflow.core.nodes.worker import Wait, Worker
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.deployment import EPOCHS_PER_LIFE
-from agentflow.deploy.masters import nobody
+from agentflow.deploy.masters import ignore_reply
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.ids import NodeId
@@ -74,7 +74,7 @@ class WorkerProcess(NodeProcess):
         self.host.add(self.id, make)
 
     def _report_wait(self, worker: NodeId, wait: Wait) -> None:
-        self.driver.ask(worker, wait, nobody)
+        self.driver.ask(worker, wait, ignore_reply)
 
     @property
     def machine(self) -> Worker | None:

@@ -1,6 +1,6 @@
 """The same cluster in virtual time: what takes a minute takes a moment, and one seed is one history.
 
-`Simulation` is a `Facade` like `Cluster`, over the same machines. Its `World` holds everything that changes in virtual
+`Simulation` is a `ClusterAPI` like `Cluster`, on a `VirtualBackend`. Its `World` holds everything that changes in virtual
 time. What a person does from outside (kill a node, submit a run) is an `Act` in the `Journal`. Seed and journal
 together determine the run, so any moment of it can be computed again.
 
@@ -14,18 +14,18 @@ together determine the run, so any moment of it can be computed again.
 
 1. `Copies.before` gives the latest copy of the world from before that moment; without one, a new `World` begins.
 2. `replay` repeats the acts of the journal on it, up to the moment, without calling the functions of tasks again.
-3. `_compare` holds the repeated trace against the first one. If they differ, something took random numbers or the time
+3. `Timeline._check_same_trace` holds the repeated trace against the first one. If they differ, something took random numbers or the time
    from outside the seed, and that is an error.
 
 The modules:
 
-- `simulation`, `base`, `world`, `simulated_host`: the class, how time moves, and what has a state.
+- `simulation`, `backend`, `world`, `simulated_host`: the class, how time moves, and what has a state.
 - `journal`, `recording`, `script`, `recipe`: what was done from outside, also as Python and as a value.
-- `rewind`, `checkpoints`, `replay`, `determinism`, `moment`: going back, and the proof that this is possible.
+- `timeline`, `checkpoints`, `replay`, `determinism`, `moment`: going back, and the proof that this is possible.
 - `other_classes`: the same run again with other classes for the nodes.
 - `live_story`: what was done to a live cluster, to be done again here.
-- `by_hand`, `timers`, `requests`: one message, one timer, one request at a time.
-- `faults`, `workloads`, `sweep`: what breaks the cluster, what keeps it busy, and many seeds at once
+- `manual_control`, `timers`, `requests`: one message, one timer, one request at a time.
+- `fault_plan`, `workloads`, `sweep`: what breaks the cluster, what keeps it busy, and many seeds at once
   (`in_processes` spreads them over the processors). `data_load` is the fuzzer's workload on large values.
 - `story`: what there is to see in a run, step by step.
 - `node_states`: what nodes of one's own hold, and since when.

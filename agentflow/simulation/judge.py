@@ -25,8 +25,7 @@ from agentflow.check import (
 from agentflow.check.decisions import DECISIONS, judge_decisions
 from agentflow.check.masters_tables import Held, judge_tables
 from agentflow.check.verdict import violated
-from agentflow.cluster.bad_moment import located
-from agentflow.cluster.judged import STEPS
+from agentflow.cluster.checking import STEPS, located
 from agentflow.core.control.snapshot import save
 from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId

@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from agentflow.cluster.cluster import Cluster
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.local_backend import LocalBackend
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.client import Command
@@ -23,11 +24,11 @@ from agentflow.core.raft.inputs import Transfer
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig, TaskNode, Workflow
 from agentflow.core.topology import Topology
-from agentflow.deploy.makers import Maker
+from agentflow.deploy.custom_nodes import NodeFactory
+from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
-from agentflow.remote.process_cluster import ProcessCluster
 from agentflow.transport.network import network_from
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class Story:
     masters: int
     workers: dict[str, int]
     max_tasks: int
-    nodes: dict[NodeId, Maker]
+    nodes: dict[NodeId, NodeFactory]
     topology: Topology
     latency_ms: tuple[float, float]
     raft: RaftConfig
@@ -178,18 +179,19 @@ def story_of(cluster: Any) -> Story:
     Refused
         If its trace does not tell everything.
     """
-    if not isinstance(cluster, Cluster):
+    if not isinstance(cluster, ClusterAPI) or not isinstance(backend_of(cluster), RealtimeBackend):
         raise InvalidConfig(f"give a live cluster, made with af.Cluster(), not {cluster!r}", field="cluster")
-    if isinstance(cluster, ProcessCluster):
+    backend = backend_of(cluster)
+    if not isinstance(backend, LocalBackend):
         raise Refused(
             "the nodes of this cluster are other processes, whose faults nobody writes down; a cluster without a home "
             "can be replayed"
         )
-    return cluster.read(lambda: _read(cluster))
+    return backend.read(lambda: _read(backend))
 
 
-def _read(cluster: Cluster) -> Story:
-    deployment = cluster._deployment
+def _read(backend: LocalBackend) -> Story:
+    deployment = backend.deployment
     if deployment.trace.dropped:
         raise Refused(
             "the cluster's trace no longer has its beginning; af.Cluster(trace_limit=None) keeps all of it"
@@ -197,7 +199,7 @@ def _read(cluster: Cluster) -> Story:
     records = list(deployment.trace)
     first = next((record.seq for record in records if record.kind in LATER), len(records))
     founders = {record.node for record in records[:first] if record.kind == "start"}
-    specs, makers = deployment.worker_specs, deployment.own.makers
+    specs, makers = deployment.worker_specs, deployment.custom.factories
     wires = deployment.host.initial_network
     workers: dict[str, int] = {}
     for node in sorted(founders):
@@ -210,35 +212,35 @@ def _read(cluster: Cluster) -> Story:
     deeds = [
         Deed(record.time, do, answers.get((record.node, record.type), math.inf))
         for record in records[first:]
-        if (do := _deed(record, cluster)) is not None
+        if (do := _deed(record, backend)) is not None
     ]
     deeds += [
         Deed(run.submitted_at, _submit(run), run.finished_at if run.done else math.inf)
-        for run in cluster.plane().runs.values()
+        for run in backend.plane().runs.values()
     ]
     # The trace notes the wires at the next message, if there was one.
     told = [record.payload for record in records if record.kind == "fault" and record.type == "network"]
-    if (last := cluster.network.describe()) != (told[-1] if told else wires):
-        deeds.append(Deed(cluster.now, lambda sim: _rewire(sim, last)))
+    if (last := backend.network.describe()) != (told[-1] if told else wires):
+        deeds.append(Deed(backend.now, lambda sim: _rewire(sim, last)))
     return Story(
         masters=sum(node.startswith("master-") for node in founders),
         workers=workers,
-        max_tasks=cluster._max_tasks,
+        max_tasks=backend.max_tasks,
         nodes={node: make for node, make in makers.items() if node in founders},
-        topology=deployment.own.topology,
+        topology=deployment.custom.topology,
         latency_ms=wires.get("latency_ms", AT_ONCE_MS),
         raft=deployment.raft,
         health=deployment.health,
         deeds=sorted(deeds, key=lambda deed: deed.at),
         winners=list(winners_of(records)),
-        now=cluster.now,
+        now=backend.now,
     )
 
 
-def _deed(record: Record, cluster: Cluster) -> Do | None:
+def _deed(record: Record, backend: LocalBackend) -> Do | None:
     """Say what somebody did, if the record tells of such a thing."""
     node, payload = record.node, record.payload
-    own, specs = cluster._deployment.own.makers, cluster._deployment.worker_specs
+    own, specs = backend.deployment.custom.factories, backend.deployment.worker_specs
     match record.kind:
         case "crash" if record.type == "kill":
             return lambda sim: sim.kill(node)

@@ -15,9 +15,9 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft import RaftStatus
 from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId
-from agentflow.observe.tables.rows import node_rows
+from agentflow.observe.tables.rows import Source, node_rows
 from agentflow.observe.tables.schemas import NODES
-from agentflow.simulation.base import Base
+from agentflow.simulation.world import World
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -46,11 +46,11 @@ class Moment(Viewable):
         The replicated keys, as the leader (or whoever had applied most) knew them.
     """
 
-    def __init__(self, sim: Base) -> None:
-        deployment = sim._deployment
+    def __init__(self, world: World, sim: Source) -> None:
+        deployment = world.deployment
         host = deployment.host
         self.now = sim.now
-        self.events = sim.trace.next
+        self.events = world.trace.next
         self.leader = deployment.leader()
         self.up = {node_id: host.state(node_id) for node_id in host.nodes}
         machines = sim.masters_up()
@@ -58,7 +58,7 @@ class Moment(Viewable):
             node_id: machine.raft.status() for node_id, machine in machines.items() if machine is not None
         }
         self.network = host.network.describe()
-        self.faults = sim._world.injector.active
+        self.faults = world.injector.active
         self.keys = dict(sim.plane().keys)
         self._rows = list(node_rows(sim))
         self._began = sim.began
@@ -86,9 +86,9 @@ class Moment(Viewable):
         return f"<t={self.now:.3f} s: {shown}{f'; not up: {down}' if down else ''}>"
 
 
-def look(sim: Base) -> Moment:
+def look(world: World, sim: Source) -> Moment:
     """Take a still of a simulation that goes on."""
-    moment = Moment(sim)
+    moment = Moment(world, sim)
     for node_id, machine in moment._machines.items():
         # A node that cannot be copied is shown as it is; whoever looks sees it move on.
         with contextlib.suppress(Exception):

@@ -10,17 +10,17 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.slots import slot_values
-from agentflow.cluster.base import ClusterBase
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import Context
 from agentflow.core.record import Record
+from agentflow.deploy.backend import Backend
 from agentflow.ids import NodeId
 from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.spacetime import Change
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.determinism import compare
-from agentflow.simulation.rewind import Past
+from agentflow.simulation.simulation import Simulation
 
 __all__ = ["RECORDS", "Held", "NodesGone", "Recorded", "changes", "held_by"]
 
@@ -47,7 +47,7 @@ class Recorded(NamedTuple):
 
 
 def changes(
-    sim: Past, state: str | bool | Callable[[Any], Any], shown: Sequence[Record] | None = None
+    sim: Simulation, state: str | bool | Callable[[Any], Any], shown: Sequence[Record] | None = None
 ) -> list[Change]:
     """Tell what each node held, in words, from which record on.
 
@@ -104,7 +104,7 @@ def changes(
     return kept
 
 
-def _chosen(sim: Past, state: str | Callable[[Any], Any]) -> tuple[list[Change], Trace]:
+def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Change], Trace]:
     """Repeat the run and read one value of a node after each of its events."""
     what = "name an attribute of a node, be a function of a node, or be True"
     fact = FieldSelector(state, "state", what, _of_node, "could be read of no node")
@@ -118,7 +118,7 @@ def _chosen(sim: Past, state: str | Callable[[Any], Any]) -> tuple[list[Change],
     return found, records
 
 
-def _changed_attributes(sim: Past) -> tuple[list[Change], Trace]:
+def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
     """Repeat the run and list the attributes that each event changed; at a node's start, those that ever change."""
     seen: list[tuple[int, NodeId, dict[str, str]]] = []
     records = sim.observed(lambda machine, seq: seen.append((seq, machine.ctx.id, _attributes(machine.node))))
@@ -152,20 +152,21 @@ def _said(found: Any, state: str | Callable[[Any], Any]) -> str:
     return "" if found is MISSING or found is None or found is False else brief(short(found))
 
 
-def held_by(cluster: ClusterBase, names: Iterable[NodeId]) -> Held:
+def held_by(backend: Backend, names: Iterable[NodeId]) -> Held:
     """Return the attributes of nodes, in words; what survives a crash stands at the end.
 
     Examples
     --------
     >>> from agentflow import Simulation
+    >>> from agentflow.cluster.api import backend_of
     >>> class Counter:
     ...     def on_start(self, ctx): self.stable, self.seen = {"count": 3}, []
-    >>> held_by(Simulation(nodes={"a": Counter}, seed=1).run_for(1), ["a"])
+    >>> held_by(backend_of(Simulation(nodes={"a": Counter}, seed=1).run_for(1)), ["a"])
     {'a': {'seen': '[]', 'stable.count': '3'}}
     """
     found: Held = {}
     for name in names:
-        machine = cluster._deployment.host.machine(name)
+        machine = backend.deployment.host.machine(name)
         if isinstance(machine, CallbackMachine):
             found[name] = dict(itertools.islice(_attributes(machine.node).items(), ATTRIBUTES))
     return found

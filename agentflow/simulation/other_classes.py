@@ -6,79 +6,26 @@ at the same instant.
 
 from __future__ import annotations
 
-import dataclasses
 import sys
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Self
+from typing import Any
 
 import msgspec
 
 from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.record import Record
-from agentflow.deploy.makers import Maker, as_defined_now, checked_maker
+from agentflow.deploy.custom_nodes import NodeFactory, as_defined_now, check_factory
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.simulation.determinism import compare
-from agentflow.simulation.journal import Act, Journal
-from agentflow.simulation.recipe import bench_with
-from agentflow.simulation.recording import alone
+from agentflow.simulation.journal import Act
 from agentflow.simulation.replay import advance
-from agentflow.simulation.rewind import Past
 from agentflow.simulation.script import call_of
 from agentflow.simulation.world import World
 
 SHOWN = 5
 """As many acts that were left out are named in a warning."""
-
-
-class OtherClasses(Past):
-    """The part of a simulation that tries other classes for its nodes."""
-
-    @alone
-    def again(self, nodes: Mapping[NodeId, Maker] | None = None, **classes: Maker) -> Self:
-        """Run the whole again with other classes for your nodes, and return that run; this one stays.
-
-        The seed is the same, and what was done by hand is done again, at the same times and up to the same time. What
-        no longer fits, such as a message that is not under way, is left out, and a warning says so.
-
-        A class that was defined again under its name, in a cell say, needs no mention.
-
-        Parameters
-        ----------
-        nodes : mapping, optional
-            Other classes for single nodes, by the nodes' names.
-        **classes
-            Other classes in place of some, by the names of these: `again(Paxos=FixedPaxos)`.
-
-        Examples
-        --------
-        >>> from agentflow import Simulation, diff
-        >>> class Greedy:
-        ...     def on_local(self, msg, ctx): ctx.decide(msg)
-        >>> class Modest(Greedy):
-        ...     def on_local(self, msg, ctx): ctx.broadcast({"type": "MAY_I", "have": msg})
-        ...     def on_MAY_I(self, msg, source, ctx): pass
-        >>> sim = Simulation(seed=7, nodes={"a": Greedy, "b": Greedy})
-        >>> _ = sim.run_for(1).tell("a", "x")
-        >>> diff(sim, sim.again(Greedy=Modest)).right.type
-        'MAY_I'
-        """
-        chosen = _Choice(self._world.nodes, nodes, classes)
-        recipe = self.recipe()
-        nodes = {each: chosen(each, make) for each, make in recipe.spec.nodes.items()}
-        spec = dataclasses.replace(recipe.spec, nodes=nodes)
-        world = World(spec, Journal(), bench=bench_with(recipe.payloads))
-        twin = self._around(world, self.seed)
-        player = _Player(world, list(self.trace), chosen)
-        player.play(recipe.acts, time=recipe.now, step=recipe.step)
-        twin._recorder.whole = self._recorder.whole if player.is_same() else (world.driver.steps, recipe.now)
-        twin._numbered = self._numbered
-        twin.judged, twin.properties = self.judged, self.properties
-        twin._follow(self, player.done)
-        twin._recorder.came_from(self.script(), chosen.said())
-        warn_of_left_out(player.skipped)
-        return twin
 
 
 def warn_of_left_out(skipped: Sequence[str]) -> None:
@@ -89,14 +36,14 @@ def warn_of_left_out(skipped: Sequence[str]) -> None:
         warnings.warn(f"what no longer fits was left out: {shown}", stacklevel=level_of_caller())
 
 
-class _Choice:
+class ClassChoice:
     """Which class each node gets in the place of its own."""
 
     def __init__(
         self,
-        known: Mapping[NodeId, Maker],
-        nodes: Mapping[NodeId, Maker] | None,
-        classes: Mapping[str, Maker],
+        known: Mapping[NodeId, NodeFactory],
+        nodes: Mapping[NodeId, NodeFactory] | None,
+        classes: Mapping[str, NodeFactory],
     ) -> None:
         if nodes is not None and not isinstance(nodes, Mapping):
             raise InvalidConfig(
@@ -113,18 +60,19 @@ class _Choice:
                     raise InvalidConfig(
                         f"there is no {what} {name!r} in this run; there are: {some}", field="nodes"
                     )
-                checked_maker(make, f"{name!r}: ", "nodes")
+                check_factory(make, f"{name!r}: ", "nodes")
         self.renewed: dict[str, None] = {}
         """The classes that were defined again since the run was made."""
 
-    def __call__(self, node_id: NodeId, make: Maker) -> Maker:
+    def __call__(self, node_id: NodeId, make: NodeFactory) -> NodeFactory:
+        """Return the factory that replaces `make` for a node."""
         if (chosen := self.nodes.get(node_id) or self.classes.get(_name_of(make))) is not None:
             return chosen
         if (defined := as_defined_now(make)) is not make:
             self.renewed[_name_of(make)] = None
         return defined
 
-    def said(self) -> str:
+    def script_line(self) -> str:
         """Write the call that chooses so."""
         note = f"  # {', '.join(self.renewed)} was defined again before this" if self.renewed else ""
         line = call_of("again", *([self.nodes] if self.nodes else []), **self.classes)
@@ -135,10 +83,10 @@ def _name_of(make: Any) -> str:
     return str(getattr(getattr(make, "func", make), "__name__", make))  # of a partial, that of its class
 
 
-class _Player:
+class ActPlayer:
     """Does in one world what was done in another, as far as it fits."""
 
-    def __init__(self, world: World, before: Sequence[Record], choose: _Choice) -> None:
+    def __init__(self, world: World, before: Sequence[Record], choose: ClassChoice) -> None:
         self._world = world
         self._before = before
         self._choose = choose

@@ -20,7 +20,7 @@ from agentflow.simulation.spec import Spec
 
 
 class Owner(Protocol):
-    """The simulation that a world belongs to; see `agentflow.simulation.base`."""
+    """The simulation that a world belongs to; see `agentflow.simulation.simulation`."""
 
     judged: bool
 

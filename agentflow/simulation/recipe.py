@@ -25,12 +25,12 @@ from agentflow.simulation.world import World
 
 
 class Playable(Protocol):
-    """What a recipe asks of a simulation; see `agentflow.simulation.base`."""
+    """What a recipe asks of a simulation; see `agentflow.simulation.simulation`."""
 
     judged: bool
 
     @classmethod
-    def _around(cls, world: World, seed: int) -> Self: ...
+    def _around(cls, world: World) -> Self: ...
 
     def _begin_here(self, acts: list[Act]) -> None: ...
 
@@ -87,7 +87,7 @@ class Recipe:
         """
         world = World(self.spec, Journal(), bench=bench_with(self.payloads))
         world.only_faults = only_faults
-        sim = self.kind._around(world, self.spec.seed)
+        sim = self.kind._around(world)
         sim.judged = judged
         if prepare is not None:
             prepare(world)

@@ -6,9 +6,8 @@ Law: what a person does is one line, however many methods it goes through.
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any
 
 from agentflow.cluster.run import Run
 from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet, key_call
@@ -20,10 +19,6 @@ from agentflow.simulation.journal import Journal
 from agentflow.simulation.script import Line, Position, Script, broken_lines, call_of, source_of
 from agentflow.simulation.spec import DEFAULT_CONFIG, DEFAULT_HEALTH, Spec
 from agentflow.transport.network import Network
-
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Recorder:
@@ -101,50 +96,6 @@ class Recorder:
         self.head = script.splitlines()
         # Begun before the first act, so that it stays whichever act of this run one goes back to.
         self.script = Script([Line(Position(-1, 0, 0, 0.0), self.here, call)])
-
-
-# --- methods that are written down ------------------------------------------------------------------------
-
-
-def alone(method: F) -> F:
-    """Let nobody else move a simulation meanwhile: a player in the notebook and a cell take turns."""
-
-    @functools.wraps(method)
-    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        with self.turn:
-            return method(self, *args, **kwargs)
-
-    return cast("F", call)
-
-
-def by_hand(
-    method: Callable[Concatenate[Any, P], R], write: Callable[..., str] | None = None
-) -> Callable[Concatenate[Any, P], R]:
-    """Make a method of a simulation write itself down.
-
-    Parameters
-    ----------
-    method : callable
-        The method.
-    write : callable, optional
-        Writes the line from the method's arguments; by default the call itself.
-    """
-    write = write or functools.partial(call_of, method.__name__)
-
-    @functools.wraps(method)
-    @alone
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        with self._recorder.line(lambda: write(*args, **kwargs)):
-            return method(self, *args, **kwargs)
-
-    return call
-
-
-def written_as(
-    write: Callable[..., str],
-) -> Callable[[Callable[Concatenate[Any, P], R]], Callable[Concatenate[Any, P], R]]:
-    """Make a method of a simulation write itself down as `write` says."""
-    return lambda method: by_hand(method, write)
 
 
 # --- lines ------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from agentflow.check.history import Failed, Invoked, Returned, Uncertain
 from agentflow.core.control.commands import ClientCommand, SubmitRun, key_call
 from agentflow.core.nodes.client import Command, Watch
-from agentflow.deploy.masters import nobody
+from agentflow.deploy.masters import ignore_reply
 from agentflow.errors import Refused
 from agentflow.ids import NodeId, RunId
 from agentflow.simulation.journal import Journal, noted
@@ -104,7 +104,7 @@ class ClientRequests:
         if number:
             callback = self._note_answers(number, f"{request!r} to {node_id}")
         self._world.start_nodes()
-        self._world.host.ask(node_id, request, callback or nobody)
+        self._world.host.ask(node_id, request, callback or ignore_reply)
 
     @noted("requests")
     def watch(self, client: NodeId, request: Watch) -> None:

@@ -118,7 +118,7 @@ class SimulatedDeployment(Deployment):
 
     add_master = noted("deployment")(Deployment.add_master)
     remove_master = noted("deployment")(Deployment.remove_master)
-    let_go = noted("deployment")(Deployment.let_go)
+    stop_waiting = noted("deployment")(Deployment.stop_waiting)
     add_worker = noted("deployment")(Deployment.add_worker)
     remove_worker = noted("deployment")(Deployment.remove_worker)
     add_client = noted("deployment")(Deployment.add_client)

@@ -114,8 +114,8 @@ class World:
             compact_after=spec.compact_after,
         )
         self.deployment.journal = journal
-        self.deployment.own.topology = spec.topology
-        self.deployment.own.guard = spec.guard
+        self.deployment.custom.topology = spec.topology
+        self.deployment.custom.guard = spec.guard
         self.injector = Injector(self.driver, self.deployment.leader, self.groups, f"{spec.seed}")
         if spec.masters:
             self.deployment.add_client(CLIENT)
@@ -134,11 +134,11 @@ class World:
     @property
     def nodes(self) -> Mapping[NodeId, Callable[[], Any]]:
         """The nodes of the user's own, each with what makes it."""
-        return self.deployment.own.makers
+        return self.deployment.custom.factories
 
     def peers(self, node_id: NodeId) -> tuple[NodeId, ...]:
         """Name those to whom a node of one's own can send, itself perhaps among them."""
-        return self.deployment.own.peers(node_id)
+        return self.deployment.custom.peers(node_id)
 
     @property
     def trace(self) -> Trace:
@@ -185,7 +185,7 @@ class World:
     def add_node(self, node_id: NodeId, make: Callable[[], Any]) -> None:
         """Add a node with callbacks; those added before time moves begin together."""
         starts_later = self.driver.now == 0.0 and not self.driver.steps
-        self.deployment.own.add(node_id, make, start=not starts_later)
+        self.deployment.custom.add(node_id, make, start=not starts_later)
         if starts_later:
             self.unstarted.append(node_id)
 
@@ -282,7 +282,7 @@ class World:
     @noted("world")
     def fix_draws(self, node_id: NodeId, fractions: Sequence[float]) -> None:
         """Queue the next draws of a node's `ctx.random`."""
-        self.deployment.own.fix_draws(node_id, fractions)
+        self.deployment.custom.fix_draws(node_id, fractions)
 
     @noted("world")
     def at(self, time: float, fn: Callable[[Any], Any]) -> None:

@@ -5,8 +5,8 @@ import threading
 import pytest
 
 import agentflow as af
-from agentflow.remote.home_cluster import HomeCluster
-from agentflow.remote.process_cluster import ProcessCluster
+from agentflow.remote import home_site
+from agentflow.remote.relayed_bus import RelayedBus
 
 SOON = 60.0
 """Seconds that something which takes a moment may take on a machine that is busy with other things."""
@@ -108,23 +108,24 @@ def clients(tmp_path_factory):
         first.shutdown()
 
 
-class Remote(HomeCluster):
-    """A client that reaches the others as if they were on other machines: through the masters."""
-
-    _make_bus = ProcessCluster._make_bus
-
-    @classmethod
-    def _kind_for(cls, arguments):
-        return cls
+def open_relayed(**arguments):
+    """Open a client that reaches the others as if they were on other machines: through the masters."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            home_site,
+            "direct_bus",
+            lambda backend, home: RelayedBus(backend.driver, backend, backend.process),
+        )
+        return af.Cluster(**arguments)
 
 
 @pytest.fixture(scope="module")
 def remotes(tmp_path_factory):
     """Two such clients a module."""
     home = tmp_path_factory.mktemp("cluster") / "home"
-    first = Remote(masters=3, workers=0, home=home)
+    first = open_relayed(masters=3, workers=0, home=home)
     try:
-        with Remote(home=home) as second:
+        with open_relayed(home=home) as second:
             yield Clients(first, second)
     finally:
         first.shutdown()

@@ -178,7 +178,7 @@ def test_ten_thousand_questions_that_time_out_leave_nothing_behind(sim):
     for call in asked:
         with pytest.raises(af.RequestTimeout):
             call.result()
-    machine = sim._deployment.host.machine("a")
+    machine = sim._backend.deployment.host.machine("a")
     assert not machine.requests._open
     assert len(machine.requests._heap) < 100
 

@@ -19,12 +19,12 @@ def say(cluster, other, source, payload):
     """Have a process send what agentflow would not, and wait until it was heard."""
 
     async def send():
-        to = f"{other._process}/a"
+        to = f"{other._backend.process}/a"
         sent = Record(-1, 0.0, source, "send", message=1, source=source, destination=to, payload=payload)
-        assert cluster._bus._links.send(sent)
-        await cluster._bus._settle()
+        assert cluster._backend.bus()._links.send(sent)
+        await cluster._backend.bus()._settle()
 
-    cluster._loops.run(send())
+    cluster._backend.loops.run(send())
 
 
 def test_a_message_in_the_name_of_another_processes_agent_is_a_dead_letter(pair):

@@ -150,7 +150,7 @@ def test_agents_that_were_idle_are_in_the_copies_that_shorten_the_way_back():
     b.on("task_request")(lambda message: message.content)
     sim.run_for(60)
     sim.rewind(to=40)
-    assert sim._copies.worlds
+    assert sim._timeline.checkpoints.worlds
     assert a.request("b", 5).result() == 5
     sim.run_for(20)
     sim.rewind(to=45)

@@ -10,6 +10,7 @@ import pytest
 from own_program import running
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
 from agentflow.observe.status.details import mailboxes
 
 OTHER = """
@@ -154,7 +155,7 @@ def test_a_program_that_is_stopped_holds_up_nobody(cluster, a):
 def test_the_table_of_mailboxes_has_the_agents_of_all_programs(cluster, a):
     with other(cluster):
         a.request("b", "heard", timeout_ms=60_000).result(60)
-        found = {box.id: box for box in mailboxes(cluster)}
+        found = {box.id: box for box in mailboxes(backend_of(cluster))}
         assert found.keys() == {"a", "b"}
         assert (found["b"].handled, found["b"].state) == (1, "up")
 
@@ -164,7 +165,7 @@ def test_the_first_agent_may_be_made_where_waiting_is_forbidden(cluster):
         return second.agent("made on the loop")
 
     with af.Cluster(home=cluster.home) as second:
-        assert mailboxes(second) == (), "to look at agents is not to have any"
+        assert mailboxes(backend_of(second)) == (), "to look at agents is not to have any"
         made = af.run_sync(make())
         made.subscribe(["news"]).result()  # here one may wait, and then the others know of it
         with cluster.agent("a") as a:

@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 
 import agentflow as af
+from agentflow.monitoring.metrics_samples import Reading
 from agentflow.notebook.graph_layout import warm
 from agentflow.notebook.live.feed import feed_of
 from agentflow.notebook.live.run import RunScene
-from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
 
 SIZES = (100, 2_000, 10_000)

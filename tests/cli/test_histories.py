@@ -6,7 +6,7 @@ import signal
 import pytest
 
 import agentflow as af
-from agentflow.remote.connected_cluster import reach
+from agentflow.cluster.cluster import reach
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -67,8 +67,8 @@ def test_workers_and_clients_do_not_outlive_their_history(machines_with, fate):
         machines.running["m1"].send_signal(signal.SIGCONT)
         lost = [old.submit(str.upper, f"old {number}").wait(SOON) for number in range(3)]
         waiting = old.submit(abs, 1, group="nobody")
-        applied = old.read(lambda: old._mirrors.replica.applied)
-        assert old.wait(None, lambda: old._history.standings.newest.index >= applied, SOON)
+        applied = old.read(lambda: old._backend.mirrors.replica.applied)
+        assert old.wait(None, lambda: old._backend.history.standings.newest.index >= applied, SOON)
         stop(machines, "m1")
         shutil.rmtree(data)
         if fate == "restored":
@@ -146,7 +146,7 @@ def test_a_wiped_master_stays_out_until_it_joins_anew(machines_with):
         start(machines, "m3")
         await_diagnosis(cluster, "m3 has lost its disk", "remove_master('m3')")
         cluster.client("me").set("k", 2)
-        assert cluster.read(lambda: cluster._deployment.master("m3").raft.last_index) == 0
+        assert cluster.read(lambda: cluster._backend.deployment.master("m3").raft.last_index) == 0
         cluster.remove_master("m3", timeout=SOON)
         machines.await_end("m3")
     machines.master("m3", "--join")
@@ -186,7 +186,7 @@ def test_a_master_goes_by_the_members_on_its_disk(machines_with):
         start(machines, "m3")
         await_disks(cluster, 3)
         assert cluster.wait(
-            None, lambda: cluster.read(lambda: cluster._deployment.master("m3").raft.log.base), SOON
+            None, lambda: cluster.read(lambda: cluster._backend.deployment.master("m3").raft.log.base), SOON
         )
         stop(machines, "m1", "m2", "m3")
         machines.master("m3", "--peers", f"m3={machines.places['m3']}")

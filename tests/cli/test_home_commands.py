@@ -10,7 +10,7 @@ import agentflow as af
 from agentflow.cli.operate import run_metrics, run_runs, run_status
 from agentflow.cli.stop import run_stop
 from agentflow.errors import InvalidConfig
-from agentflow.remote import home_cluster
+from agentflow.remote import home_site
 
 
 def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, capsys):
@@ -39,7 +39,7 @@ def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, 
 
 
 def test_commands_start_no_master_that_is_down(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(home_cluster, "LOOK_SECS", 0.1)
+    monkeypatch.setattr(home_site, "OBSERVE_SECS", 0.1)
     home = str(tmp_path / "etl")
     with af.Cluster(masters=3, workers=0, home=home) as cluster:
         cluster.kill("master-1")

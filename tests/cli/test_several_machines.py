@@ -19,7 +19,7 @@ from agentflow.cli.certs import run_certs
 from agentflow.cli.operate import run_runs, run_status
 from agentflow.cli.stop import run_stop
 from agentflow.errors import InvalidConfig, NoResponders, Refused
-from agentflow.remote import connected_cluster
+from agentflow.remote import connected_site
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -199,10 +199,10 @@ def test_a_master_is_admitted_and_leaves_again(machines, fourth):
         assert set(cluster.masters) == {*MASTERS}
         assert cluster.add_master(timeout=SOON).id == "m4"
         assert set(cluster.masters) == {*MASTERS, "m4"}
-        assert cluster._nodes.masters["m4"][0] == "127.2"
+        assert cluster._backend.site.nodes.masters["m4"][0] == "127.2"
         assert cluster.diagnose().startswith("The certificate of m4 expires on 20")
         with machines.connect() as other:
-            assert other._nodes.masters["m4"][0] == "127.0.0.2"
+            assert other._backend.site.nodes.masters["m4"][0] == "127.0.0.2"
         cluster.partition({"m4"}, set(MASTERS))
         assert cluster.client("c").set("cut", 1) is None
         cluster.heal()
@@ -310,7 +310,7 @@ def test_a_command_serves_the_metrics_until_it_is_interrupted(machines, interrup
 
 
 def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(connected_cluster, "ELECTION_SECS", 0.1)
+    monkeypatch.setattr(connected_site, "ELECTION_SECS", 0.1)
     alone, tls = machines_at(tmp_path, *MASTERS), tmp_path / "certs" / "me"
     alone.certify(nodes="m1,m2,m3", clients="me")
     alone.master("m2")

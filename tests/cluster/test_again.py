@@ -103,8 +103,10 @@ def test_a_value_is_there_again_though_all_news_of_its_task_came_at_once(mended)
     run = af.Simulation(masters=1, workers=1, seed=1).submit(chain(mended), keep=False).wait()
     with pytest.raises(af.ObjectLost, match="was released"):
         run.result("a")
-    completed, value = bytes([StateCode.COMPLETED]), run._value[-1]
-    run._hear(Progress(run.id, run._heard, (0,), completed, (value,), {}, {}, len(run), (), True), True)
+    completed, value = bytes([StateCode.COMPLETED]), run._progress.attempts[-1]
+    run._progress.update(
+        Progress(run.id, run._progress.version, (0,), completed, (value,), {}, {}, len(run), (), True), True
+    )
     assert run.result("a") == run.result(run.tasks[-1])
 
 
@@ -217,9 +219,9 @@ def test_memory_counts_what_is_held_and_what_went(sim):
     assert list(memory["values"]) == [3, 1]
     assert list(memory["released"]) == [0, 2]
     assert memory["bytes"][0] > 2000 > memory["bytes"][1] > 0
-    before = len(sim._bench.objects)
+    before = len(sim._backend.calls.objects)
     sim.runs["run-1"].release()
-    assert before - len(sim._bench.objects) == 4, "three values and the calls"
+    assert before - len(sim._backend.calls.objects) == 4, "three values and the calls"
 
 
 def test_keeping_what_is_not_there_is_refused(everywhere, flaky):
@@ -434,7 +436,7 @@ def test_a_task_that_returns_a_workflow_is_worth_what_that_is(sim):
     assert "root/explore/explore/both" in run.tasks
     assert not sim.check().violations()
     run.release()
-    assert len(sim._bench.objects) == 0
+    assert len(sim._backend.calls.objects) == 0
 
 
 def test_a_workflow_with_several_ends_is_a_dict_and_one_with_none_is_none(everywhere):

@@ -123,7 +123,7 @@ def test_futures_end_one_by_one_and_a_loop_can_await_them(live):
 def test_no_future_outlives_its_cluster(eventually):
     with af.Cluster(masters=1, workers=1) as cluster:
         pool = cluster.as_executor()
-        future = pool.submit(eventually, lambda: cluster._launcher.is_closing)
+        future = pool.submit(eventually, lambda: cluster._backend.launcher.is_closing)
         assert eventually(lambda: cluster.runs)
     with pytest.raises((af.Closed, af.TaskCancelled)):
         future.result(SOON)

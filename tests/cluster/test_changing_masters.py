@@ -31,7 +31,7 @@ def others(sim):
 
 def cut_off_leader(sim):
     leader = sim.leader
-    sim.partition({leader}, set(sim._deployment.master_ids) - {leader})
+    sim.partition({leader}, set(sim._backend.deployment.master_ids) - {leader})
     return leader
 
 
@@ -75,7 +75,7 @@ def test_a_master_that_leaves_is_there_until_the_others_can_do_without_it():
     sim.slow(sim.leader, ms=20)
     sim.at(sim.now + 0.06, lambda s: s.kill(s.leader))  # in the middle of the change
     sim.remove_master(gone)
-    assert gone not in sim._deployment.host.nodes
+    assert gone not in sim._backend.deployment.host.nodes
     assert len(sim.masters) == 3
     assert sim.run_until(lambda s: s.leader, limit=5)
 
@@ -175,7 +175,7 @@ def test_what_is_no_time_limit_is_refused_before_anything_starts(timeout):
     for change in (sim.add_master, lambda **limit: sim.remove_master("master-1", **limit)):
         with pytest.raises(af.InvalidConfig, match="timeout"):
             change(timeout=timeout)
-    assert len(sim._deployment.host.nodes) == 4
+    assert len(sim._backend.deployment.host.nodes) == 4
 
 
 def test_a_master_that_came_too_late_joins_when_it_can():
@@ -211,7 +211,7 @@ def test_a_master_that_never_joined_can_be_called_off():
         sim.add_master(timeout=0.1)
     sim.heal()
     sim.remove_master("master-4")
-    assert "master-4" not in sim._deployment.host.nodes
+    assert "master-4" not in sim._backend.deployment.host.nodes
     assert list(sim.run_for(5).masters) == ["master-1", "master-2", "master-3"]
 
 

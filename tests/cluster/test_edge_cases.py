@@ -13,7 +13,8 @@ import pytest
 
 import agentflow as af
 from agentflow.core.control.commands import AttemptState, DrainWorker, decode
-from agentflow.core.control.plane import POISON_DEATHS, Plane
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.snapshot import load, save
 
 SOON = 60.0
@@ -255,7 +256,7 @@ def test_20_none_is_a_result_and_a_large_one_is_not_in_the_log(sim):
     assert sim.submit(int.__class__, None).wait().ok
     assert sim.submit(lambda: None).result() is None
     assert len(sim.submit(bytes, 5_000_000).result()) == 5_000_000
-    log = sim._deployment.master(sim.leader).raft.log
+    log = sim._backend.deployment.master(sim.leader).raft.log
     assert sum(len(entry.data) for entry in log.entries(log.first, log.last + 1)) < 10_000
 
 
@@ -560,7 +561,7 @@ def test_35_a_worker_that_was_away_for_a_while_works_again(sim, how):
 def test_36_draining_finishes_what_runs_and_takes_nothing_new(sim):
     run = sim.submit(graph([(f"t{i}", []) for i in range(8)]))
     sim.run_until(lambda s: len(s.plane().live) == 8)
-    sim._command("notebook", DrainWorker("worker-1"))
+    sim._commands.send("notebook", DrainWorker("worker-1"))
     later = sim.submit(graph([(f"t{i}", []) for i in range(8)])).wait()
     assert set(later.frames.attempts()["worker"]) == {"worker-2"}
     sim.remove_worker("worker-1")
@@ -672,7 +673,7 @@ def test_37_a_leader_that_dies_while_a_run_is_cancelled_cancels_it_or_says_it_do
     sim.run_for(3)
     assert not sim.plane().live
     assert all(worker.free == worker.total for worker in sim.plane().workers.values())
-    assert not any(sim._deployment.host.machine(worker).running for worker in sim.workers)
+    assert not any(sim._backend.deployment.host.machine(worker).running for worker in sim.workers)
     assert not sim.check().violations()
 
 
@@ -686,7 +687,7 @@ def test_38_a_leader_that_still_hears_its_workers_is_left_by_them(sim):
     assert run.wait().ok
     assert sim.leader not in (None, old)
     assert len(run.frames.attempts()) == 60
-    assert {sim._deployment.host.machine(worker).leader for worker in sim.workers} == {sim.leader}
+    assert {sim._backend.deployment.host.machine(worker).leader for worker in sim.workers} == {sim.leader}
     sim.heal()
     sim.run_for(3)
     assert not sim.check().violations()
@@ -699,7 +700,10 @@ def test_38_a_leader_cut_off_is_obeyed_by_nobody_and_refuses_what_it_cannot_keep
     assert sim.run_until(lambda s: s.leader not in (None, old), limit=30)
     run = sim.submit(int)
     assert run.result() == 0
-    assert sim._deployment.master(old).raft.commit < sim._deployment.master(sim.leader).raft.commit
+    assert (
+        sim._backend.deployment.master(old).raft.commit
+        < sim._backend.deployment.master(sim.leader).raft.commit
+    )
     sim.heal()
     others = set(sim.masters)
     sim.run_for(3)
@@ -715,7 +719,7 @@ def test_38_a_leader_cut_off_is_obeyed_by_nobody_and_refuses_what_it_cannot_keep
 def test_39_a_snapshot_and_the_rest_of_the_log_give_what_the_whole_log_gives(sim):
     run = sim.submit(graph([("a", []), ("b", ["a"]), ("c", ["a"])])).wait()
     assert run.ok
-    machine = sim._deployment.master(sim.leader)
+    machine = sim._backend.deployment.master(sim.leader)
     batches = [decode(e.data) for e in machine.raft.log.entries(1, machine.raft.applied + 1) if e.data]
     for cut in range(len(batches) + 1):
         plane = Plane()

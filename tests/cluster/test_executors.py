@@ -221,7 +221,7 @@ def test_a_worker_takes_as_many_tasks_as_its_executor_has_places_unless_told():
             cluster.add_worker("pool", executor=pool, max_tasks=3),
             cluster.add_worker(),
         ]
-        specs = cluster._deployment.worker_specs
+        specs = cluster._backend.deployment.worker_specs
         assert [specs[worker.id].max_tasks for worker in asked] == [2, 3, 4]
 
 

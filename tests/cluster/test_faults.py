@@ -53,7 +53,7 @@ def test_a_restarted_master_catches_up_from_its_disk(sim):
     sim.client("c").set("x", 2)
     sim.restart(away)
     rest(sim)
-    assert sim._deployment.master(away).plane.keys == {"x": 2}
+    assert sim._backend.deployment.master(away).plane.keys == {"x": 2}
 
 
 def test_all_masters_may_be_killed_and_started_again(sim):
@@ -90,7 +90,7 @@ def test_a_paused_leader_is_replaced_and_knows_its_place_when_it_resumes(sim):
     rest(sim)
     assert not sim.masters[old].is_leader()
     assert sim.masters[old].status().role == "follower"
-    assert sim._deployment.master(old).plane.keys == {"x": 1}
+    assert sim._backend.deployment.master(old).plane.keys == {"x": 1}
 
 
 def test_a_leader_cut_off_from_the_others_is_replaced_and_its_unknown_command_settled_by_asking_again(sim):
@@ -102,7 +102,7 @@ def test_a_leader_cut_off_from_the_others_is_replaced_and_its_unknown_command_se
     assert client.get("x") == 1
     sim.heal()
     rest(sim)
-    assert {sim._deployment.master(name).plane.keys["x"] for name in MASTERS} == {1}
+    assert {sim._backend.deployment.master(name).plane.keys["x"] for name in MASTERS} == {1}
 
 
 def test_with_a_majority_down_a_command_is_refused_in_time_and_not_done(sim):
@@ -265,7 +265,7 @@ def test_a_killed_worker_thread_may_end_and_its_value_is_kept_by_nobody(fresh, e
     assert ended.acquire(timeout=SOON)
     assert run.result(timeout=SOON) == "value"
     assert list(run.frames.attempts().state) == ["LOST", "COMPLETED"]
-    values = [key for key in fresh._bench.objects._values if key[0] == "value"]
+    values = [key for key in fresh._backend.calls.objects._values if key[0] == "value"]
     assert values == [("value", 2)]
 
 

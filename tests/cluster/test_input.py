@@ -15,7 +15,7 @@ def fetch(url, timeout=None, retries=0):
 def unchanged(sim):
     """What a refused request must leave as it was."""
     plane = sim.plane()
-    return (len(plane.runs), len(sim.runs), len(sim._bench.objects))
+    return (len(plane.runs), len(sim.runs), len(sim._backend.calls.objects))
 
 
 def refused(sim, error, match, call):

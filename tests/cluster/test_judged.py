@@ -48,7 +48,7 @@ def test_masters_that_differ_are_found_and_a_notebook_shows_when(cluster):
     follower = next(name for name in cluster.masters if name != cluster.leader)
 
     def change():
-        master = cluster._deployment.master(follower)
+        master = cluster._backend.deployment.master(follower)
         master.catch_up()
         master.plane.keys["a"] = 2
 

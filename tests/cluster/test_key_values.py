@@ -3,8 +3,8 @@
 import pytest
 
 import agentflow as af
-from agentflow.cluster import many_commands
-from agentflow.cluster.many_commands import ManyCommands
+from agentflow.cluster import commands
+from agentflow.cluster.commands import Pipeline
 from agentflow.core.control.commands import KeyGet
 from agentflow.observe.status.message_labels import saying
 
@@ -62,7 +62,7 @@ def test_a_value_that_cannot_be_stored_is_refused_before_any_is_written(sim):
 
 
 def test_many_keys_survive_the_death_of_the_leader(sim, monkeypatch):
-    monkeypatch.setattr(many_commands, "AT_ONCE", 50)
+    monkeypatch.setattr(commands, "MAX_IN_FLIGHT", 50)
     client = sim.client("me")
     leader = sim.leader
     sim.at(sim.now + 0.01, lambda sim: sim.kill(leader))
@@ -73,7 +73,7 @@ def test_many_keys_survive_the_death_of_the_leader(sim, monkeypatch):
 
 @pytest.mark.parametrize(("value", "appended"), [("x" * 5000, 2), ("x", 10)], ids=["each alone", "together"])
 def test_what_became_of_the_others_is_told_when_one_fails(sim, monkeypatch, value, appended):
-    monkeypatch.setattr(many_commands, "AT_ONCE", 10)
+    monkeypatch.setattr(commands, "MAX_IN_FLIGHT", 10)
     client = sim.client("me")
     client.set("k0", "old")
     for master in {"master-1", "master-2", "master-3"} - {sim.leader}:
@@ -85,10 +85,10 @@ def test_what_became_of_the_others_is_told_when_one_fails(sim, monkeypatch, valu
 
 
 def test_large_values_are_not_all_under_way_at_once(sim, monkeypatch):
-    monkeypatch.setattr(many_commands, "BYTES_AT_ONCE", 1000)
+    monkeypatch.setattr(commands, "MAX_BYTES_IN_FLIGHT", 1000)
     client = sim.client("me")
     under_way, most = 0, 0
-    ask = sim._ask
+    ask = sim._backend.ask
 
     def watched(node, request, callback):
         nonlocal under_way, most
@@ -102,14 +102,14 @@ def test_large_values_are_not_all_under_way_at_once(sim, monkeypatch):
         most = max(most, under_way)
         ask(node, request, answered)
 
-    monkeypatch.setattr(sim, "_ask", watched)
+    monkeypatch.setattr(sim._backend, "ask", watched)
     client.set_many({f"k{number}": "x" * 400 for number in range(20)})
     assert most == 2
     assert client.get("k19") == "x" * 400
 
 
 def test_after_an_interrupt_no_more_keys_are_written(live, monkeypatch):
-    monkeypatch.setattr(many_commands, "AT_ONCE", 1)
+    monkeypatch.setattr(commands, "MAX_IN_FLIGHT", 1)
     wait = live.wait
 
     def interrupted(signal, done, timeout):
@@ -126,7 +126,7 @@ def test_after_an_interrupt_no_more_keys_are_written(live, monkeypatch):
 
 
 def test_a_command_that_fails_as_soon_as_it_is_begun_ends_the_rest(monkeypatch):
-    monkeypatch.setattr(many_commands, "AT_ONCE", 1)
+    monkeypatch.setattr(commands, "MAX_IN_FLIGHT", 1)
     waiting = []
 
     def ask(client, request, callback):
@@ -135,10 +135,10 @@ def test_a_command_that_fails_as_soon_as_it_is_begun_ends_the_rest(monkeypatch):
         else:
             waiting.append(callback)
 
-    many = ManyCommands(ask, "me", [KeyGet("a")] * 3, [0] * 3, 1.0)
-    many.go_on()
+    many = Pipeline(ask, "me", [KeyGet("a")] * 3, [0] * 3, 1.0)
+    many.fill()
     waiting[0]("found", True)
     assert many.is_done
     assert many.gate.wait(0)
     assert isinstance(many.failure, af.Closed)
-    assert many.account() == "1 of 3 took effect, 0 may have, 2 did not"
+    assert many.summary() == "1 of 3 took effect, 0 may have, 2 did not"

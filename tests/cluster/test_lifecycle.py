@@ -11,7 +11,7 @@ import types
 import pytest
 
 import agentflow as af
-from agentflow.cluster import cluster as live
+from agentflow.cluster import local_backend
 
 SOON = 60.0
 EXECUTIONS = itertools.count(1)
@@ -131,7 +131,7 @@ def test_closing_ends_the_waiting_for_what_will_never_come():
 
 
 def test_a_function_that_will_not_end_is_reported_by_name_and_only_waited_for_a_moment(monkeypatch):
-    monkeypatch.setattr(live, "GOODBYE_SECS", 5.0)
+    monkeypatch.setattr(local_backend, "CLOSE_SECS", 5.0)
     gate = threading.Event()
     cluster = af.Cluster(masters=1, workers=3)
     entered = threading.Semaphore(0)

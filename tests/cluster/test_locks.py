@@ -400,7 +400,7 @@ def test_an_error_of_the_task_is_not_hidden_by_the_loss():
 def take_away(cluster, key):
     import asyncio
 
-    return asyncio.run(cluster._locks._opened().force_release(key, "a test"))
+    return asyncio.run(cluster._backend.locks._opened().force_release(key, "a test"))
 
 
 def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster, eventually):
@@ -449,10 +449,10 @@ def test_clusters_that_name_one_database_exclude_each_other(tmp_path, eventually
 
 def test_the_clusters_own_file_goes_with_it_and_is_not_made_before_it_is_wanted():
     with af.Cluster(masters=1, workers=1) as cluster:
-        assert cluster._locks._folder is None
+        assert cluster._backend.locks._folder is None
         assert cluster.frames.locks().empty
         with cluster.lock("etl"):
-            folder = cluster._locks._folder
+            folder = cluster._backend.locks._folder
             assert os.listdir(folder)
     assert not Path(folder).exists()
     assert cluster.frames.locks().empty

@@ -185,11 +185,11 @@ def test_by_default_there_is_one_process_for_each_core_and_its_libraries_use_one
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("MKL_NUM_THREADS", "3")
     with af.Cluster(masters=1, executor="processes") as cluster:
-        assert cluster._deployment.process_count() == core_count()
+        assert cluster._backend.deployment.process_count() == core_count()
         limits = cluster.map(os.getenv, ["OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"])
         assert limits.result(timeout=SOON) == ["1", "1", "3"]
 
 
 def test_numbers_of_processes_that_are_given_stay():
     with af.Cluster(masters=1, workers=4, max_tasks=4, executor="processes") as cluster:
-        assert cluster._deployment.process_count() == 16
+        assert cluster._backend.deployment.process_count() == 16

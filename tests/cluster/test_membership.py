@@ -12,7 +12,7 @@ SOON = 60.0
 
 
 def voters(cluster):
-    return set(cluster.read(cluster._deployment.membership).voters)
+    return set(cluster.read(cluster._backend.deployment.membership).voters)
 
 
 def test_a_master_that_is_added_votes_and_can_lead(sim):
@@ -24,7 +24,9 @@ def test_a_master_that_is_added_votes_and_can_lead(sim):
     assert run.wait().ok
     assert sim.submit(pow, 2, 3).result() == 8
     sim.run_for(2)
-    assert save(sim._deployment.master("master-4").plane) == save(sim._deployment.master("master-1").plane)
+    assert save(sim._backend.deployment.master("master-4").plane) == save(
+        sim._backend.deployment.master("master-1").plane
+    )
     assert not sim.check().violations()
 
 

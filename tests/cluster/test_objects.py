@@ -54,7 +54,7 @@ def test_processes_read_their_inputs_without_this_one(tmp_path):
         flow.add(lambda data, more: (os.getpid(), len(data), len(more[0])), data, [data], id="length")
         run = cluster.submit(flow)
         assert run.wait(SOON).ok
-        assert cluster._bench.objects.stats().gets == 0
+        assert cluster._backend.calls.objects.stats().gets == 0
         pid, *lengths = run.result("length")
         assert pid != os.getpid()
         assert lengths == [1_000_000, 1_000_000]

@@ -137,7 +137,7 @@ def test_tables_of_old_runs_are_dropped_and_idempotency_keys_with_them(small, ev
     assert eventually(lambda: len(small.plane().runs) < 80)
     assert eventually(lambda: len(small.runs) < 80)
     assert eventually(lambda: len(small.plane().run_of_key) < 80)
-    assert eventually(lambda: len(small._bench.objects) < 170)
+    assert eventually(lambda: len(small._backend.calls.objects) < 170)
     assert small.attach("run-200").result() == 199
     with pytest.raises(af.NoSuchTask, match="there is no run 'run-1'"):
         small.attach("run-1")

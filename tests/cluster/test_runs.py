@@ -577,11 +577,11 @@ def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody(eve
         run.cancel()
         assert cluster.submit(int, 7).result(timeout=SOON) == 7, "another thread took its place"
         assert "'hold' of run-1 (try 1 on worker-1)" in cluster.diagnose()
-        values = len(cluster._bench.objects)
+        values = len(cluster._backend.calls.objects)
         gate.set()
         assert ended.wait(SOON)
         assert eventually(lambda: "hold" not in cluster.diagnose())
-        assert len(cluster._bench.objects) == values
+        assert len(cluster._backend.calls.objects) == values
         assert run.frames.attempts().state.item() == "CANCELLED"
 
 
@@ -629,11 +629,11 @@ def test_a_timeout_in_virtual_time_is_exact(sim):
 
 
 def test_releasing_drops_the_values_and_what_the_run_knows_it_keeps(sim):
-    before = len(sim._bench.objects)
+    before = len(sim._backend.calls.objects)
     run = sim.submit(diamond())
     run.wait()
     run.release()
-    assert len(sim._bench.objects) == before
+    assert len(sim._backend.calls.objects) == before
     assert run.counts["COMPLETED"] == 2
     assert run.id not in sim.runs
     with pytest.raises(af.ObjectLost):

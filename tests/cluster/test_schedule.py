@@ -145,7 +145,7 @@ def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_anothe
     flow = af.Workflow("raced")
     flow.add(int)
     with pytest.raises(af.Refused, match=f"{second.id} is still under way"):
-        fresh._submit(flow, "shared at 240", None, tick=Tick("shared", 240.0))
+        fresh._runs.submit(flow, "shared at 240", None, tick=Tick("shared", 240.0))
     gate.open()
     second.wait(SOON)
     second.release()

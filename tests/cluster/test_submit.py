@@ -5,13 +5,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import agentflow as af
-from agentflow.cluster.submit import News
+from agentflow.cluster.commands import UpdateBuffer
 
 SOON = 60.0
 
 
 def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_it_ends(live, monkeypatch):
-    loop = live._driver._loop
+    loop = live._backend.driver._loop
     callers = []
     wake = loop.call_soon_threadsafe
 
@@ -30,17 +30,17 @@ def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_
 
 
 def test_what_is_heard_before_anybody_listens_comes_first_and_in_order():
-    news, heard = News(), []
+    news, heard = UpdateBuffer(), []
     news(1, False)
     news(2, False)
-    news.tell(lambda message, final: heard.append((message, final)))
+    news.forward_to(lambda message, final: heard.append((message, final)))
     news(3, True)
     assert heard == [(1, False), (2, False), (3, True)]
 
 
 def test_news_keep_their_order_while_somebody_begins_to_listen():
     for _ in range(50):
-        news, heard, began = News(), [], threading.Event()
+        news, heard, began = UpdateBuffer(), [], threading.Event()
 
         def speak(news=news, began=began):
             for number in range(200):
@@ -51,20 +51,20 @@ def test_news_keep_their_order_while_somebody_begins_to_listen():
         thread = threading.Thread(target=speak)
         thread.start()
         assert began.wait(SOON)
-        news.tell(lambda message, final, heard=heard: heard.append(message))
+        news.forward_to(lambda message, final, heard=heard: heard.append(message))
         thread.join()
         assert heard == list(range(200))
 
 
 def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, monkeypatch):
-    hand_over, both = live._hand_over, threading.Barrier(2)
+    send, both = live._commands.send, threading.Barrier(2)
 
-    def at_one_moment(command, timeout):
-        told = hand_over(command, timeout)
+    def at_one_moment(*args, **kwargs):
+        told = send(*args, **kwargs)
         both.wait(SOON)
         return told
 
-    monkeypatch.setattr(live, "_hand_over", at_one_moment)
+    monkeypatch.setattr(live._commands, "send", at_one_moment)
     flow = af.Workflow("many")  # so large that the threads take turns while its run is made
     flow.map(int, range(2000))
     before = sys.getswitchinterval()

@@ -72,7 +72,7 @@ def simulate(seed):
 def rebuilt_equals_live(sim):
     """Apply the log from its beginning to a new plane; it must end where the live one stands."""
     live, fresh = sim.plane(), Plane()
-    leader = sim._deployment.master(sim.leader)
+    leader = sim._backend.deployment.master(sim.leader)
     for entry in leader.raft.log.entries(leader.raft.log.first, leader.raft.applied + 1):
         if entry.data:
             fresh.apply(decode(entry.data))
@@ -211,7 +211,7 @@ def test_every_report_in_the_log_is_of_an_attempt_that_was_assigned():
 def test_a_log_is_compacted_and_a_master_that_was_away_gets_the_snapshot():
     sim = af.Simulation(masters=3, workers=3, seed=5, config=IN_A_HURRY, health=HEALTH)
     for node in sim.masters:
-        machine = sim._deployment.master(node)
+        machine = sim._backend.deployment.master(node)
         machine.config = msgspec.structs.replace(machine.config, compact_after=20)
     sim.run_until(lambda s: s.leader)
     away = next(node for node in sim.masters if node != sim.leader)
@@ -219,11 +219,11 @@ def test_a_log_is_compacted_and_a_master_that_was_away_gets_the_snapshot():
     flow, serial = random_flow(random.Random(5))
     run = sim.submit(flow)
     assert run.results() == serial
-    log = sim._deployment.master(sim.leader).raft.log
+    log = sim._backend.deployment.master(sim.leader).raft.log
     assert log.first > 10, "entries that the snapshot covers are gone"
     sim.restart(away)
     sim.run_for(5)
-    leader, back = sim._deployment.master(sim.leader), sim._deployment.master(away)
+    leader, back = sim._backend.deployment.master(sim.leader), sim._backend.deployment.master(away)
     assert save(back.plane) == save(leader.plane)
     # And what is on a disk after that is enough for a whole cluster to start from.
     for node in sim.masters:
@@ -242,7 +242,7 @@ def test_a_log_of_few_large_entries_is_compacted_too(monkeypatch):
             client.set("model", bytes([number]) * 10_000)
         sim.run_for(1)
         for node in sim.masters:
-            log = sim._deployment.master(node).raft.log
+            log = sim._backend.deployment.master(node).raft.log
             assert sum(len(entry.data) for entry in log.entries(log.first)) < 120_000
         assert client.get("model") == bytes([94]) * 10_000
         assert sim.check()

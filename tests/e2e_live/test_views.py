@@ -51,7 +51,7 @@ def test_a_click_has_the_judges_look_at_a_live_cluster(sheet, pictures):
     panel.get_by_test_id("af-verdict").click()
     expect(panel).to_contain_text("✓ election safety")
     panel.screenshot(path=pictures / "cluster-judged.png")
-    book.execute("plane = cluster._deployment.master('master-2').plane; plane.keys['forged'] = 1")
+    book.execute("plane = cluster._backend.deployment.master('master-2').plane; plane.keys['forged'] = 1")
     panel.get_by_role("button", name="check").click()
     expect(book.at("af-broken")).to_contain_text("master-2 holds forged = 1")
     panel.screenshot(path=pictures / "cluster-broken.png")

@@ -5,6 +5,7 @@ import pickle
 import pytest
 
 import agentflow as af
+from agentflow.cluster.run import progress_of
 from agentflow.git.service import outcome_of
 from agentflow.observe.status.runs import run_status
 
@@ -72,7 +73,7 @@ def test_a_task_that_skips_itself_is_not_among_the_failures(sim):
     flow.add(int, "x")
     run = sim.submit(flow).wait()
     assert list(run.frames.errors().exception) == ["ValueError"]
-    assert [task for task, *_ in run_status(run).errors] == ["int"]
+    assert [task for task, *_ in run_status(progress_of(run)).errors] == ["int"]
     assert outcome_of(sim.plane().runs[run.id])[1].startswith("1 of 2 tasks failed: int: ValueError")
 
 

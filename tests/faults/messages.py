@@ -74,7 +74,7 @@ class Talk:
     def say(self):
         """Say something to somebody."""
         sender = self.agents[self.rng.choice(NAMES)]
-        if self.sim._deployment.host.state(sender.id) != "up":
+        if self.sim._backend.deployment.host.state(sender.id) != "up":
             return
         to = self.rng.choice([name for name in NAMES if name != sender.id])
         content, kind = self.content(), self.rng.randrange(8)
@@ -113,7 +113,7 @@ class Talk:
         """Say several things to the same one, tick after tick."""
         sender, to = (self.agents[name] for name in self.rng.sample(NAMES, 2))
         for _ in range(4):
-            for _ in range(2 if self.sim._deployment.host.state(sender.id) == "up" else 0):
+            for _ in range(2 if self.sim._backend.deployment.host.state(sender.id) == "up" else 0):
                 content = self.content()
                 self.sent[sender.id, to.id].append(content["n"])
                 sender.send_to_agent(AgentMessage("notification", content, to=to.id))
@@ -122,7 +122,7 @@ class Talk:
     def stumble(self):
         """Let somebody fall and rise at once, while copies of what he has heard are still under way."""
         name = self.rng.choice(NAMES)
-        if self.sim._deployment.host.state(name) == "up":
+        if self.sim._backend.deployment.host.state(name) == "up":
             self.sim.restart(name)
             self.counts["restarted"] += 1
 

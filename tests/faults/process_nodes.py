@@ -68,12 +68,12 @@ class KernelNodes(Nodes):
 
     def askers(self):
         """The clients that can be parted from others, as nodes of the network."""
-        return [name for name in self.cluster._deployment.client_ids if name.startswith("c1-keys")]
+        return [name for name in self.cluster._backend.deployment.client_ids if name.startswith("c1-keys")]
 
     # --- faults -------------------------------------------------------------------------------------------
 
     def trace(self):
-        return self.cluster._deployment.host.trace
+        return self.cluster._backend.deployment.host.trace
 
     def state(self, node):
         return (self.cluster.masters.get(node) or self.cluster.workers[node]).state
@@ -196,7 +196,7 @@ class SeparateNodes(Nodes):
 
     def trace(self):
         """What all nodes have told until now."""
-        return self.cluster.read(lambda: self.cluster._deployment.trace)
+        return self.cluster.read(lambda: self.cluster._backend.deployment.trace)
 
     # --- the whole cluster --------------------------------------------------------------------------------
 
@@ -317,7 +317,7 @@ class HomeNodes(SeparateNodes):
 
     def has_failed(self, node):
         """Whether a master could not store something, and has stopped or ended for it."""
-        machine = self.cluster.read(lambda: self.cluster._deployment.master(node))
+        machine = self.cluster.read(lambda: self.cluster._backend.deployment.master(node))
         return self.state(node) == "down" or (machine is not None and bool(machine.raft.failure))
 
     def wipe_disk(self, node):

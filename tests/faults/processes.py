@@ -205,7 +205,7 @@ class Trial:
         began = time.monotonic()
         stalled_s = self.wait(lambda: self.cluster.leader is not None, self.options.patience)
         took_s = time.monotonic() - began
-        timeout_s = self.cluster._deployment.raft.election_timeout
+        timeout_s = self.cluster._backend.deployment.raft.election_timeout
         missed = set(everybody)
         # Each has to be heard once: on a busy machine one may fall silent again while others are looked at.
         self.wait(

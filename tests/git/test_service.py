@@ -183,7 +183,7 @@ def test_a_push_runs_and_its_commit_gets_the_status(served, home):
     assert repository.log().count("was pushed to main") == 2
     with af.Cluster(home=home) as cluster:
         until(lambda: run.id not in cluster.plane().runs, "the release of the older run")
-        until(lambda: ("payload", run.key) not in cluster._bench.objects, "the end of its functions")
+        until(lambda: ("payload", run.key) not in cluster._backend.calls.objects, "the end of its functions")
 
 
 def test_nothing_is_read_of_a_web_hook_that_is_not_signed(served):

@@ -14,7 +14,7 @@ def told():
     stream = io.StringIO()
     af.configure_logging(stream=stream)
     sim = af.Simulation(masters=3, workers=2, seed=7)
-    sim._deployment.host.observer = MasterLog()
+    sim._backend.deployment.host.observer = MasterLog()
 
     def news():
         said = [line.split(" ", 2)[2] for line in stream.getvalue().splitlines()]

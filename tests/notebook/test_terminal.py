@@ -6,6 +6,7 @@ import pytest
 from rich.console import Console
 
 import agentflow as af
+from agentflow.cluster.run import progress_of
 from agentflow.notebook.terminal import BAR, bar
 from agentflow.observe.status import published_run
 
@@ -48,7 +49,7 @@ def test_a_run_shows_its_states_as_a_bar_and_names_in_brackets_stay_names(sim):
 
 
 def test_a_run_without_tasks_says_so(sim):
-    assert "no tasks" in str(bar(published_run(sim.submit(af.Workflow("none")))))
+    assert "no tasks" in str(bar(published_run(progress_of(sim.submit(af.Workflow("none"))))))
 
 
 def test_a_huge_cluster_is_a_screenful():

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 import agentflow as af
-from agentflow.remote import home_cluster
+from agentflow.remote import home_site
 
 SOON = 60.0
 
@@ -78,14 +78,14 @@ def test_a_run_is_found_though_the_masters_that_were_asked_first_are_behind(clie
     one, other = clients
     other.runs  # noqa: B018 - what it knows now is old in a moment
     run = one.submit(pow, 2, 5)
-    refresh, asked = other._refresh_all, []
+    refresh, asked = other._backend._refresh_all, []
 
     async def refresh_later():
         asked.append("masters")
         if len(asked) > 1:
             await refresh()
 
-    monkeypatch.setattr(other, "_refresh_all", refresh_later)
+    monkeypatch.setattr(other._backend, "_refresh_all", refresh_later)
     assert other.attach(run.id).result(timeout=SOON) == 32
     with pytest.raises(af.NoSuchTask, match="there is no run 'run-999'"):
         other.attach("run-999")
@@ -261,7 +261,7 @@ def test_a_cluster_that_lost_its_majority_gets_it_back_when_it_is_opened(tmp_pat
 
 
 def test_a_cluster_whose_masters_are_cut_off_can_be_opened_and_healed(tmp_path, monkeypatch):
-    monkeypatch.setattr(home_cluster, "ELECTION_SECS", 2.0)
+    monkeypatch.setattr(home_site, "ELECTION_SECS", 2.0)
     with af.Cluster(masters=3, workers=1, home=tmp_path) as first:
         first.partition(*({master} for master in first.masters))
         first.wait(None, lambda: first.leader is None, SOON)

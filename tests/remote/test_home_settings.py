@@ -112,7 +112,7 @@ def test_settings_of_a_running_home_change_unless_a_run_would_be_interrupted(tmp
             pid = second.submit(os.getpid).result(timeout=90)
             assert pid == node_lock.holder(second.home.lock_file("worker-1"))
             assert second.home.node("master-1").life == 2
-            assert first.read(lambda: first._deployment.health) == health
+            assert first.read(lambda: first._backend.deployment.health) == health
             assert first.submit(abs, -1).result(timeout=90) == 1
 
 

@@ -36,7 +36,7 @@ def test_a_master_that_was_away_and_a_new_client_get_tables_of_more_than_a_frame
     cluster.kill(away)
     # Images are made after 17 and 51 of these, and after 102 more.
     fill(cluster, [*range(70), *[0] * 90])
-    assert cluster.read(lambda: cluster._mirrors.tables_bytes) > Limits().frame_bytes
+    assert cluster.read(lambda: cluster._backend.mirrors.tables_bytes) > Limits().frame_bytes
     commit = cluster.frames.nodes().commit.max()
     cluster.restart(away)
     assert cluster.wait(None, lambda: (cluster.frames.nodes().applied >= commit).fillna(False).all(), SOON)
@@ -88,5 +88,5 @@ def test_tables_that_were_full_take_more_once_there_is_room(cluster):
         fill(cluster, range(1000))
     assert "accept nothing new past 300 MB" in cluster.home.log_of("master-1").read_text()
     cluster.client("me").set_many(dict.fromkeys(map(str, range(1000))), timeout=SOON)
-    assert cluster.wait(None, lambda: cluster.read(lambda: cluster._mirrors.tables_bytes) < 1e6, SOON)
+    assert cluster.wait(None, lambda: cluster.read(lambda: cluster._backend.mirrors.tables_bytes) < 1e6, SOON)
     assert cluster.submit(pow, 2, 5).result(timeout=SOON) == 32

@@ -10,9 +10,9 @@ import pytest
 
 import agentflow as af
 from agentflow.backup.taking import back_up_home
+from agentflow.cluster.cluster import observe_home
 from agentflow.execution.compile import compile_flow
 from agentflow.objects.base import file_name
-from agentflow.remote.home_cluster import Onlooker
 
 SOON = 120
 HARMS = ("removed", "emptied", "truncated", "zero-filled")
@@ -119,7 +119,9 @@ def test_a_failure_whose_exception_was_lost_is_still_reported(cluster):
 def test_calls_that_a_power_cut_left_under_a_key_are_not_run(cluster):
     released = af.Workflow("released")
     released.add(str, "old", id="str")
-    cluster._bench.objects.put(("payload", "again"), compile_flow(released, key="again", payload="again")[1])
+    cluster._backend.calls.objects.put(
+        ("payload", "again"), compile_flow(released, key="again", payload="again")[1]
+    )
     file_of(cluster, "payload", "torn").write_bytes(bytes(100))
     for key in ("again", "torn"):
         assert cluster.submit(str, "new", idempotency_key=key).result(timeout=SOON) == "new"
@@ -167,7 +169,7 @@ def test_tasks_wait_for_a_folder_of_values_that_is_away(cluster):
         assert set(run.frames.attempts().state[:2]) <= {"POSTPONED", "RUNNING"}
         with pytest.raises(af.StorageFailed, match=r"is gone.*\n.*not submitted"):
             cluster.submit(int)
-        with Onlooker(home=cluster.home.folder) as other:
+        with observe_home(cluster.home.folder) as other:
             assert "Cannot write to" in other.diagnose()
         with pytest.raises(af.StorageFailed, match="is gone"):
             back_up_home(cluster.home, away.with_name("backup"))

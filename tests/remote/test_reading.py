@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
+from agentflow.monitoring.metrics_samples import Reading
 from agentflow.notebook.live.cluster import ClusterScene
-from agentflow.notebook.live.scene import Reading
 from agentflow.notebook.live.tail import Tail
 from agentflow.remote import mirrors
 
@@ -35,7 +35,7 @@ def test_many_keys_share_messages_unless_a_master_is_of_an_older_release(at_home
 
     if is_older:
         monkeypatch.setattr(mirrors, "unpack_answer", as_an_older_one_says_it)
-    assert at_home.wait(None, lambda: at_home.read(at_home._may_bundle) is not is_older, SOON)
+    assert at_home.wait(None, lambda: at_home.read(at_home._backend.may_bundle) is not is_older, SOON)
     before = at_home.now
     at_home.client("writer").set_many(dict.fromkeys(map(str, range(2000)), 1), timeout=SOON)
     sent = {each.type for each in at_home.records() if each.kind == "send" and each.time > before}

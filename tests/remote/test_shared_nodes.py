@@ -36,7 +36,7 @@ def until(cluster, done):
 
 def faults_of(cluster, node):
     """What the node's own process says of its wires."""
-    return cluster.read(lambda: getattr(cluster._mirrors.report(node), "faults", None))
+    return cluster.read(lambda: getattr(cluster._backend.mirrors.report(node), "faults", None))
 
 
 def test_a_client_sees_the_cut_of_another_and_adds_to_it(one, other):
@@ -109,7 +109,7 @@ def test_a_master_whose_client_left_before_it_voted_is_named_and_admitted_by_the
 def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kind):
     node = getattr(one, f"add_{kind}")().id
     getattr(other, f"remove_{kind}")(other.read(lambda: node))
-    deployment = one._deployment
+    deployment = one._backend.deployment
     one.read(lambda: (deployment.remove_worker if kind == "worker" else deployment.stop_master)(node))
     assert node not in {*one.workers, *one.masters}
 
@@ -117,7 +117,7 @@ def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kin
 def test_threads_of_a_worker_that_is_down_are_not_reported(one, other):
     run = one.submit(time.sleep, 3600)
     until(one, lambda: run.frames.attempts().worker.tolist() == ["worker-1"])
-    until(one, lambda: one.read(lambda: one._mirrors.report("worker-1").worker.running))
+    until(one, lambda: one.read(lambda: one._backend.mirrors.report("worker-1").worker.running))
     run.cancel()
     until(other, lambda: "leaked" in other.diagnose().causes)
     one.kill("worker-1")

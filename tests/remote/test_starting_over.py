@@ -86,7 +86,7 @@ def test_a_cell_that_runs_again_after_its_home_was_deleted_makes_a_new_cluster(t
 
 
 def test_a_client_that_stood_still_is_not_said_to_have_held_up_the_masters(at_home):
-    at_home.read(lambda: setattr(at_home._deployment.host, "stalled", (at_home.now, 30.0)))
+    at_home.read(lambda: setattr(at_home._backend.deployment.host, "stalled", (at_home.now, 30.0)))
     assert "stalled" not in at_home.diagnose().causes
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
-from agentflow.deploy.masters import nobody
+from agentflow.deploy.masters import ignore_reply
 from agentflow.execution.shared_values import shared_values
 
 PROGRAM = Path(__file__).with_name("worker_process.py")
@@ -70,7 +70,7 @@ class Processes:
                     attempt, ended = rest
                     life.dones[attempt](ended)
                 else:
-                    self.cluster._ask(node_id, *rest, nobody)
+                    self.cluster._backend.ask(node_id, *rest, ignore_reply)
         if self.alive.pop((node_id, incarnation), None) is not None:
             self.cluster.kill(node_id)  # the worker's process has died, and the worker with it
             life.stdin.close()
@@ -88,9 +88,9 @@ class Processes:
 def cluster_in(folder, workers=1, **settings):
     """Make such a cluster; keyword arguments are settings of `worker_launcher`."""
     with af.Cluster(masters=1, workers=workers, locks=f"sqlite:///{folder}/locks.db") as cluster:
-        cluster._bench.objects = shared_values(folder / "values")
+        cluster._backend.calls.objects = shared_values(folder / "values")
         processes = Processes(cluster, folder, settings)
-        cluster.read(lambda: setattr(cluster._deployment.host, "launcher", processes))
+        cluster.read(lambda: setattr(cluster._backend.deployment.host, "launcher", processes))
         try:
             yield cluster
         finally:

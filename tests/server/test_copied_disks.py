@@ -26,7 +26,7 @@ def results(home, *words, **settings):
 
 def are_all_noted(cluster):
     """Whether the log has this start of every master, and every master has applied that."""
-    told = cluster._history.standings.masters
+    told = cluster._backend.history.standings.masters
     starts = {name: each.starts[-1] for name, each in told.items()}
     return len(told) == len(cluster.masters) and all(
         each.identity and each.identity.disks == starts for each in told.values()

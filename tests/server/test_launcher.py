@@ -214,7 +214,7 @@ def test_a_workflow_that_cannot_be_pickled_is_refused_and_the_culprit_named(clus
         cluster.submit(flow, idempotency_key="unsent")
     assert cluster.runs == before
     assert len(cluster.plane().runs) == len(before)
-    assert ("payload", "unsent") not in cluster._bench.objects
+    assert ("payload", "unsent") not in cluster._backend.calls.objects
 
 
 def test_a_result_that_cannot_be_pickled_fails_its_task_and_is_named(cluster):
@@ -286,7 +286,7 @@ def test_a_value_whose_file_is_damaged_is_computed_again(cluster):
     made = flow.add(lambda: list(range(100)), id="made")
     flow.add(sum, made, id="sum")
     run = cluster.submit(flow, keep=True).wait(SOON)
-    store = cluster._bench.objects
+    store = cluster._backend.calls.objects
     assert store.delete(("value", run.values_made()["made"]))
     with pytest.raises(ObjectLost, match="retry"):
         run.result("made")

@@ -53,7 +53,7 @@ def test_a_dropped_message_is_recorded_as_lost(elected):
 
 def test_what_is_not_under_way_cannot_be_delivered_or_dropped(elected):
     sim = elected()
-    before = len(sim._journal.acts)
+    before = len(sim._backend.recorder.journal.acts)
     for act in (sim.deliver, sim.drop):
         with pytest.raises(af.Refused, match="is under way"):
             act(0)
@@ -61,7 +61,7 @@ def test_what_is_not_under_way_cannot_be_delivered_or_dropped(elected):
             act("a message")
         with pytest.raises(af.InvalidConfig):
             act(True)
-    assert len(sim._journal.acts) == before
+    assert len(sim._backend.recorder.journal.acts) == before
     assert "deliver" not in sim.script()
 
 
@@ -556,7 +556,7 @@ def test_what_makes_no_sense_is_refused_and_leaves_no_trace(ask, why):
     sim = af.Simulation(masters=3, seed=1)
     with pytest.raises(af.InvalidConfig, match=why):
         ask(sim)
-    assert not sim._journal.acts
+    assert not sim._backend.recorder.journal.acts
     assert sim.script().count("sim.") == 0
 
 

@@ -241,7 +241,7 @@ def test_tables_that_differ_are_found(elected):
     sim.client("c").set("x", 1)
     sim.run_for(1)
     follower = next(m for m in sim.masters if m != sim.leader)
-    sim._deployment.master(follower).plane.tables.refused_completions += 1
+    sim._backend.deployment.master(follower).plane.tables.refused_completions += 1
     assert [part.promise for part in sim.check().violations()] == ["replicas agree"]
 
 

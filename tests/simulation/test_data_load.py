@@ -14,7 +14,7 @@ def under_faults(seed, seconds=15):
         masters=3, workers=0, seed=seed, health=HEALTH, config=af.RaftConfig.fast(), compact_after=40
     )
     sim.load(DataLoad(2, 1 + seed % 2, until=seconds))
-    load, rng = sim._world.loads[0], random.Random(seed)
+    load, rng = sim._backend.world.loads[0], random.Random(seed)
     while sim.run_for(rng.uniform(0.1, 1.0)).now < seconds:
         victim = rng.choice(["worker-1", "worker-2", sim.leader or "master-1"])
         sim.kill(victim)
@@ -42,5 +42,5 @@ def test_values_that_readers_share_are_noticed(monkeypatch):
 
 
 def test_the_fuzzer_draws_it():
-    loads = [load for seed in range(12) for load in fuzzed(seed, seconds=0.1)._world.loads]
+    loads = [load for seed in range(12) for load in fuzzed(seed, seconds=0.1)._backend.world.loads]
     assert any(isinstance(load, DataLoad) for load in loads)

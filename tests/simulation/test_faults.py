@@ -27,8 +27,13 @@ from agentflow.runtime.nemesis import KINDS, LEADER, landed
         ("duplicate", (), 0.3, lambda s: s.network.duplicate == 0.3),
         ("reorder", (), 0.3, lambda s: s.network.reorder == 0.3),
         ("delay", ("master-1",), 50, lambda s: s.network.describe().get("slow") == {"master-1": 50.0}),
-        ("skew", ("master-1",), 2.0, lambda s: s._deployment.host.hosted["master-1"].rate == 2.0),
-        ("slow_disk", ("master-1",), 80, lambda s: s._world.driver._slow_disks.get("master-1") == 0.08),
+        ("skew", ("master-1",), 2.0, lambda s: s._backend.deployment.host.hosted["master-1"].rate == 2.0),
+        (
+            "slow_disk",
+            ("master-1",),
+            80,
+            lambda s: s._backend.world.driver._slow_disks.get("master-1") == 0.08,
+        ),
         ("worker_crash", ("worker-1",), 0, lambda s: s.workers["worker-1"].state == "down"),
     ],
 )
@@ -283,7 +288,7 @@ def test_when_a_nemesis_ends_all_is_mended(busy):
     sim.run_to(10.001)
     assert sim.network.describe() == before
     assert set(sim.state_at(sim.now).up.values()) == {"up"}
-    assert not sim._world.injector.active
+    assert not sim._backend.world.injector.active
     verdict = sim.run_to(20).check()
     assert verdict
     assert [str(part.outcome) for part in judged(verdict, "liveness after healing")] == ["ok"]
@@ -296,7 +301,9 @@ def test_a_refusal_in_the_trace_keeps_no_simulation_alive():
         sim.transfer_leadership("master-9")
     follower = next(name for name in sim.masters if name != sim.leader)
     refused = []
-    sim._world.host.ask(follower, Transfer(sim.leader), lambda answer, known: refused.append(type(answer)))
+    sim._backend.world.host.ask(
+        follower, Transfer(sim.leader), lambda answer, known: refused.append(type(answer))
+    )
     sim.run_for(1)
     assert refused == [af.NotLeader]
     gone = weakref.ref(sim)

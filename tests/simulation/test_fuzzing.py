@@ -246,7 +246,9 @@ def test_what_an_operator_asks_of_the_wrong_master_is_refused_and_nothing_breaks
     follower = next(m for m in sim.masters if m != sim.leader)
     for request in (ConfigChange.of(remove=[sim.leader]), Transfer(follower)):
         told = []
-        sim._deployment.host.ask(follower, request, lambda answer, final, told=told: told.append(answer))
+        sim._backend.deployment.host.ask(
+            follower, request, lambda answer, final, told=told: told.append(answer)
+        )
         sim.run_for(1)
         assert isinstance(told[0], af.NotLeader)
     assert sim.check()

@@ -97,7 +97,7 @@ def test_nodes_of_ones_own_hear_the_same_words():
 def test_what_does_not_fit_is_left_out_with_a_warning():
     with af.Cluster(masters=1, workers=0) as cluster:
         # Of the two that are asked to lead, there is only one.
-        cluster._deployment.trace.append(cluster.now, "master-9", "pause")
+        cluster._backend.deployment.trace.append(cluster.now, "master-9", "pause")
     with pytest.warns(UserWarning, match="left out: at .* there is no node 'master-9'"):
         af.Simulation.replay(cluster)
 

@@ -38,12 +38,12 @@ def test_the_same_future_follows_from_a_past_that_nobody_changed(busy):
 def test_copies_on_the_way_do_not_change_the_past(busy):
     sim = busy(until=18).run_for(20)
     sim.rewind(10)
-    assert sim._copies.worlds, "a run of that length keeps copies"
+    assert sim._timeline.checkpoints.worlds, "a run of that length keeps copies"
     with_copies = sim.run_to(20).trace.digest()
     plain = busy(until=18)
-    plain._copies.possible = False
+    plain._timeline.checkpoints.possible = False
     plain.run_for(20).rewind(10)
-    assert not plain._copies.worlds
+    assert not plain._timeline.checkpoints.worlds
     assert plain.run_to(20).trace.digest() == with_copies
 
 
@@ -352,7 +352,7 @@ def test_state_at_leaves_the_present_alone(busy):
     moment = sim.state_at(4)
     assert moment.now == 4
     assert moment.events == sum(record.time <= 4 for record in sim.trace)
-    assert set(moment.up) == set(sim._deployment.host.nodes)
+    assert set(moment.up) == set(sim._backend.deployment.host.nodes)
     assert moment.nodes().columns.tolist() == sim.frames.nodes().columns.tolist()
     assert sim.now == now
     assert sim.trace.digest() == digest
@@ -424,7 +424,7 @@ def test_a_node_that_cannot_be_copied_goes_back_all_the_same():
     sim = af.Simulation(nodes={"a": Locked}, seed=1).run_for(10)
     digest = sim.trace.digest()
     sim.rewind(5)
-    assert not sim._copies.possible
+    assert not sim._timeline.checkpoints.possible
     assert sim.run_to(10).trace.digest() == digest
 
 

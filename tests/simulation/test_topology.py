@@ -4,6 +4,7 @@ import networkx
 import pytest
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
 from agentflow.observe.status import published
 
 
@@ -57,7 +58,7 @@ def test_healing_a_cut_leaves_the_topology_as_it_is():
     sim.heal()
     sim.run_for(1)
     assert [each.payload for each in sim.trace if each.kind == "drop"] == ["not a neighbour"]
-    assert published(sim).alerts == ()
+    assert published(backend_of(sim)).alerts == ()
 
 
 def test_a_run_with_a_topology_is_repeated_from_its_past_and_its_script():

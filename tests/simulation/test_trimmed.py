@@ -92,7 +92,7 @@ def chatting():
         agent.on("task_request", "notification")(lambda message: message.content)
     sim.nemesis("loss,delay,duplicate,crash,pause", until=15)
     for number in range(150):
-        if sim._deployment.host.state("a") == "up":
+        if sim._backend.deployment.host.state("a") == "up":
             a.request("bc"[number % 2], number, timeout_ms=300).ignore()
             a.broadcast(af.AgentMessage("notification", number))
         sim.run_for(0.1)

@@ -12,7 +12,7 @@ import pandas as pd
 from agentflow.labs.exercises.nbgrader import score_for
 from agentflow.labs.exercises.runner import Outcome
 from agentflow.simulation.node_states import Recorded, changes
-from agentflow.simulation.rewind import Past
+from agentflow.simulation.simulation import Simulation
 
 __all__ = ["Report"]
 
@@ -48,7 +48,7 @@ class Report(pd.DataFrame):
         made.outcomes = list(outcomes)
         # Read the nodes' values now: that replays the runs, which needs the student process.
         made._recorded = [
-            Recorded(changes(each.sim, True) if isinstance(each.sim, Past) else ()) for each in outcomes
+            Recorded(changes(each.sim, True) if isinstance(each.sim, Simulation) else ()) for each in outcomes
         ]
         return made
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from agentflow.check.properties import Property
 from agentflow.core.record import Record
 from agentflow.model_checker.explore import explore
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import waits_of
 
 __all__ = ["Counterexample", "Schedule", "every_order", "slow_links"]
@@ -78,7 +78,7 @@ class Schedule:
 
     def timeout(self, name: str) -> list[Record]:
         """Fire a node's next timer, if it has one."""
-        if waits_of(self.sim._world)[name]:
+        if waits_of(world_of(self.sim))[name]:
             self.sim.timeout(name)
         return self._tick()
 

@@ -14,6 +14,7 @@ import msgspec
 
 from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
+from agentflow.cluster.api import backend_of
 from agentflow.core.control.runs import SETTLED
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, word, words
@@ -137,7 +138,7 @@ def _on_node(method: str) -> Callable[[Any, Mapping[str, Any]], Made]:
 def _partition(cluster: Any, given: Mapping[str, Any]) -> Made:
     """Partition the selected nodes from the other masters or, without masters, from the other custom nodes."""
     side = set(words(given, "side"))
-    nodes = list(cluster.masters) or cluster._deployment.host.nodes
+    nodes = list(cluster.masters) or backend_of(cluster).deployment.host.nodes
     rest = [node for node in nodes if node not in side]
     mine = [node for node in nodes if node in side]
     if not mine or not rest:
@@ -228,7 +229,9 @@ def run_row(run: RunSummary) -> dict[str, Any]:
 
 def flights_of(reading: ClusterReading) -> list[list[Any]]:
     """Encode the messages that are in flight or held, and those that arrived since the last snapshot."""
-    arrives = {sent.message: at for at, sent in reading.home._deployment.host.driver.pending()[:400]}
+    arrives = {
+        sent.message: at for at, sent in backend_of(reading.home).deployment.host.driver.pending()[:400]
+    }
     rows = []
     for flight in reading.tail.flights:
         row = list(msgspec.structs.astuple(flight))

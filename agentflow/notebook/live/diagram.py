@@ -17,7 +17,7 @@ import msgspec
 
 from agentflow._util.text import plural
 from agentflow.check import Verdict
-from agentflow.cluster.bad_moment import with_violations
+from agentflow.cluster.checking import with_violations
 from agentflow.core.raft.events import RoleChanged
 from agentflow.core.record import Record
 from agentflow.notebook.live.play_head import flying
@@ -25,6 +25,7 @@ from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import BURST_PX, GAP_PX, Band, Piece, busy_times, strip
 from agentflow.observe.status.message_labels import message_label
 from agentflow.observe.status.spacetime import NodeLines, SpaceTime, spacetime
+from agentflow.simulation.simulation import world_of
 
 COMMON: Final = frozenset(
     {"send", "deliver", "timer", "persist", "persisted", "commit", "apply", "ask", "answer"}
@@ -191,7 +192,7 @@ class Diagram:
         records = sim.trace.since(0)
         first = bisect.bisect_left(records, start, key=lambda record: record.time)
         seq = records[first].seq if first < len(records) else sim.trace.next
-        rows = self.event_index.rows([*sim.masters, *sim._world.nodes])
+        rows = self.event_index.rows([*sim.masters, *world_of(sim).nodes])
         there = {record.node for record in self.event_index.rare if record.time <= end}
         kept = [*(record for record in self.event_index.rare if record.seq < seq), *records[first:]]
         chart = spacetime(

@@ -25,7 +25,8 @@ import msgspec
 
 from agentflow._util import views
 from agentflow._util.forks import free_in_children, in_children
-from agentflow.cluster.facade import Facade
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.run import Run, cluster_of
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import session
@@ -105,7 +106,7 @@ class ViewState:
 class Feed:
     """Updates all views of one cluster."""
 
-    def __init__(self, home: Facade) -> None:
+    def __init__(self, home: ClusterAPI) -> None:
         self._home = weakref.ref(home)
         self._views: dict[int, ViewState] = {}
         self._lock = threading.Lock()
@@ -297,14 +298,14 @@ class Feed:
         with self._update_lock:
             self._update(home, due, final=final)
 
-    def _update(self, home: Facade, due: list[ViewState], *, final: bool) -> None:
+    def _update(self, home: ClusterAPI, due: list[ViewState], *, final: bool) -> None:
         # Measure CPU time: by the wall clock, views would slow down whenever tasks keep the cores busy.
         began = time.thread_time()
         self.ticks += 1
         reading = ClusterReading(home, self.tail)
         unread: Exception | None = None
         try:
-            self.tail.look(home._deployment.trace)
+            self.tail.look(backend_of(home).deployment.trace)
         except Exception as error:
             unread = error
         failed = [each for each in due if not self._try_send(each, reading, unread, final=final)]
@@ -366,12 +367,12 @@ class Feed:
         view.snapshot = encoded
 
 
-_feeds: weakref.WeakKeyDictionary[Facade, Feed] = weakref.WeakKeyDictionary()
+_feeds: weakref.WeakKeyDictionary[ClusterAPI, Feed] = weakref.WeakKeyDictionary()
 _feeds_lock = free_in_children(threading.Lock())
 in_children(_feeds.clear)
 
 
-def feed_of(home: Facade) -> Feed:
+def feed_of(home: ClusterAPI) -> Feed:
     """Return the feed of a cluster, creating it on first use."""
     with _feeds_lock:
         feed = _feeds.get(home)
@@ -382,7 +383,7 @@ def feed_of(home: Facade) -> Feed:
 
 def is_visible(subject: Any) -> bool:
     """Whether a live view of the object is visible in a browser."""
-    feed = _feeds.get(getattr(subject, "_home", subject))
+    feed = _feeds.get(cluster_of(subject) if isinstance(subject, Run) else subject)
     now = time.monotonic()
     return feed is not None and any(
         each.view.scene.subject is subject and now - each.seen_at < UNSEEN_SECS

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow.cluster.api import backend_of
 from agentflow.notebook.live import session
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.line import LineScene
@@ -12,6 +13,7 @@ from agentflow.notebook.live.player import PlayerScene
 from agentflow.notebook.live.run import RunScene
 from agentflow.notebook.live.scene import Scene
 from agentflow.notebook.live.tables import TABLES
+from agentflow.simulation.simulation import world_of
 
 if TYPE_CHECKING:
     from agentflow.notebook.live.widget import LiveView
@@ -27,7 +29,7 @@ KINDS: Final[dict[str, type[Scene]]] = {
 
 def scene_of(kind: str, subject: Any) -> type[Scene]:
     """Return the scene class for an object. A simulation of only custom nodes is played event by event."""
-    if kind == "player" and subject._world.nodes and not subject._deployment.master_ids:
+    if kind == "player" and world_of(subject).nodes and not backend_of(subject).deployment.master_ids:
         return NodesScene
     return KINDS[kind]
 

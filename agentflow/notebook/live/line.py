@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.text import plural
+from agentflow.cluster.api import backend_of
 from agentflow.core.control.runs import SETTLED
 from agentflow.notebook.html import escape
 from agentflow.notebook.live.cluster import ClusterScene
@@ -45,7 +46,7 @@ class LineScene(ClusterScene):
         """Return the line as a static MIME bundle."""
         if (cluster := self.home) is None:
             return {"text/plain": "gone"}
-        summary = cluster_line(published(cluster))
+        summary = cluster_line(published(backend_of(cluster)))
         return {"text/plain": line_text(summary), "text/html": line_html(summary)}
 
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.cluster.api import backend_of
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.topology import neighbours, places
 from agentflow.notebook.live.diagram import MARGIN, rows_of
@@ -37,6 +38,7 @@ from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
 from agentflow.observe.status.spacetime import SpaceTime
 from agentflow.simulation.node_states import Held, held_by
+from agentflow.simulation.simulation import world_of
 
 EVENT_SECS: Final = 0.7
 """How long each event is shown when the past is replayed."""
@@ -155,7 +157,7 @@ class NodesScene(PlayerScene):
         self._strip = key
         self.diagram.resend()
         band = Band((Piece(first - 0.5, last + 0.5, 0.0, room * (last - first + 1) / shown),))
-        part = around(chart, band, [*sim._world.nodes])
+        part = around(chart, band, [*world_of(sim).nodes])
         return {
             "svg": strip_svg(part, band, width) if count else "",
             "side": SIDE,
@@ -176,7 +178,7 @@ class NodesScene(PlayerScene):
         chart, number = self.full_chart(sim), self.number(sim)
         shown, _ = self.shown(sim, reading.tail)
         count, ordered = len(chart.clock), self.is_ordered(sim)
-        names = [*shown._world.nodes][:MAX_CUSTOM_NODES]
+        names = [*world_of(shown).nodes][:MAX_CUSTOM_NODES]
         nodes = self._nodes(sim, shown, names, chart, number)
         decided = {each["id"]: each["decided"] for each in nodes}
         return data | {
@@ -216,9 +218,9 @@ class NodesScene(PlayerScene):
         self, sim: Any, shown: Any, names: list[str], chart: SpaceTime, number: int
     ) -> list[dict[str, Any]]:
         """Return each node's attributes, marking those that the last event changed."""
-        held = held_by(shown, names)
+        held = held_by(backend_of(shown), names)
         before, self._seen = self._before(sim, names, chart, number), held
-        host = shown._deployment.host
+        host = backend_of(shown).deployment.host
         decided: dict[str, list[str]] = {}
         for mark in chart.marks:
             if mark.kind == "decide" and mark.time <= number:
@@ -248,7 +250,7 @@ class NodesScene(PlayerScene):
         seq = chart.events[number - 1] if number else -1
         key = (sim.trace, seq)
         if self._held[0] != key:
-            self._held = (key, held_by(sim.as_of(sim.trace.at(seq)), names) if number else {})
+            self._held = (key, held_by(backend_of(sim.as_of(sim.trace.at(seq))), names) if number else {})
         return self._held[1]
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
@@ -281,10 +283,10 @@ def around(chart: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
 
 def laid_out(shown: Any, names: list[str]) -> dict[str, Any]:
     """Return the nodes' positions and links. A complete topology needs neither."""
-    topology = shown._world.spec.topology
+    topology = world_of(shown).spec.topology
     if topology == "complete":
         return {}
-    every = [*shown._world.nodes]
+    every = [*world_of(shown).nodes]
     links = neighbours(topology, every)
     there = places(topology, every)
     return {

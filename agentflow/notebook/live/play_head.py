@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from agentflow.cluster.api import backend_of
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures.time_axis import QUIET_FACTOR
 from agentflow.observe.status.message_labels import message_label
@@ -141,6 +142,6 @@ def is_in_flight(sim: Any, *, beats: bool) -> bool:
 
 def flying(sim: Any, *, beats: bool) -> Iterator[tuple[int, float]]:
     """Yield the number and arrival time of each visible message in flight, except held ones."""
-    for arrives, sent in sim._deployment.host.driver.pending():
+    for arrives, sent in backend_of(sim).deployment.host.driver.pending():
         if arrives < math.inf and (beats or message_label(sent).family != "heartbeat"):
             yield sent.message, arrives

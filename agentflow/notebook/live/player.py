@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from agentflow.check import Verdict
+from agentflow.cluster.api import backend_of
 from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
@@ -30,6 +31,7 @@ from agentflow.observe.status.milestones import WORDS, sentence
 from agentflow.observe.status.narration import partition_events
 from agentflow.observe.status.record_labels import describe_record, fields_of
 from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
+from agentflow.simulation.simulation import recorder_of, world_of
 from agentflow.simulation.story import Step, still_true
 from agentflow.transport.network import NO_NEIGHBOUR
 
@@ -142,7 +144,7 @@ class PlayerScene(ClusterScene):
             "zoom": self.diagram.window.zoom,
             "beats": self.diagram.event_index.beats,
             "pending": pending_rows(shown),
-            "under_way": len(shown._deployment.host.driver.pending()),
+            "under_way": len(backend_of(shown).deployment.host.driver.pending()),
             "flights": [],
             "verdicts": self.verdicts.verdicts,
             "event": event_before(shown.trace.since(0), at),
@@ -171,7 +173,7 @@ class PlayerScene(ClusterScene):
 
     def _own(self, shown: Any, tail: Tail, at: float) -> dict[str, Any]:
         """Encode custom nodes in the format of masters, with the partitions between them."""
-        host = shown._deployment.host
+        host = backend_of(shown).deployment.host
         nodes, blocked = host.nodes[:MAX_CUSTOM_NODES], host.network.blocked
         whole = ("", NO_NEIGHBOUR)
         cuts = [
@@ -208,7 +210,11 @@ class PlayerScene(ClusterScene):
 
 def state_of(shown: Any, node: str) -> str:
     """Return a node's state. Custom nodes are `starting` until the clock first advances."""
-    return "starting" if node in shown._world.unstarted else str(shown._deployment.host.state(node))
+    return (
+        "starting"
+        if node in world_of(shown).unstarted
+        else str(backend_of(shown).deployment.host.state(node))
+    )
 
 
 # --- rows -------------------------------------------------------------------------------------------------
@@ -227,7 +233,7 @@ def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
             round(sent.time, 6),
             None if math.isinf(arrives) else round(arrives, 6),
         ]
-        for arrives, sent in shown._deployment.host.driver.pending()[:PENDING]
+        for arrives, sent in backend_of(shown).deployment.host.driver.pending()[:PENDING]
     ]
 
 
@@ -272,7 +278,7 @@ def peers_of(shown: Any, leader: str | None) -> dict[str, list[int]]:
 
 def clients_of(shown: Any) -> list[str]:
     """Return the clients that the user created."""
-    return [node for node in shown._deployment.client_ids if node != CLIENT][:CLIENTS]
+    return [node for node in backend_of(shown).deployment.client_ids if node != CLIENT][:CLIENTS]
 
 
 # --- checking properties ------------------------------------------------------------------------------------
@@ -456,7 +462,7 @@ def short_instant(sim: Any, at: float) -> float:
     later = round(math.ceil(at / SNAP_SECS) * SNAP_SECS, 5)
     records = sim.trace.since(0)
     quiet = _place(records, later) == _place(records, at) and all(
-        not at <= act.now <= later for act in sim._journal.acts
+        not at <= act.now <= later for act in recorder_of(sim).journal.acts
     )
     return later if later <= sim.now and quiet else at
 

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow.cluster.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
@@ -81,7 +82,7 @@ class RunScene(Scene):
     def home(self) -> Any:
         """The cluster it runs on."""
         run = self.subject
-        return None if run is None else run._home
+        return None if run is None else cluster_of(run)
 
     @property
     def ended(self) -> bool:
@@ -93,7 +94,7 @@ class RunScene(Scene):
     def version(self) -> int:
         """The number of updates that the run has received."""
         run = self.subject
-        return -1 if run is None else run._heard
+        return -1 if run is None else progress_of(run).version
 
     # --- names and graph ----------------------------------------------------------------------------------
 
@@ -130,10 +131,10 @@ class RunScene(Scene):
 
     def _read_needs(self, run: Any) -> list[tuple[int, ...]]:
         def look() -> list[tuple[int, ...]] | None:
-            tables = run._home.plane().runs.get(run.id)
+            tables = cluster_of(run).plane().runs.get(run.id)
             return None if tables is None else [tuple(each) for each in tables.dependencies]
 
-        found: list[tuple[int, ...]] | None = run._home.read(look)
+        found: list[tuple[int, ...]] | None = cluster_of(run).read(look)
         if found is not None:
             return found[: len(run.tasks)] + [()] * max(0, len(run.tasks) - len(found))
         ids, needs, _ = run.flow.parts()
@@ -146,7 +147,7 @@ class RunScene(Scene):
     # --- snapshots --------------------------------------------------------------------------------------------
 
     def _look(self, run: Any) -> RunReading:
-        home = run._home
+        home = cluster_of(run)
         seen_so_far = self._rows_sent
 
         def look() -> RunReading | None:
@@ -177,11 +178,19 @@ class RunScene(Scene):
             seen = self._seen
             begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
             return RunReading(
-                home.now, bytes(run._state), [], [], begun, end, run.done, seen_so_far, known=False
+                home.now,
+                bytes(progress_of(run).states),
+                [],
+                [],
+                begun,
+                end,
+                run.done,
+                seen_so_far,
+                known=False,
             )
         self._seen = found
         if run.done and not found.done:
-            found.states = bytes(run._state)
+            found.states = bytes(progress_of(run).states)
         return found
 
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
@@ -201,7 +210,7 @@ class RunScene(Scene):
         counts = [seen.states.count(state) for state in StateCode]
         failures = [
             [task, failure.report.type[:80], failure.report.message[:300]]
-            for task, failure in list(run._failed_with.items())[:FAILURES]
+            for task, failure in list(progress_of(run).failures.items())[:FAILURES]
         ]
         return {
             "now": round((seen.now if seen.finished is None else seen.finished) - begun, 5),
@@ -298,12 +307,12 @@ class RunScene(Scene):
 
     def _explained(self, run: Any, at: int) -> dict[str, Any]:
         def last_error() -> Any:
-            tables = run._home.plane().runs.get(run.id)
+            tables = cluster_of(run).plane().runs.get(run.id)
             rows = () if tables is None else reversed(tables.history)
             return next((row.error for row in rows if row.task == at and row.error is not None), None)
 
-        failure = run._errors.get(at)
-        report = failure.report if failure is not None else run._home.read(last_error)
+        failure = progress_of(run).errors.get(at)
+        report = failure.report if failure is not None else cluster_of(run).read(last_error)
         error = ""
         if report is not None:
             error = report.traceback or f"{report.type}: {report.message}"

@@ -17,7 +17,7 @@ import msgspec
 
 from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
-from agentflow.cluster.facade import Facade
+from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import parts_of
@@ -45,7 +45,7 @@ class Action(msgspec.Struct, frozen=True):
 class ClusterReading:
     """One reading of a cluster, shared by all its scenes during an update."""
 
-    def __init__(self, home: Facade, tail: Tail) -> None:
+    def __init__(self, home: ClusterAPI, tail: Tail) -> None:
         self.home = home
         self.tail = tail
         self._facts: dict[str, Any] | None = None
@@ -54,7 +54,7 @@ class ClusterReading:
     def facts(self) -> dict[str, Any]:
         """The masters, workers, runs and queue, read in one iteration of the loop so that they are consistent."""
         if self._facts is None:
-            self._facts = self.home.read(lambda: parts_of(self.home))
+            self._facts = self.home.read(lambda: parts_of(backend_of(self.home)))
         return self._facts
 
 
@@ -108,7 +108,7 @@ class Scene:
     def is_simulation(self) -> bool:
         """Whether the subject is a simulation, whose saved picture always shows the state at its own cell."""
         subject = self.subject
-        return isinstance(subject, Facade) and subject.moves_time
+        return isinstance(subject, ClusterAPI) and subject.moves_time
 
     @property
     def version(self) -> int:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
+from agentflow.cluster.api import backend_of
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import AgentflowError
@@ -63,7 +64,7 @@ class TableScene(Scene):
         if (home := self.home) is None:
             return super().still()
         tail = Tail()
-        tail.look(home._deployment.trace)
+        tail.look(backend_of(home).deployment.trace)
         text, rows = self.rows(ClusterReading(home, tail))
         title = f"{self.title}: {text}"
         lines = (f"  {line}" for line in text_table(self.columns, rows, LINES))
@@ -185,7 +186,7 @@ class AgentsScene(TableScene):
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each agent."""
-        found = mailboxes(reading.home)
+        found = mailboxes(backend_of(reading.home))
         return f"{len(found)} open", [
             (
                 *(short(each.id), each.state, each.waiting, each.capacity, each.sent, each.received),

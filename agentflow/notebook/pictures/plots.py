@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from agentflow._util.text import plural
 from agentflow.check import Verdict
-from agentflow.cluster.bad_moment import BadMoment, with_violations
-from agentflow.cluster.facade import Facade
-from agentflow.cluster.run import Run
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.checking import ViolationView, with_violations
+from agentflow.cluster.run import Run, progress_of
 from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, STOP, AgentMessage
 from agentflow.core.record import Record
@@ -36,7 +36,7 @@ from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import MAX_HOPS, MAX_ORDERED_HOPS, SpaceTime, spacetime
 from agentflow.observe.tables.rows import log_rows
 from agentflow.simulation.node_states import Recorded, changes
-from agentflow.simulation.rewind import Past
+from agentflow.simulation.simulation import Simulation
 
 MAX_FILM_HOPS: Final = 240
 """The maximum number of messages in a film, which keeps it short and the file small."""
@@ -59,7 +59,7 @@ class ClusterPlots:
     <Picture elections of Simulation>
     """
 
-    def __init__(self, cluster: Facade) -> None:
+    def __init__(self, cluster: ClusterAPI) -> None:
         self._cluster = cluster
 
     def __repr__(self) -> str:
@@ -70,12 +70,12 @@ class ClusterPlots:
 
     def panel(self, width: float = panels.WIDE) -> Picture:
         """Draw an overview of the whole cluster. Below a width of 700 the parts are stacked."""
-        status = published(self._cluster)
+        status = published(backend_of(self._cluster))
         return sized(partial(panels.cluster_svg, status), panels.describe(status), width)
 
     def elections(self, ax: Any = None, width: float = panels.WIDE) -> Any:
         """Draw the leaders and candidates over time."""
-        status = published(self._cluster)
+        status = published(backend_of(self._cluster))
         if ax is not None:
             return matplotlib_axis.elections(status, ax)
         return sized(partial(panels.elections_svg, status), f"elections of {status.title}", width)
@@ -88,7 +88,7 @@ class ClusterPlots:
 
     def queue(self, ax: Any = None, width: float = panels.WIDE) -> Any:
         """Draw the depth of the queue over time, by priority."""
-        status = published(self._cluster)
+        status = published(backend_of(self._cluster))
         if ax is not None:
             return matplotlib_axis.queue(status, ax)
         return sized(partial(panels.queue_svg, status), f"queue of {status.title}", width)
@@ -106,7 +106,7 @@ class ClusterPlots:
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""
-        found, title = mailboxes(self._cluster), published(self._cluster).title
+        found, title = mailboxes(backend_of(self._cluster)), published(backend_of(self._cluster)).title
         return sized(partial(details.mailboxes_svg, found, title), f"mailboxes of {title}", width)
 
     def locks(self, infos: Iterable[Any] | None = None, width: float = details.WIDE) -> Picture:
@@ -116,15 +116,15 @@ class ClusterPlots:
 
     def workers(self, width: float = 620) -> Picture:
         """Draw the workers' slots in use, by group if there are many workers."""
-        status = published(self._cluster)
+        status = published(backend_of(self._cluster))
         return sized(partial(panels.workers_svg, status), f"workers of {status.title}", width)
 
     def node(self, node: Any) -> Picture:
         """Draw one master or worker, given its id or handle."""
-        return node_picture(published(self._cluster), getattr(node, "id", node))
+        return node_picture(published(backend_of(self._cluster)), getattr(node, "id", node))
 
 
-def logs_of(cluster: Facade) -> list[logs.Log]:
+def logs_of(cluster: ClusterAPI) -> list[logs.Log]:
     """Read the logs of all masters."""
     found: dict[str, list[logs.Cell]] = {}
     up = cluster.read(lambda: {node: master is not None for node, master in cluster.masters_up().items()})
@@ -170,31 +170,31 @@ class RunPlots:
 
     def view(self, width: float = runs.WIDE) -> Picture:
         """Draw an overview of the run: its progress, graph, Gantt chart and errors."""
-        status = published_run(self._run)
+        status = published_run(progress_of(self._run))
         return sized(partial(runs.run_svg, status), runs.describe(status), width)
 
     def graph(self, width: float = runs.WIDE) -> Picture:
         """Draw the task graph, coloured by state."""
-        status = published_run(self._run)
+        status = published_run(progress_of(self._run))
         return sized(partial(runs.graph_svg, status), f"graph of {status.id}", width)
 
     def gantt(self, ax: Any = None, width: float = runs.WIDE) -> Any:
         """Draw every attempt by worker and time."""
-        status = published_run(self._run)
+        status = published_run(progress_of(self._run))
         if ax is not None:
             return matplotlib_axis.gantt(status, ax)
         return sized(partial(runs.gantt_svg, status), f"attempts of {status.id}", width)
 
     def utilisation(self, ax: Any = None, width: float = runs.WIDE) -> Any:
         """Draw the number of running attempts over time."""
-        status = published_run(self._run)
+        status = published_run(progress_of(self._run))
         if ax is not None:
             return matplotlib_axis.utilisation(status, ax)
         return sized(partial(runs.utilisation_svg, status), f"utilisation of {status.id}", width)
 
     def task(self, task: Any) -> Picture:
         """Draw the state and attempts of one task, given its id or handle."""
-        status = published_run(self._run)
+        status = published_run(progress_of(self._run))
         name = getattr(task, "id", task)
         return task_picture(status, name)
 
@@ -248,8 +248,8 @@ def build_chart(
     if isinstance(state, Recorded):
         options["changes"] = state.changes
     elif state is not None:
-        past = home.past if isinstance(home, BadMoment) else home
-        if not isinstance(past, Past):
+        past = home.past if isinstance(home, ViolationView) else home
+        if not isinstance(past, Simulation):
             raise InvalidConfig(
                 "state= needs the nodes' past states, which only a simulation can replay; record them with ctx.log(...)",
                 field="state",
@@ -306,7 +306,8 @@ def chart_of(home: Any, *, broken: Iterable[Verdict] = (), **options: Any) -> Sp
     """Build a diagram's data from an object's trace, marking the violations in `broken`."""
     seed = getattr(home, "seed", None)
     title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
-    wires = getattr(getattr(getattr(home, "_deployment", home), "host", None), "initial_network", None)
+    host = backend_of(home).deployment.host if isinstance(home, ClusterAPI) else getattr(home, "host", None)
+    wires = getattr(host, "initial_network", None)
     return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **options)
 
 
@@ -355,7 +356,7 @@ class Conversation:
 
     Parameters
     ----------
-    home : Facade
+    home : ClusterAPI
         The cluster or simulation.
     name : str
         The conversation's `correlation_id`, or the id of any message in it.

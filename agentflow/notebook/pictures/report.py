@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import agentflow
 from agentflow._util.paths import path_of
-from agentflow.cluster.facade import Facade
-from agentflow.cluster.run import Run
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.run import Run, cluster_of, progress_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape, image, table
 from agentflow.notebook.pictures import panel
@@ -26,9 +26,9 @@ SLOWEST: Final = 15
 
 def run_report(run: Run, path: str | os.PathLike[str]) -> Path:
     """Write the report of a run: graph, Gantt, elections, workers, slowest tasks, errors, seed and versions."""
-    status = published_run(run)
-    home: Any = run._home
-    around = published(home) if isinstance(home, Facade) else None
+    status = published_run(progress_of(run))
+    home: Any = cluster_of(run)
+    around = published(backend_of(home)) if isinstance(home, ClusterAPI) else None
     return _write(
         path,
         f"{status.id}: {status.name}",
@@ -36,9 +36,9 @@ def run_report(run: Run, path: str | os.PathLike[str]) -> Path:
     )
 
 
-def cluster_report(cluster: Facade, path: str | os.PathLike[str]) -> Path:
+def cluster_report(cluster: ClusterAPI, path: str | os.PathLike[str]) -> Path:
     """Write the report of a cluster: the panel, its elections and queue, and its most recent runs."""
-    status = published(cluster)
+    status = published(backend_of(cluster))
     elected = diagram(cluster, kinds="election")
     parts = [
         f"<p class='sub'>{escape(panel.describe(status))}</p>",
@@ -48,7 +48,7 @@ def cluster_report(cluster: Facade, path: str | os.PathLike[str]) -> Path:
         image(elected.svg(), elected.label),
     ]
     for run in list(cluster.runs.values())[-8:]:
-        each = published_run(run)
+        each = published_run(progress_of(run))
         parts += [f"<h1>{escape(each.id)}: {escape(each.name)}</h1>", *run_parts(each)]
     return _write(path, status.title, [*parts, provenance(cluster)])
 
@@ -119,7 +119,7 @@ def _around(status: ClusterStatus) -> list[str]:
 
 def provenance(home: Any) -> str:
     """Return a table of the seed and the software versions."""
-    seed = getattr(getattr(home, "_deployment", None), "seed", None)
+    seed = backend_of(home).deployment.seed
     rows = [
         ("seed", seed),
         ("agentflow", agentflow.__version__),

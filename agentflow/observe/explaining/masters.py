@@ -305,7 +305,7 @@ def membership_changes(snapshot: ClusterSnapshot) -> list[Finding]:
         text = f"{node_id} is joining and does not vote yet: {waits}. cluster.remove_master({node_id!r}) cancels this."
         found.append(Finding("master_joining", text, {"joining": node_id}))
     for node_id in changes.leaving:
-        if changes.has_majority() and (unavailable_masters := changes.missed_without(node_id)):
+        if changes.has_majority() and (unavailable_masters := changes.missing_without(node_id)):
             waits = f"without it the others would lack a majority until {some(unavailable_masters)} can be reached"
         else:
             waits = "this requires a leader" if conf is None else "the membership change is not committed yet"

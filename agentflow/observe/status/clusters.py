@@ -5,14 +5,16 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.raft.events import Role
 from agentflow.core.record import Record
+from agentflow.deploy.backend import Backend
 from agentflow.ids import in_order
+from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.observe.status.milestones import milestones
 from agentflow.observe.status.statuses import (
     ClusterStatus,
@@ -23,9 +25,6 @@ from agentflow.observe.status.statuses import (
 )
 from agentflow.observe.tables.elections import candidacies, reigns_of
 from agentflow.observe.tables.rows import standing_of
-
-if TYPE_CHECKING:
-    from agentflow.cluster.facade import Facade
 
 _T = TypeVar("_T")
 
@@ -38,34 +37,34 @@ PATIENCE_SECS: Final = 1.0
 _last: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
 
 
-def cluster_status(cluster: Facade) -> ClusterStatus:
+def cluster_status(backend: Backend) -> ClusterStatus:
     """Read the status of a cluster in one iteration of its loop."""
-    parts = cluster.read(lambda: parts_of(cluster))
-    records = list(cluster.records())  # the trace may be read from any thread, so the loop need not wait
+    parts = backend.read(lambda: parts_of(backend))
+    records = list(backend.records())  # the trace may be read from any thread, so the loop need not wait
     return ClusterStatus(
-        title=getattr(cluster, "name", None) or type(cluster).__name__,
-        closed=cluster.closed,
+        title=backend.title,
+        closed=backend.closed,
         reigns=tuple(reigns_of(records)),
         candidacies=tuple(candidacies(records)),
         queue=tuple(queue_of(records)),
-        milestones=tuple(milestones(records, parts["now"], cluster.closed)),
+        milestones=tuple(milestones(records, parts["now"], backend.closed)),
         **parts,
     )
 
 
-def published(cluster: Facade, patience: float = PATIENCE_SECS) -> ClusterStatus:
+def published(backend: Backend, patience: float = PATIENCE_SECS) -> ClusterStatus:
     """Return the cluster's status, or the last known one if its loop does not answer in time.
 
     Displays use this: a blocked loop must not keep a notebook cell from ending.
     """
-    if cluster.moves_time or cluster.closed:
-        status: ClusterStatus | None = cluster_status(cluster)
+    if backend.moves_time or backend.closed:
+        status: ClusterStatus | None = cluster_status(backend)
     else:
-        status = within(patience, lambda: cluster_status(cluster))
+        status = within(patience, lambda: cluster_status(backend))
     if status is None:
-        last = _last.get(cluster) or ClusterStatus(title=type(cluster).__name__, now=0.0)
+        last = _last.get(backend) or ClusterStatus(title=backend.title, now=0.0)
         return msgspec.structs.replace(last, stale=True)
-    _last[cluster] = status
+    _last[backend] = status
     return status
 
 
@@ -88,16 +87,16 @@ def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
     return found[0] if found else None
 
 
-def parts_of(cluster: Facade) -> dict[str, Any]:
+def parts_of(backend: Backend) -> dict[str, Any]:
     """Read the fields of a status that must be consistent with each other."""
-    deployment, now, plane = cluster._deployment, cluster.now, cluster.plane()
+    deployment, now, plane = backend.deployment, backend.now, backend.plane()
     hosted = deployment.host.nodes
-    state_of = {} if cluster.closed else {node: deployment.host.state(node) for node in hosted}
+    state_of = {} if backend.closed else {node: deployment.host.state(node) for node in hosted}
     masters = tuple(
         _master(node_id, machine, "down" if machine is None else state_of.get(node_id, "up"), now)
-        for node_id, machine in cluster.masters_up().items()
+        for node_id, machine in backend.masters_up().items()
     )
-    ages = cluster.heartbeat_ages()
+    ages = backend.heartbeat_ages()
     registered = [
         _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"))
         for worker in plane.workers.values()
@@ -132,16 +131,16 @@ def parts_of(cluster: Facade) -> dict[str, Any]:
         "cuts": cuts,
         "waiting": waiting,
         "runs": runs,
-        "alerts": _alerts(cluster),
+        "alerts": _alerts(backend),
     }
 
 
-def _alerts(cluster: Facade) -> tuple[str, ...]:
+def _alerts(backend: Backend) -> tuple[str, ...]:
     """Return the cluster's problems, the most important first."""
-    if cluster.closed:
+    if backend.closed:
         return ()
-    found = tuple(each.said for each in cluster.diagnose().findings if each.cause != "well")
-    is_cut = not cluster.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
+    found = tuple(each.said for each in diagnose_cluster(backend).findings if each.cause != "well")
+    is_cut = not backend.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
     if is_cut and not any("heal()" in each for each in found):
         return (*found, "The network is partitioned; cluster.heal() reconnects it.")
     return found

@@ -13,6 +13,7 @@ from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times
+from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus
@@ -135,11 +136,11 @@ def mail_status(agent: Any, *, is_up: bool, capacity: int, topics: tuple[str, ..
     )
 
 
-def mailboxes(cluster: Any) -> tuple[MailStatus, ...]:
+def mailboxes(backend: Backend) -> tuple[MailStatus, ...]:
     """Read the status of every open agent of a cluster, including those in other processes."""
-    if cluster.closed:
+    if backend.closed:
         return ()
-    found: tuple[MailStatus, ...] = cluster._lay_bus().mailboxes()
+    found: tuple[MailStatus, ...] = backend.bus().mailboxes()
     return found
 
 

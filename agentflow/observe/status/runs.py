@@ -3,37 +3,60 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import msgspec
 
 from agentflow.core.control.runs import RunState
+from agentflow.core.nodes.messages import TaskFailure
+from agentflow.core.scheduling import Workflow
+from agentflow.deploy.backend import Backend
+from agentflow.ids import RunId, TaskId
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
 from agentflow.observe.status.statuses import AttemptStatus, RunStatus
 
-if TYPE_CHECKING:
-    from agentflow.cluster.run import Run
+
+class RunFacts(Protocol):
+    """What a client knows about a run without asking the masters; see `agentflow.backend.run_progress`."""
+
+    backend: Backend
+    id: RunId
+    flow: Workflow
+    ids: list[TaskId]
+    states: bytearray
+    left: int
+    done: bool
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of tasks in each settled state, and the number that are `unsettled`."""
+        ...
+
+    @property
+    def failures(self) -> dict[int, TaskFailure]:
+        """The error of each failed task, by position."""
+        ...
 
 
-def run_status(run: Run) -> RunStatus:
+def run_status(run: RunFacts) -> RunStatus:
     """Read a run's status in one iteration of the loop. If no master has the run, use the client's own record."""
-    home: Any = run._home
-    now, parts = home.read(lambda: (home.now, _run_parts(home.plane(), run.id)))
+    backend = run.backend
+    now, parts = backend.read(lambda: (backend.now, _run_parts(backend.plane(), run.id)))
     errors = tuple(
-        (run.tasks[task], failure.report.type, failure.report.message)
-        for task, failure in run._failed_with.items()
-        if task < len(run.tasks)
+        (run.ids[task], failure.report.type, failure.report.message)
+        for task, failure in run.failures.items()
+        if task < len(run.ids)
     )
     if parts is None:
         parts = _client_parts(run)
     elif run.done and not parts["done"]:
         # The available masters are stale: the client already has the final states.
         parts = {**parts, **_client_parts(run), "note": ""}
-    events = milestones(home.records(), now, getattr(home, "closed", False))
+    events = milestones(backend.records(), now, backend.closed)
     if "tries" in parts:
         parts["tries"] = tuple(_with_true_end(each, events) for each in parts["tries"])
-    status = RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=now, errors=errors, **parts)
+    status = RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
         status,
@@ -49,16 +72,15 @@ def _with_true_end(each: AttemptStatus, events: Sequence[Milestone]) -> AttemptS
     return msgspec.structs.replace(each, finished=end_of(events, each.worker, each.started, each.finished))
 
 
-def published_run(run: Run, patience: float = PATIENCE_SECS) -> RunStatus:
+def published_run(run: RunFacts, patience: float = PATIENCE_SECS) -> RunStatus:
     """Return the run's status, or the client's own record if the loop does not respond in time."""
-    home: Any = run._home
-    if getattr(home, "moves_time", True) or getattr(home, "closed", True):
+    if run.backend.moves_time or run.backend.closed:
         return run_status(run)
     status = within(patience, lambda: run_status(run))
     if status is not None:
         return status
     own = {**_client_parts(run), "note": "the cluster is not responding"}
-    return RunStatus(id=run.id, name=run.flow.name, origin=run.origin, now=0.0, **own)
+    return RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=0.0, **own)
 
 
 def _run_parts(plane: Any, run_id: str) -> dict[str, Any] | None:
@@ -92,16 +114,16 @@ def _live_tries(plane: Any, run: RunState) -> Iterable[AttemptStatus]:
             )
 
 
-def _client_parts(run: Run) -> dict[str, Any]:
+def _client_parts(run: RunFacts) -> dict[str, Any]:
     """Read what the client knows without the masters: the tasks, and the states of those that have finished."""
     ids, needs, _ = run.flow.parts()
-    position = {task: i for i, task in enumerate(run.tasks)}
+    position = {task: i for i, task in enumerate(run.ids)}
     by_id: Mapping[str, Sequence[str]] = dict(zip(ids, needs, strict=False))
     return {
-        "ids": run.tasks,
-        "states": bytes(run._state),
+        "ids": tuple(run.ids),
+        "states": bytes(run.states),
         "needs": tuple(
-            tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.tasks
+            tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.ids
         ),
         "done": run.done,
         "note": "the masters have released this run" if run.done else "",

@@ -41,8 +41,10 @@ if TYPE_CHECKING:
 class Source(Protocol):
     """The interface through which tables read a cluster or a simulation."""
 
-    began: float
-    """Unix time at which it started."""
+    @property
+    def began(self) -> float:
+        """Unix time at which it started."""
+        ...
 
     @property
     def now(self) -> float:

@@ -9,18 +9,17 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 from agentflow._util.views import find
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.slot_lending import is_in_task
+from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
+from agentflow.observe.status.runs import RunFacts
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
-
-if TYPE_CHECKING:
-    from agentflow.cluster.run_progress import RunProgress
 
 __all__ = ["Line", "Watcher"]
 
@@ -53,17 +52,19 @@ class Watcher:
 
     Parameters
     ----------
-    run : RunProgress
+    run : RunFacts
         The run that is waited for.
+    handle : Run
+        The user's object for it, whose live view replaces the line in a notebook.
     goal : str
         The task that is waited for; empty for the whole run.
     """
 
-    def __init__(self, run: RunProgress, goal: str = "") -> None:
-        self._run, self._goal = run, goal
+    def __init__(self, run: RunFacts, handle: object, goal: str = "") -> None:
+        self._run, self._handle, self._goal = run, handle, goal
         self._began = self._moved = time.monotonic()
         self._due = self._began + FIRST_LOOK_SECS
-        self._ended = len(run) - run._left
+        self._ended = len(run.ids) - run.left
         self._time_left = TimeLeft(self._began, self._ended)
         self._line: Line | None = None
         self._has_failed = False
@@ -74,12 +75,12 @@ class Watcher:
 
     def wait(self, signal: Waitable, done: Callable[[], bool], timeout: float | None) -> bool:
         """Block until `done()` or the timeout, polling the run meanwhile. Return whether it is done."""
-        home = self._run._home
-        if home.moves_time:
-            return home.wait(signal, lambda: self._look_if_due() or done(), timeout)
+        backend = self._run.backend
+        if backend.moves_time:
+            return backend.wait(signal, lambda: self._look_if_due() or done(), timeout)
         end = None if timeout is None else self._began + timeout
         pause = FIRST_LOOK_SECS
-        while not home.wait(signal, done, pause if end is None else min(pause, end - time.monotonic())):
+        while not backend.wait(signal, done, pause if end is None else min(pause, end - time.monotonic())):
             if end is not None and time.monotonic() >= end:
                 return False
             self._look()
@@ -121,7 +122,7 @@ class Watcher:
         if self._has_failed:
             return
         try:
-            self._line = self._line or line_for(self._run)
+            self._line = self._line or line_for(self._handle)
             if self._line is not None:
                 self._line.show(self._status(over=over))
         except Exception:
@@ -130,12 +131,12 @@ class Watcher:
 
     def _status(self, *, over: bool) -> WaitStatus:
         run, now = self._run, time.monotonic()
-        counts, left = self._counts(ended=over), run._left
-        ended = len(run) - left
+        counts, left = self._counts(ended=over), run.left
+        ended = len(run.ids) - left
         if ended != self._ended or counts[StateCode.RUNNING]:
             self._ended, self._moved, self._why = ended, now, ""
-        elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run._home.moves_time:
-            self._why = within(PATIENCE_SECS, lambda: str(run._home.why_left(run.id))) or ""
+        elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run.backend.moves_time:
+            self._why = within(PATIENCE_SECS, lambda: str(diagnose_run(run.backend, run.id))) or ""
             self._asked = now
         self._time_left.note(now, ended)
         return WaitStatus(
@@ -150,12 +151,12 @@ class Watcher:
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
         """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""
-        run, home = self._run, self._run._home
+        run, backend = self._run, self._run.backend
         known: Sequence[int] | None = None
-        if home.moves_time:
-            known = home.counts_of(run.id)
+        if backend.moves_time:
+            known = backend.task_counts(run.id)
         elif not ended:
-            known = within(PATIENCE_SECS, lambda: home.counts_of(run.id))
+            known = within(PATIENCE_SECS, lambda: backend.task_counts(run.id))
         told = run.counts
         counts, left = [0] * len(StateCode), told["unsettled"]
         for state in StateCode:

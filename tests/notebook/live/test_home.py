@@ -67,7 +67,7 @@ def test_every_part_shows_itself_with_a_cell_a_column(cluster, part):
     cluster.agent("listener")
     with cluster.lock("etl"):
         tail = Tail()
-        tail.look(cluster._deployment.trace)
+        tail.look(cluster._backend.deployment.trace)
         reading = cluster.read(lambda: ClusterReading(cluster, tail))
         scene = TABLES[part](cluster)
         columns = scene.fixed(reading)["columns"]

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
+from agentflow.cluster.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
@@ -217,7 +218,7 @@ def test_what_happened_to_the_cluster_is_marked_in_the_time_of_the_run(sim):
 def test_a_running_batch_is_one_bar_in_the_view_and_in_the_picture():
     sim = af.Simulation(masters=1, workers=0, seed=1)
     sim.run_until(lambda s: s.leader)
-    sim._deployment.add_worker(WorkerSpec(max_tasks=2, executor="threads"))
+    sim._backend.deployment.add_worker(WorkerSpec(max_tasks=2, executor="threads"))
     flow = af.Workflow("brief")
     flow.map(abs, range(2000), duration=0.002)
     run = sim.submit(flow)
@@ -225,7 +226,7 @@ def test_a_running_batch_is_one_bar_in_the_view_and_in_the_picture():
     _, data = look(RunScene(run), sim)
     assert data["counts"][StateCode.RUNNING] > 50
     assert len(data["running"]) == 2
-    assert sum(each.finished is None for each in run_status(run).tries) == 2
+    assert sum(each.finished is None for each in run_status(progress_of(run)).tries) == 2
 
 
 def test_attempts_of_one_place_never_overlap(sim):

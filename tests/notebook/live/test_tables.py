@@ -22,7 +22,7 @@ def test_every_part_shows_itself_with_a_cell_a_column(part):
         assert cluster.submit(int).result(timeout=60) == 0, "by now a worker has registered"
         with cluster.lock("etl"):
             tail = Tail()
-            tail.look(cluster._deployment.host.trace)
+            tail.look(cluster._backend.deployment.host.trace)
             scene = TABLES[part](cluster)
             reading = ClusterReading(cluster, tail)
             columns = scene.fixed(reading)["columns"]

@@ -9,6 +9,8 @@ from html.parser import HTMLParser
 import pytest
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
+from agentflow.cluster.run import progress_of
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.core.record import Record
 from agentflow.notebook.pictures import picture as pictures
@@ -161,7 +163,7 @@ def test_the_table_of_a_workflow_has_every_task():
 
 
 def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
-    known = published(cluster)
+    known = published(backend_of(cluster))
     run = cluster.submit(sum, [1, 2])
     run.wait(60)
     go_on, candidacies = threading.Event(), threading.Event()
@@ -174,18 +176,18 @@ def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
     blocker.start()
     try:
         assert candidacies.wait(60)
-        shown = published(cluster, patience=0.05)
+        shown = published(backend_of(cluster), patience=0.05)
         assert shown.stale
         assert shown.masters == known.masters
-        assert published_run(run, patience=0.05).note == "the cluster is not responding"
+        assert published_run(progress_of(run), patience=0.05).note == "the cluster is not responding"
     finally:
         go_on.set()
         blocker.join()
-    assert not published(cluster, patience=20).stale
+    assert not published(backend_of(cluster), patience=20).stale
 
 
 def test_a_status_agrees_with_the_frames(sim, run):
-    status = cluster_status(sim)
+    status = cluster_status(backend_of(sim))
     nodes = sim.frames.nodes().set_index("id")
     for master in status.masters:
         assert (master.term, master.commit, master.last) == tuple(
@@ -194,7 +196,7 @@ def test_a_status_agrees_with_the_frames(sim, run):
         assert [term for _, term in master.tail] == list(
             sim.frames.log().query("node == @master.id").tail(len(master.tail))["term"]
         )
-    found = run_status(run)
+    found = run_status(progress_of(run))
     assert len(found.tries) == len(run.frames.attempts())
     assert dict(zip(found.ids, found.states, strict=True)).keys() == set(run.frames.tasks()["task"])
     assert found.counts[4] == len(run.frames.errors()) == 1
@@ -208,7 +210,7 @@ def test_the_last_sample_of_the_queue_is_how_it_stayed(sim):
     flow.map(abs, range(12), duration=0.001)
     sim.submit(flow).wait(60)
     sim.run_for(5)
-    before, last = cluster_status(sim).queue[-2:]
+    before, last = cluster_status(backend_of(sim)).queue[-2:]
     assert (before.depth, last.depth) == (4, 0)
     assert last.time - before.time < 0.03
 

@@ -19,6 +19,7 @@ import agentflow as af
 from agentflow.core.control.commands import DrainWorker
 from agentflow.core.nodes.standing import Objection
 from agentflow.notebook.reprs import cluster_text
+from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import CAUSES, Finding, Machines
 from agentflow.observe.explaining.cluster_health import diagnose
 
@@ -211,7 +212,7 @@ def test_what_nobody_offers_is_named_and_who_comes_closest(sim, options, words, 
 @shows("draining")
 def test_workers_that_drain_take_nothing_and_are_named(sim):
     for worker in sim.workers:
-        sim._command("notebook", DrainWorker(worker))
+        sim._commands.send("notebook", DrainWorker(worker))
     run = sim.submit(int)
     sim.run_for(1)
     said = run.explain("int")
@@ -400,11 +401,11 @@ def test_tasks_in_threads_are_told_that_they_share_one_core_and_in_processes_not
         )
         assert 'Cluster(executor="processes")' in said
         assert (said.tasks, said.workers) == (6, ("worker-1", "worker-2", "worker-3", "worker-4"))
-        assert cluster._in_threads() == set(cluster.workers)
+        assert snapshot_of(cluster._backend).threads == set(cluster.workers)
         go_on.set()
         run.wait(SOON)
-        cluster._deployment.executor = "processes"
-        assert cluster._in_threads() == set()
+        cluster._backend.deployment.executor = "processes"
+        assert snapshot_of(cluster._backend).threads == set()
     return said
 
 
@@ -471,7 +472,7 @@ def test_a_worker_whose_executor_takes_no_calls_is_told_of():
 def test_certificates_that_expire_soon_are_told_of():
     sim = af.Simulation(masters=1, workers=0, seed=1)
     sim.run_until(lambda s: s.leader)
-    scene = sim._scene()
+    scene = snapshot_of(sim._backend)
     one = diagnose(msgspec.structs.replace(scene, expiring={"m2": 86_400.0}))
     assert one.startswith("The certificate of m2 expires on 1970-01-02. Run the same `agentflow certs` again")
     both = diagnose(msgspec.structs.replace(scene, expiring={"w1": 86_400.0, "m2": 0.0}))
@@ -877,7 +878,7 @@ def test_messages_that_are_held_by_hand_are_named_where_nobody_is_elected():
 
 @shows("stalled")
 def test_a_kernel_that_stood_still_is_told_of_for_a_while(sim):
-    sim._deployment.host.stall(0.8)
+    sim._backend.deployment.host.stall(0.8)
     sim.run_for(2)
     said = sim.diagnose()
     assert (
@@ -1015,7 +1016,7 @@ def test_masters_on_their_way_in_and_out_are_named_and_do_not_count(sim):
 
 @shows("master_outside")
 def test_a_master_that_nobody_admits_is_named(sim):
-    started = sim._deployment.start_master()
+    started = sim._backend.deployment.start_master()
     said = sim.run_for(1).diagnose()
     assert said.startswith(f"{started} is up and does not vote.")
     sim.remove_master(started)
@@ -1098,7 +1099,7 @@ def test_a_worker_that_drains_says_what_it_still_does(sim):
     run = sim.submit(int, duration=50)
     sim.run_for(1)
     worker = run.explain("int").worker
-    sim._command("notebook", DrainWorker(worker))
+    sim._commands.send("notebook", DrainWorker(worker))
     said = sim.diagnose()
     assert said == f"{worker} is draining: it finishes 1 task and takes no new ones."
     assert (said.worker, said.running) == (worker, 1)
@@ -1360,7 +1361,7 @@ def test_an_explanation_is_a_text_with_facts(sim):
 def with_machines(sim, **facts):
     """Diagnose a healthy simulation as if a client had found this about its processes."""
     sim.run_for(1)
-    return diagnose(msgspec.structs.replace(sim._scene(), machines=Machines(**facts)))
+    return diagnose(msgspec.structs.replace(snapshot_of(sim._backend), machines=Machines(**facts)))
 
 
 @shows("no_answer", "disk_full", "unwritable", "out_of_files", "node_failed")
@@ -1395,8 +1396,8 @@ def test_a_worker_that_only_the_leader_hears_is_named_as_not_checked_until_it_fa
     assert said.cause == "well"
     assert "Not checked: worker-1 (the leader receives its heartbeats" in said
     sim.pause("worker-1")
-    sim.run_for(sim._deployment.health.suspect_after_secs)
-    scene = msgspec.structs.replace(sim._scene(), machines=Machines(unreached=["worker-1"]))
+    sim.run_for(sim._backend.deployment.health.suspect_after_secs)
+    scene = msgspec.structs.replace(snapshot_of(sim._backend), machines=Machines(unreached=["worker-1"]))
     sim.resume("worker-1")
     assert diagnose(msgspec.structs.replace(scene, now=scene.now + 1)).causes == ("no_answer",)
 
@@ -1405,7 +1406,10 @@ def test_a_cluster_in_the_kernel_does_not_vouch_for_a_store_or_a_database_outsid
     with af.Cluster(
         masters=1, workers=1, objects=tmp_path, locks=f"sqlite:///{tmp_path}/locks.db"
     ) as cluster:
-        assert cluster.read(cluster._scene).unchecked == ("the store of values", "the database of locks")
+        assert cluster.read(lambda: snapshot_of(cluster._backend)).unchecked == (
+            "the store of values",
+            "the database of locks",
+        )
 
 
 @shows("other_history", "lost_disk", "other_founders", "waiting_for_masters", "other_objects")
@@ -1420,7 +1424,9 @@ def test_a_node_that_is_left_out_is_named_with_its_way_back(sim):
     }
     told = []
     for cause, way in ways.items():
-        scene = msgspec.structs.replace(sim._scene(), objections={"m9": Objection(cause, "is out")})
+        scene = msgspec.structs.replace(
+            snapshot_of(sim._backend), objections={"m9": Objection(cause, "is out")}
+        )
         told.append(diagnose(scene))
         assert told[-1].causes == (cause,)
         assert told[-1].startswith("m9 is out. ")
@@ -1435,7 +1441,7 @@ def test_every_cause_of_the_table_is_produced_above():
 def test_where_nodes_are_started_by_people_the_advice_is_their_command(monkeypatch):
     sim = af.Simulation(masters=3, workers=1, seed=7)
     sim.run_until(lambda s: s.leader and s.frames.workers().status.eq("active").all())
-    monkeypatch.setattr(type(sim._deployment), "starts_nodes", False)
+    monkeypatch.setattr(type(sim._backend.deployment), "starts_nodes", False)
     run = sim.submit(abs, -1, group="gpu")
     sim.run_for(1)
     assert run.explain("abs").endswith("`agentflow worker ... --group gpu` on another machine adds one.")
@@ -1451,8 +1457,8 @@ def test_where_nodes_are_started_by_people_the_advice_is_their_command(monkeypat
 
 
 def test_a_worker_on_another_machine_that_went_silent_is_not_only_said_to_be_down(sim, monkeypatch):
-    monkeypatch.setattr(type(sim._deployment), "starts_nodes", False)
-    for master in map(sim._deployment.master, sim._deployment.master_ids):
+    monkeypatch.setattr(type(sim._backend.deployment), "starts_nodes", False)
+    for master in map(sim._backend.deployment.master, sim._backend.deployment.master_ids):
         master.config = msgspec.structs.replace(master.config, sees_connections=True)
     sim.run_for(1)
     sim.kill("worker-1")

@@ -24,7 +24,7 @@ def broken(seed):
                 getattr(sim, act)(master)
             elif act == "cut":
                 side = set(rng.sample(list(sim.masters), rng.randint(1, len(sim.masters))))
-                sim.partition(side, set(sim._deployment.master_ids) - side)
+                sim.partition(side, set(sim._backend.deployment.master_ids) - side)
             elif act == "disk":
                 sim.fail_disk(master)
                 sim.request("c", "set", "x", 1)
@@ -42,7 +42,7 @@ def broken(seed):
 
 def is_due_to_fail(sim):
     """Whether a disk will fail the next write: then no restart helps yet, and nobody could know."""
-    disks = [sim._deployment.host.disk(master) for master in sim._deployment.master_ids]
+    disks = [sim._backend.deployment.host.disk(master) for master in sim._backend.deployment.master_ids]
     faulty = [disk for disk in disks if isinstance(disk, FaultyDisk)]
     return any(write > disk.writes for disk in faulty for write in disk.plan)
 

@@ -3,6 +3,7 @@
 import pytest
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
 from agentflow.observe.status import cluster_status
 
 
@@ -14,7 +15,7 @@ def sim():
 
 
 def workers_of(sim):
-    return {worker.id: worker.status for worker in cluster_status(sim).workers}
+    return {worker.id: worker.status for worker in cluster_status(backend_of(sim)).workers}
 
 
 def test_a_killed_worker_is_down_also_when_the_masters_have_missed_it(sim):
@@ -37,17 +38,17 @@ def test_what_only_a_master_could_tell_of_a_worker_is_unknown_while_all_are_down
     sim = af.Simulation(masters=1, workers=1, seed=1)
     sim.run_until(lambda s: s.plane().workers)
     sim.kill("master-1")
-    assert [worker.status for worker in cluster_status(sim).workers] == ["UNKNOWN"]
+    assert [worker.status for worker in cluster_status(backend_of(sim)).workers] == ["UNKNOWN"]
 
 
 def test_who_cannot_reach_most_of_the_others_is_cut_off(sim):
     (other, *_) = [master for master in sim.masters if master != sim.leader]
-    assert cluster_status(sim).cut_off == ()
+    assert cluster_status(backend_of(sim)).cut_off == ()
     sim.network.isolate(other)
-    assert cluster_status(sim).cut_off == (other,)
+    assert cluster_status(backend_of(sim)).cut_off == (other,)
     sim.heal()
     old = sim.leader
     sim.network.isolate(old)
-    assert cluster_status(sim).cut_off == (old,), "a leader too"
+    assert cluster_status(backend_of(sim)).cut_off == (old,), "a leader too"
     sim.kill(old)
-    assert cluster_status(sim).cut_off == (), "what is down is not cut off"
+    assert cluster_status(backend_of(sim)).cut_off == (), "what is down is not cut off"

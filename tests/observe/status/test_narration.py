@@ -3,6 +3,7 @@
 import pytest
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
 from agentflow.observe.status import published
 from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import spacetime
@@ -41,7 +42,7 @@ def test_logs_end_as_the_masters_have_them(sim):
 def test_roles_end_as_the_masters_have_them(sim):
     last = {phase.master.id: phase.master for phase in follow(sim).phases if phase.end == sim.now}
     assert {name: (each.role, each.term) for name, each in last.items()} == {
-        master.id: (master.role, master.term) for master in published(sim).masters
+        master.id: (master.role, master.term) for master in published(backend_of(sim)).masters
     }
 
 

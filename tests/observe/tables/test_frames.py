@@ -5,6 +5,7 @@ import pytest
 
 import agentflow as af
 from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEXT
+from agentflow.cluster.api import backend_of
 from agentflow.observe.status import cluster_status
 from agentflow.observe.tables import schemas
 from agentflow.storage.memory import MemoryDisk
@@ -214,7 +215,7 @@ def test_workers_are_in_the_order_in_which_people_count():
     names = [f"worker-{number}" for number in range(1, 12)]
     assert list(sim.plane().workers) != names, "they registered in another order"
     assert list(sim.frames.workers()["id"]) == names
-    assert [worker.id for worker in cluster_status(sim).workers] == names
+    assert [worker.id for worker in cluster_status(backend_of(sim)).workers] == names
 
 
 def test_the_log_says_what_its_entries_hold(full):

@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.check import Operation, check_linearizable
+from agentflow.cluster.handles import Request
 from agentflow.core.record import Record
 from agentflow.labs.exercises.exercise import Exercise, Test
 from agentflow.labs.exercises.schedules import TICK, Counterexample, Schedule
-from agentflow.simulation.by_hand import Request
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 

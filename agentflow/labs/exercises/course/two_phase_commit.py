@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from agentflow.labs.exercises.exercise import Exercise, Test
 from agentflow.labs.exercises.schedules import Counterexample
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
 STATEMENT = """
@@ -158,7 +158,7 @@ def _crash(sim: Simulation, name: str, *, at: float, times: int) -> None:
 
 def _heal(sim: Simulation, cut: str) -> None:
     """Heal the partition, and drop the messages that were held on their way to the node."""
-    for arrives, message in sim._world.driver.pending():
+    for arrives, message in world_of(sim).driver.pending():
         if arrives == math.inf and message.source != cut:
             sim.drop(message)
     sim.release()

@@ -9,19 +9,18 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.core.nodes.client import Watch
+from agentflow.cluster.shared_runs import read_run
 from agentflow.execution.shared_values import shared_values
-from agentflow.ids import CLIENT
-from agentflow.remote.stored_runs import read_run
 
 SOON = 60
 
 OTHER = """
-import pickle, sys
-from agentflow.remote.stored_runs import read_run
+import pickle, sys, types
+from agentflow.cluster.shared_runs import read_run
 from agentflow.execution.shared_values import shared_values
 
-run = read_run(shared_values(sys.argv[1]), pickle.load(sys.stdin.buffer), None)
+manager = types.SimpleNamespace(cluster=None, backend=None)
+run = read_run(shared_values(sys.argv[1]), pickle.load(sys.stdin.buffer), manager)
 print(run.id, run.flow.name, run.ends, run.tasks, run.flow["total"].node.retries, run.flow.calls["total"].fn([4, 5], 6))
 """
 
@@ -38,15 +37,14 @@ def flow_of(last, name="sums"):
 @pytest.fixture
 def cluster(tmp_path):
     with af.Cluster(masters=1, workers=1) as cluster:
-        cluster._bench.objects = shared_values(tmp_path)
+        cluster._backend.calls.objects = shared_values(tmp_path)
         yield cluster
 
 
 def read_again(cluster, run, folder):
     """Have the run as a cluster has it that was found again."""
-    again = read_run(shared_values(folder), cluster.read(lambda: cluster.plane().runs[run.id]), cluster)
-    cluster._runs[run.id] = again
-    cluster._ask(CLIENT, Watch(again.id, len(again)), again._hear)
+    again = read_run(shared_values(folder), cluster.read(lambda: cluster.plane().runs[run.id]), cluster._runs)
+    cluster._runs.register(again)
     return again
 
 
@@ -84,7 +82,7 @@ def test_a_run_that_takes_the_result_of_another_is_read_again(cluster, tmp_path)
 
 def test_a_run_whose_calls_are_gone_still_has_its_results(cluster, tmp_path):
     run = cluster.submit(flow_of(1), keep=True).wait(SOON)
-    cluster._bench.objects.delete(("payload", run.key))
+    cluster._backend.calls.objects.delete(("payload", run.key))
     again = read_again(cluster, run, tmp_path).wait(SOON)
     assert again.result("total") == 6
     assert again.tasks == run.tasks

@@ -5,18 +5,20 @@ Law: a node knows those to whom it can send, and no others.
 
 from __future__ import annotations
 
+import functools
 import random
+import sys
+import types
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final, TypeAlias
 
 from agentflow.check.shared_state import SharedState
 from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Machine
-from agentflow.core.topology import Topology, neighbours
-from agentflow.deploy.makers import Maker
+from agentflow.core.topology import Topology, named_nodes, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard
@@ -24,13 +26,30 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.stable import StableMemory
 from agentflow.transport.network import Network
 
+__all__ = [
+    "ONLY_IN_THIS_PROCESS",
+    "CustomNodes",
+    "NodeFactory",
+    "as_defined_now",
+    "check_factory",
+    "checked_nodes",
+]
 
-class OwnNodes:
+NodeFactory: TypeAlias = Callable[[], Any]
+"""A class with callbacks, or a function that returns an instance of one."""
+
+ONLY_IN_THIS_PROCESS: Final = (
+    "classes with callbacks run in the process that defines them, and the nodes of this cluster are other processes; "
+    "af.Cluster(nodes=...) without a home runs them"
+)
+
+
+class CustomNodes:
     """Classes with callbacks as nodes of a host.
 
     Attributes
     ----------
-    makers : dict
+    factories : dict
         What makes each node.
     topology : str or mapping
         Who can send to whom.
@@ -47,13 +66,13 @@ class OwnNodes:
         self._seed = seed
         self._links: dict[NodeId, tuple[NodeId, ...]] = {}
         self._draws: dict[NodeId, deque[float]] = {}
-        self.makers: dict[NodeId, Maker] = {}
+        self.factories: dict[NodeId, NodeFactory] = {}
         self.topology: Topology = "complete"
         self.common: dict[type, SharedState] = {}
         self.observer: Callable[[CallbackMachine], None] | None = None
         self.guard = CallbackGuard(is_live=True)
 
-    def add(self, node_id: NodeId, make: Maker, *, start: bool = True) -> None:
+    def add(self, node_id: NodeId, make: NodeFactory, *, start: bool = True) -> None:
         """Add a node, and have the others know it.
 
         Those that are to know each other when they start are added with `start=False`, and then started.
@@ -68,8 +87,8 @@ class OwnNodes:
                 field="node_id",
             )
         self._host.add(node_id, self._make, StableMemory(), start=False)
-        self.makers[node_id] = make
-        for other in self.makers:
+        self.factories[node_id] = make
+        for other in self.factories:
             machine = self._host.machine(other)
             if isinstance(machine, CallbackMachine):
                 machine.ctx.peers = tuple(each for each in self.peers(other) if each != other)
@@ -79,9 +98,9 @@ class OwnNodes:
     def peers(self, node_id: NodeId) -> tuple[NodeId, ...]:
         """Name those to whom a node can send, itself perhaps among them."""
         if self.topology == "complete":
-            return tuple(self.makers)
-        if len(self._links) != len(self.makers):
-            self._links = neighbours(self.topology, tuple(self.makers))
+            return tuple(self.factories)
+        if len(self._links) != len(self.factories):
+            self._links = neighbours(self.topology, tuple(self.factories))
             network = self._host.network
             assert isinstance(network, Network), "the wires of nodes in one process"
             network.lay(self._links)
@@ -100,8 +119,10 @@ class OwnNodes:
         return Context(node_id, peers, rng if queue is None else FixedDraws(queue, rng), now)
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
-        factory = callbacks(self.makers[node_id], self.peers(node_id), self._seed, self.guard, self._context)
-        self._look_after(self.makers[node_id])
+        factory = callbacks(
+            self.factories[node_id], self.peers(node_id), self._seed, self.guard, self._context
+        )
+        self._look_after(self.factories[node_id])
         machine = factory(node_id, stored, incarnation, now)
         self._look_after(type(machine.node))  # where a function makes the nodes, from the first of them on
         if self.observer is not None:
@@ -109,7 +130,68 @@ class OwnNodes:
             self.observer(machine)
         return machine
 
-    def _look_after(self, make: Maker) -> None:
+    def _look_after(self, make: NodeFactory) -> None:
         """Take note of what the nodes of a class have in common, before one of them changes it."""
         if isinstance(make, type) and make not in self.common:
             self.common[make] = SharedState(make, has_globals=False)
+
+
+def check_factory(make: Any, where: str, field: str) -> None:
+    """Refuse what makes no nodes; `where` are words to begin with."""
+    if not callable(make):
+        kind = type(make).__name__
+        if isinstance(make, tuple | list):
+            raise InvalidConfig(
+                f"{where}{make!r} makes no nodes; names with classes go into a dict, as in {{'a': Echo, 'b': Echo}}",
+                field=field,
+            )
+        raise InvalidConfig(
+            f"{where}{make!r} makes no nodes; give the class itself, {kind}, or a function without arguments that "
+            f"makes one: each life of a node is a new {kind}",
+            field=field,
+        )
+
+
+def checked_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, NodeFactory]:
+    """Return the nodes by name, and refuse what makes none; `named_nodes` says what may be given.
+
+    Examples
+    --------
+    >>> checked_nodes(None), checked_nodes({"a": dict})
+    ({}, {'a': <class 'dict'>})
+    """
+    own = named_nodes({} if nodes is None else nodes, topology)
+    for node_id, make in own.items():
+        check_factory(make, f"{node_id!r}: ", "nodes")
+        if isinstance(node_id, str) and node_id.encode(errors="ignore").decode() != node_id:
+            raise InvalidConfig(
+                f"the node's name {node_id!r} contains half a surrogate pair, which UTF-8 cannot encode",
+                field="nodes",
+            )
+    return own
+
+
+def as_defined_now(make: NodeFactory) -> NodeFactory:
+    """Return the class or function that its module has under the same name now; if there is none, `make` itself.
+
+    Examples
+    --------
+    >>> as_defined_now(dict), as_defined_now(functools.partial(dict, a=1))
+    (<class 'dict'>, functools.partial(<class 'dict'>, a=1))
+    >>> as_defined_now({"a": 1}.copy)()
+    {'a': 1}
+    """
+    if isinstance(make, functools.partial):
+        inner = as_defined_now(make.func)
+        return make if inner is make.func else functools.partial(inner, *make.args, **make.keywords)
+    if isinstance(make, types.MethodType):
+        return make  # by its name one finds the function, which lacks the object
+    named = _name_of(make)
+    found: Any = sys.modules.get(str(named[0]))
+    for part in str(named[1]).split("."):
+        found = getattr(found, part, None)
+    return found if callable(found) and _name_of(found) == named else make
+
+
+def _name_of(thing: Any) -> tuple[Any, Any]:
+    return getattr(thing, "__module__", None), getattr(thing, "__qualname__", None)

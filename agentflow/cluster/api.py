@@ -1,0 +1,976 @@
+"""The public methods that `Cluster` and `Simulation` share."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import os
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from agentflow._util.other_names import Advising
+from agentflow._util.views import Watchable
+from agentflow.check import History
+from agentflow.check.node_history import history_of_trace
+from agentflow.cluster.commands import Commands
+from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
+from agentflow.cluster.keyvalue import KeyValueClient
+from agentflow.cluster.membership import Membership
+from agentflow.cluster.names_elsewhere import OF_CLUSTER
+from agentflow.cluster.run import Cancelled, Run, draw, progress_of
+from agentflow.cluster.run_manager import RunManager
+from agentflow.cluster.submit import check_unambiguous, flow_of, map_flow
+from agentflow.core.agents.messages import AgentMessage
+from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.context import plain_copy
+from agentflow.core.control.commands import KeySet
+from agentflow.core.control.plane import Plane
+from agentflow.core.nodes.master import Master
+from agentflow.core.raft import Stored
+from agentflow.core.record import Record
+from agentflow.core.scheduling import QueueStats, Workflow
+from agentflow.core.scheduling.task_options import keywords_of
+from agentflow.deploy.backend import Backend
+from agentflow.deploy.checks import check_readable, checked_timeout
+from agentflow.deploy.custom_nodes import check_factory
+from agentflow.errors import InvalidConfig, TimedOut
+from agentflow.execution.compile import Keep
+from agentflow.execution.current_task import current_task
+from agentflow.execution.failures import Raised
+from agentflow.execution.locks import NO_LOCKS
+from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
+from agentflow.observe.diagnosis import diagnose_cluster, diagnose_message, diagnose_run, diagnose_task
+from agentflow.observe.explaining import Explanation
+from agentflow.observe.tables.frames import ClusterFrames, RunFrames
+from agentflow.observe.tables.queue_stats import queue_stats
+from agentflow.observe.tables.rows import MEMORY_COLUMNS, memory_rows
+from agentflow.runtime.ports import load
+from agentflow.runtime.wait import Waitable
+from agentflow.transport.network import Network
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+    from agentflow.agents.agent import AgentCommunication
+    from agentflow.locks import BlockingLock, LockInfo
+    from agentflow.transport.tcp import Tally
+
+__all__ = ["ClusterAPI", "backend_of"]
+
+_T = TypeVar("_T")
+
+MEMBERSHIP_SECS: Final = 10.0
+"""The default timeout for adding or removing a master."""
+
+
+class ClusterAPI(Watchable, Advising):
+    """The methods of every cluster, in real or virtual time. Each checks its arguments and calls a collaborator."""
+
+    _other_names = OF_CLUSTER
+
+    _aside = frozenset(
+        "began called cancel clock counts_of discard error_of explain forget has_pace heartbeat_ages is_moving "  # noqa: SIM905
+        "lock_rows masters_up moves_time names_of own_nodes perform_here plane read records retry run_frames stored "
+        "value_of wait why_gone why_left why_no_retry".split()
+    )
+
+    def __init__(self, backend: Backend, commands: Commands, runs: RunManager) -> None:
+        self._backend = backend
+        self._commands = commands
+        self._runs = runs
+        self._membership = Membership(backend, commands)
+
+    @property
+    def now(self) -> float:
+        """Seconds since the cluster started; virtual seconds in a simulation. The time stops when the cluster is closed."""
+        return self._backend.now
+
+    @property
+    def closed(self) -> bool:
+        """Whether the cluster has been closed."""
+        return self._backend.closed
+
+    # --- Runs -----------------------------------------------------------------------------------------------
+
+    def submit(
+        self,
+        work: Workflow | Callable[..., Any],
+        *args: Any,
+        idempotency_key: str | None = None,
+        commit_timeout: float | None = None,
+        keep: Keep = None,
+        reuse: Run | None = None,
+        **kwargs: Any,
+    ) -> Run:
+        """Submit a workflow or a function call. Return once a majority of the masters has stored it.
+
+        A task that runs on a thread may itself submit work and wait for it. Other tasks use its slot and resources
+        meanwhile, so its worker may briefly exceed its slots when the task resumes. On other executors, a task returns
+        a `Workflow` instead, whose tasks replace it.
+
+        Parameters
+        ----------
+        work : Workflow or callable
+            A workflow, or a function to call once with the remaining arguments. Keywords that `Workflow.add` defines
+            (`retries`, `group`, ...) are options of that task.
+        idempotency_key : str, optional
+            Submitting again with the same key returns the same run, which makes it safe to retry after `Unknown`.
+            Using the key for other tasks, functions or arguments is an error.
+        commit_timeout : float, optional
+            Seconds to wait for the majority; by default the masters' `replication_timeout_ms`. A simulation without a
+            leader waits one election timeout longer.
+        keep : bool, task, or list of tasks, optional
+            Which results to keep once no task needs them: all (True), only those of the final tasks (False), or those
+            and the given ones. By default all are kept up to 1 GiB in total; beyond that, those that were needed last
+            are released first.
+        reuse : Run, optional
+            An earlier run whose results are reused for tasks with the same code, arguments and inputs. The comparison
+            includes what the code refers to: helpers, globals, closures, classes and your own modules, and installed
+            packages by version. In doubt a task is recomputed, and a warning says why.
+
+        Returns
+        -------
+        Run
+            The handle to wait on and read results from. In an agent's coroutine, write
+            `run = await cluster.submit(...)`, which returns the finished run.
+
+        Raises
+        ------
+        Refused
+            Nothing was started: the workflow is invalid, or no majority of masters is reachable (`NoQuorum`).
+        Unknown
+            The run may have started. To find out, submit again with the idempotency key in the error's `key`.
+        StorageFailed
+            Nothing was started: the functions and arguments could not be stored, for example on a full disk.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=1, workers=2)
+        >>> cluster.submit(pow, 2, 10, retries=3).result()
+        1024
+        >>> flow = af.Workflow("total")
+        >>> total = flow.add(sum, flow.map(len, ["a", "bb", "ccc"]))
+        >>> cluster.submit(flow).result(total)
+        6
+        """
+        self._backend.check_open()
+        flow = flow_of(work, args, kwargs)
+        if not isinstance(work, Workflow):
+            check_unambiguous(
+                work,
+                {
+                    "idempotency_key": idempotency_key,
+                    "commit_timeout": commit_timeout,
+                    "keep": keep,
+                    "reuse": reuse,
+                },
+            )
+        return self._runs.submit(flow, idempotency_key, commit_timeout, keep=keep, reuse=reuse)
+
+    def map(
+        self,
+        fn: Callable[..., Any],
+        *iterables: Iterable[Any],
+        chunksize: int | None = None,
+        idempotency_key: str | None = None,
+        commit_timeout: float | None = None,
+        keep: Keep = None,
+        reuse: Run | None = None,
+        **options: Any,
+    ) -> Run:
+        """Call a function on each item, with one task per item. `run.result()` returns the list of results.
+
+        Parameters
+        ----------
+        fn : callable
+            The function.
+        *iterables : iterable
+            The items. With several iterables, the function gets one item of each, as with the built-in `map`.
+        chunksize : int, optional
+            The number of items per task. Short tasks are batched anyway, so this helps only for calls of less than a
+            millisecond. If one call raises, its whole chunk fails, and `result` raises `UpstreamFailed`.
+        idempotency_key, commit_timeout, keep, reuse
+            As for `submit`. If the function has a parameter of the same name, the value goes to the function instead.
+        **options
+            Options of the tasks, as for `Workflow.map`.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=2).map(pow, [2, 3, 4], [3, 2, 1]).result()
+        [8, 9, 4]
+        """
+        self._backend.check_open()
+        own: dict[str, Any] = {
+            "chunksize": chunksize,
+            "idempotency_key": idempotency_key,
+            "commit_timeout": commit_timeout,
+            "keep": keep,
+            "reuse": reuse,
+        }
+        for option in own.keys() & keywords_of(fn):
+            if own[option] is not None:
+                options[option], own[option] = own[option], None
+        flow = map_flow(fn, iterables, own["chunksize"], options)
+        return self._runs.submit(
+            flow, own["idempotency_key"], own["commit_timeout"], keep=own["keep"], reuse=own["reuse"]
+        )
+
+    def attach(self, run_id: RunId) -> Run:
+        """Return an existing run. At a home or on several machines, another program may have submitted it.
+
+        Raises
+        ------
+        NoSuchTask
+            If there is no run with that id.
+        NoQuorum
+            If another program may have submitted it, and there is no leader to ask.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=1, workers=1)
+        >>> run_id = cluster.submit(pow, 2, 10).id
+        >>> cluster.attach(run_id).result()
+        1024
+        """
+        return self._runs.attach(run_id)
+
+    @property
+    def runs(self) -> dict[RunId, Run]:
+        """All runs by id, including those of other programs that share the cluster."""
+        return self._runs.all()
+
+    # --- Keys, locks and agents -----------------------------------------------------------------------------
+
+    def client(self, name: str) -> KeyValueClient:
+        """Return a client of the replicated key-value store. Each name has its own session.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> client = af.Simulation(masters=3).client("me")
+        >>> client.set("x", 1)
+        >>> client.cas("x", 1, 2), client.get("x")
+        (True, 2)
+        """
+        backend = self._backend
+        backend.check_open()
+        if not isinstance(name, str) or not name:
+            raise InvalidConfig(f"a client's name must be a non-empty string, not {name!r}", field="name")
+        check_readable(KeySet(name, None))
+        backend.read(lambda: backend.deployment.add_client(name))
+        return KeyValueClient(self._commands, name)
+
+    def lock(
+        self,
+        key: str,
+        metadata: Any = None,
+        *,
+        max_duration: timedelta | float | None = 0.0,
+        on_lost: Callable[[str], None] | None = None,
+        holders: int = 1,
+        keep_secs: timedelta | float = 0.0,
+    ) -> BlockingLock:
+        """Return a distributed lock to use in a `with` statement. Its lease is renewed while it is held.
+
+        Parameters
+        ----------
+        key : str
+            The lock's name. It excludes tasks with `locks=[key]` and other users of the same database.
+        metadata : Any
+            Any JSON value; it is shown in `frames.locks()`.
+        max_duration : timedelta or float, optional
+            How long to wait if the lock is taken; None waits indefinitely.
+        on_lost : callable, optional
+            Called with the reason, on another thread, if the lease is lost.
+        holders, keep_secs
+            The number of simultaneous holders, and the minimum time for which the lock stays taken; see `BlockingLock`.
+
+        Raises
+        ------
+        LockHeld
+            On entering, if the lock is still taken after `max_duration`.
+        LockLost
+            On leaving, if the lease was lost and the body raised nothing.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> with af.Cluster(masters=1, workers=0) as cluster, cluster.lock("report"):
+        ...     print("only one program at a time gets here")
+        only one program at a time gets here
+        """
+        self._backend.check_open()
+        if self._backend.locks is None:
+            raise InvalidConfig(f"no lock {key!r}: {NO_LOCKS}", field="key", value=key)
+        task = current_task()
+        return self._backend.locks.hold(
+            CLIENT if task is None else task.worker,
+            key,
+            metadata,
+            calls=self._backend.calls,
+            max_duration=max_duration,
+            on_lost=on_lost,
+            holders=holders,
+            keep_secs=keep_secs,
+        )
+
+    def agent(self, name: str, **settings: int) -> AgentCommunication:
+        """Return the agent of that name, starting it if it does not exist.
+
+        An agent is a node, so it can be killed, paused and partitioned like any other.
+
+        Parameters
+        ----------
+        name : str
+            The agent's name.
+        **settings : int
+            The `capacity` of its mailbox, the length of its `history`, and how many messages it handles in `parallel`;
+            see `AgentCommunication`.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=0)
+        >>> planner, critic = cluster.agent("planner"), cluster.agent("critic")
+        >>> cluster.agent("planner") is planner
+        True
+        """
+        from agentflow.agents.agent import agent_of
+
+        self._backend.check_open()
+        return agent_of(self._backend.bus(), name, **settings)
+
+    # --- Masters and workers --------------------------------------------------------------------------------
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The id of the leader, or None while there is none."""
+        return self._backend.leader()
+
+    @property
+    def masters(self) -> Mapping[NodeId, MasterHandle]:
+        """The voting masters by id. A master that is still joining is not included."""
+        return Nodes(self._backend.voters(), lambda node: MasterHandle(self._backend, self, node))
+
+    @property
+    def workers(self) -> Mapping[NodeId, WorkerHandle]:
+        """The workers by id."""
+        return Nodes(self._backend.workers(), lambda node: WorkerHandle(self._backend, self, node))
+
+    def add_master(self, *, timeout: float | None = MEMBERSHIP_SECS) -> MasterHandle:
+        """Start another master. It first catches up with the log as a learner, and then becomes a voter.
+
+        When this returns, any majority of the masters, counting the new one, can elect a leader.
+
+        Parameters
+        ----------
+        timeout : float, optional
+            Seconds to wait until it votes; None waits indefinitely.
+
+        Returns
+        -------
+        MasterHandle
+            The new master.
+
+        Raises
+        ------
+        Refused
+            If there is no leader. No master was started.
+        TimedOut
+            If it does not become a voter in time. It still joins as soon as it can. Until then, `add_master()` waits for
+            it instead of starting another, and `remove_master` cancels it.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=3, seed=7)
+        >>> _ = sim.run_until(lambda s: s.leader)
+        >>> sim.add_master().id, len(sim.masters)
+        ('master-4', 4)
+        """
+        return MasterHandle(self._backend, self, self._membership.add_master(checked_timeout(timeout)))
+
+    def remove_master(self, master: Any, *, timeout: float | None = MEMBERSHIP_SECS) -> None:
+        """Remove a master permanently.
+
+        The master is stopped, and this call returns, once any majority of the others can elect a leader without it.
+
+        Parameters
+        ----------
+        master : str or handle
+            The master, which may be down. A leader transfers its leadership first.
+        timeout : float, optional
+            Seconds to wait; None waits indefinitely.
+
+        Raises
+        ------
+        Refused
+            If it is the only master, or if too few of the others are up and reachable to form a majority.
+        TimedOut
+            If it has not left in time. The message says whether it still will; calling again waits again.
+        """
+        self._membership.remove_master(master, checked_timeout(timeout))
+
+    def transfer_leadership(self, to: Any, *, timeout: float | None = None) -> None:
+        """Make another master the leader. Its log is brought up to date first, so the interruption is short.
+
+        Parameters
+        ----------
+        to : str or handle
+            The new leader.
+        timeout : float, optional
+            Seconds to wait; by default two election timeouts.
+
+        Raises
+        ------
+        Refused
+            If there is no leader, or the master is down.
+        TimedOut
+            If it does not become the leader in time. The old leader then continues, or another is elected.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=3, seed=7)
+        >>> _ = sim.run_until(lambda s: s.leader)
+        >>> follower = next(node for node in sim.masters if node != sim.leader)
+        >>> sim.transfer_leadership(follower)
+        >>> sim.leader == follower
+        True
+        """
+        self._membership.transfer_leadership(to, timeout)
+
+    def add_worker(
+        self,
+        group: str = "default",
+        *,
+        max_tasks: int | None = None,
+        cpu_cores: float = 4.0,
+        gpu_count: int = 0,
+        resources: Mapping[str, float] | None = None,
+        attributes: Mapping[str, str | float | bool] | None = None,
+        executor: Any = None,
+    ) -> WorkerHandle:
+        """Start another worker.
+
+        Parameters
+        ----------
+        group : str
+            The worker's group. A task with `group=` runs only on the workers of that group.
+        max_tasks : int, optional
+            The number of tasks that it runs at once; by default 4, or the size of its executor. If the cluster's executor
+            is "processes", the default is the same as for the other workers.
+        cpu_cores : float
+            The number of cores against which its load is measured.
+        gpu_count : int
+            The number of GPUs that it offers as the resource `gpu`.
+        resources, attributes : mapping, optional
+            The values that are matched against the `resources=` and `requires=` of tasks.
+        executor : str, Executor or callable, optional
+            The executor for its tasks; by default the cluster's.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=1, workers=0)
+        >>> cluster.add_worker("gpu", gpu_count=1).group
+        'gpu'
+        >>> cluster.submit(pow, 2, 10, group="gpu").result()
+        1024
+        """
+        worker_id = self._membership.add_worker(
+            group,
+            max_tasks=max_tasks,
+            cpu_cores=cpu_cores,
+            gpu_count=gpu_count,
+            resources=resources,
+            attributes=attributes,
+            executor=executor,
+        )
+        return WorkerHandle(self._backend, self, worker_id)
+
+    def remove_worker(self, worker: Any, *, drain: bool = True, timeout: float | None = None) -> None:
+        """Remove a worker.
+
+        Parameters
+        ----------
+        worker : str or handle
+            The worker.
+        drain : bool
+            Wait for its running tasks to finish. Otherwise they restart on other workers.
+        timeout : float, optional
+            Seconds to wait for them; those that are left then restart on other workers.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=1, workers=2)
+        >>> cluster.remove_worker("worker-1")
+        >>> list(cluster.workers)
+        ['worker-2']
+        """
+        self._membership.remove_worker(worker, drain=drain, timeout=timeout)
+
+    # --- Custom nodes ---------------------------------------------------------------------------------------
+
+    def add_node(self, node_id: str, make: Callable[[], Any]) -> None:
+        """Add a custom node: an instance of your own class with callbacks (see `agentflow.core.callbacks`).
+
+        The existing custom nodes find it in their `ctx.peers` from then on.
+
+        Parameters
+        ----------
+        node_id : str
+            The node's name.
+        make : callable
+            The class, or a function that returns an instance. It is called each time the node starts.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Echo:
+        ...     def on_local(self, msg, ctx): ctx.send(ctx.peers[0], {"type": "PING", "for": ctx.request})
+        ...     def on_PING(self, msg, source, ctx): ctx.reply({"type": "PONG", "for": msg["for"]})
+        ...     def on_PONG(self, msg, source, ctx): ctx.reply(f"PONG from {source}", to=msg["for"])
+        >>> sim = Simulation(masters=0, seed=7)
+        >>> sim.add_node("a", Echo); sim.add_node("b", Echo)
+        >>> sim.ask("a", "go")
+        'PONG from b'
+        """
+        self._backend.check_open()
+        check_factory(make, "", "make")
+        self._backend.add_node(node_id, make)
+
+    def tell(self, node: Any, message: Any) -> Request:
+        """Pass a message to the `on_local` callback of a custom node, without waiting for a reply.
+
+        Returns
+        -------
+        Request
+            Its `result` is the value that the node passes to `ctx.reply`.
+
+        Raises
+        ------
+        Refused
+            If the node is a master, a worker or a client, which accept messages only from each other.
+        """
+        node_id = self._membership.custom_node_id(
+            node, f"so it cannot take {message!r}; clients ask masters: client(name).set(key, value)"
+        )
+        # Copied here, so that a message that cannot be sent raises in the caller and not in the node.
+        return self._send_request(node_id, plain_copy(message), f"{message!r} to {node_id}")
+
+    def _send_request(self, node_id: NodeId, message: Any, label: str) -> Request:
+        return send_request(self._backend, node_id, message, label)
+
+    def ask(self, node: Any, message: Any, *, timeout: float = 60.0) -> Any:
+        """Pass a message to the `on_local` callback of a custom node, and return its reply.
+
+        Parameters
+        ----------
+        node : str
+            The node.
+        message : plain data
+            The message.
+        timeout : float
+            Seconds to wait; virtual seconds in a simulation.
+
+        Raises
+        ------
+        TimedOut
+            If there is no reply in time. One may still come.
+        PeerDown
+            If the node is down, or goes down before it replies.
+        """
+        self._backend.check_can_wait()
+        request = self.tell(node, message)
+        if not await_reply(self._backend, request, timeout):
+            raise TimedOut(
+                f"{self._membership.node_id(node)} did not reply to {message!r} within {timeout:g} s: neither "
+                "ctx.reply(...) in its on_local, nor ctx.reply(..., to=request) later"
+            )
+        return request.result
+
+    def node(self, node_id: str) -> Any:
+        """Return a copy of a custom node, to inspect its attributes; None while it is down.
+
+        It is a copy because the node itself keeps running on another thread.
+        """
+        checked = self._membership.custom_node_id(node_id, "so there is no object of yours to look at")
+        return self._backend.read(lambda: _copy_of_node(self._backend.deployment.host.machine(checked)))
+
+    # --- Faults ---------------------------------------------------------------------------------------------
+
+    @property
+    def network(self) -> Network:
+        """The network between the nodes. Its `loss`, `latency_ms` and other settings may be changed at any time."""
+        return self._backend.network
+
+    def kill(self, node: Any) -> None:
+        """Crash a node. Only the contents of its disk survive.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> cluster = af.Simulation(masters=3, workers=1)
+        >>> run = cluster.submit(pow, 2, 10)
+        >>> cluster.kill(cluster.leader)
+        >>> run.result()
+        1024
+        """
+        self._membership.kill(node)
+
+    def restart(self, node: Any) -> None:
+        """Start a node again from its disk. A custom node uses the current definition of its class."""
+        self._membership.restart(node)
+
+    def pause(self, node: Any) -> None:
+        """Suspend a node, like a stopped process. Its incoming messages are queued."""
+        self._membership.pause(node)
+
+    def resume(self, node: Any) -> None:
+        """Resume a paused node."""
+        self._membership.resume(node)
+
+    def slow(self, node: Any, ms: float, *, to: Any = None) -> None:
+        """Delay every message from or to a node by `ms` milliseconds; 0 removes the delay.
+
+        With `to=`, only the messages that it sends to that node are delayed.
+        """
+        self._membership.slow(node, ms, to)
+
+    def partition(self, *groups: Collection[Any]) -> None:
+        """Cut the network between groups of nodes. A node that is in no group keeps all its links.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3, seed=7)
+        >>> sim.partition({"master-1"}, {"master-2", "master-3"})
+        >>> sim.run_for(20).leader in ("master-2", "master-3")
+        True
+        >>> sim.heal()
+        """
+        self._membership.partition(groups)
+
+    def heal(self) -> None:
+        """Restore every link that was cut."""
+        self._membership.heal()
+
+    # --- Inspection -----------------------------------------------------------------------------------------
+
+    def diagnose(self, message: AgentMessage | str | None = None) -> Explanation:
+        """Explain what is wrong with the cluster, if anything, or what happened to an agent's message.
+
+        Parameters
+        ----------
+        message : AgentMessage or str, optional
+            A message, or the id that `send_to_agent` returned.
+
+        Returns
+        -------
+        Explanation
+            A string with one line per finding. Its `causes` names the findings, and the details are attributes.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=3, seed=7)
+        >>> _ = sim.run_until(lambda s: s.leader)
+        >>> for master in ("master-2", "master-3"):
+        ...     sim.kill(master)
+        >>> why = sim.run_for(10).diagnose()
+        >>> print(why)
+        There is no leader: 1 of 3 masters is up, and a majority needs 2. ...
+        >>> why.cause, why.down
+        ('lost_quorum', ('master-2', 'master-3'))
+        """
+        return (
+            diagnose_cluster(self._backend) if message is None else diagnose_message(self._backend, message)
+        )
+
+    def history(
+        self, request: Callable[[Any], Any] | None = None, answer: Callable[[Any], Any] | None = None
+    ) -> History:
+        """Return the requests to custom nodes and to the key-value store, with their replies.
+
+        Pass the result to `af.check_linearizable`. The register and key-value models know `read` and `get`; `write`, `put`,
+        `set` and `append` with one value; and `cas` with two, in upper or lower case. A request is `"read"` or
+        `("write", 3)`, has a key before its values as in `("cas", "x", 1, 2)`, or is a dict or an object such as
+        `{"type": "WRITE", "key": "x", "value": 3}`, where `cas` has `from` and `to`, or `old` and `new`. Your own model
+        receives other requests in the same forms, such as `("add", 2)`.
+
+        If a reply has a `value`, that is the result. An operation whose reply is an error, such as
+        `{"type": "error", "code": 11}`, `{"ok": False}` or `"timeout"`, does not count as completed.
+
+        Where the nodes are processes, some events may not have been reported, so the history is never `whole`.
+
+        Parameters
+        ----------
+        request : callable, optional
+            Translates a request into one of these forms, or returns None to leave it out.
+        answer : callable, optional
+            Returns the value in a reply; or `af.Refused("...")` if the operation did not take effect, and
+            `af.Unknown("...")` if it may have.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation, check_linearizable
+        >>> class Register:
+        ...     def on_start(self, ctx): self.value = None
+        ...     def on_local(self, msg, ctx):
+        ...         if msg != "read": self.value = msg[1]
+        ...         ctx.reply(self.value)
+        >>> sim = Simulation(seed=1, nodes={"a": Register, "b": Register})
+        >>> sim.ask("a", ("write", 3)), sim.ask("b", "read")
+        (3, None)
+        >>> check_linearizable(sim.history(), "register")
+        <Verdict violated: linearizable: ...>
+        """
+        deployment = self._backend.deployment
+        history = history_of_trace(self._backend.records(), deployment.custom.factories, request, answer)
+        if not deployment.holds_nodes:
+            history.whole = False
+        return history
+
+    @property
+    def frames(self) -> ClusterFrames:
+        """The cluster's tables as DataFrames, such as `frames.tasks()` and `frames.workers()`."""
+        return ClusterFrames(self)
+
+    def queue_stats(self) -> QueueStats:
+        """Return statistics of the task queue. `frames.queue()` has its history.
+
+        Returns
+        -------
+        QueueStats
+            The waiting tasks by priority and by group, waiting times and rates. Its `dead_letters` are the tasks that
+            failed permanently.
+        """
+        backend = self._backend
+        return backend.read(lambda: queue_stats(backend.plane(), backend.now))
+
+    def memory(self) -> pd.DataFrame:
+        """Return a row for each run, with the size and number of its stored values and the number released."""
+        import pandas as pd
+
+        backend, runs = self._backend, self._runs
+        if runs.retention is not None:
+            backend.read(runs.retention.sweep)
+        rows = backend.read(lambda: list(memory_rows(backend.plane(), runs.is_freed)))
+        return pd.DataFrame(rows, columns=list(MEMORY_COLUMNS)).astype(MEMORY_COLUMNS)
+
+    def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:
+        """Return the connections that each process has refused; empty if all nodes are in this process."""
+        return self._backend.refusals()
+
+    @property
+    def plot(self) -> Any:
+        """Pictures with a `.save()` method: `panel()`, `elections(ax=)`, `logs()`, `queue(ax=)`, `workers()`, `node(id)`."""
+        return draw("plot", self)
+
+    def diagram(
+        self,
+        *,
+        start: float | None = None,
+        end: float | None = None,
+        nodes: Iterable[Any] | None = None,
+        kinds: str | Iterable[str] | None = None,
+        **look: Any,
+    ) -> Any:
+        """Return a space-time diagram, with a line per node and an arrow per message. It has a `.save()` method.
+
+        Parameters
+        ----------
+        start, end : float, optional
+            The time range in seconds; by default the whole trace.
+        nodes : iterable, optional
+            The nodes to show, in order.
+        kinds : str or iterable of str, optional
+            The messages to show, by family (`election`, `append`, `heartbeat`, `client`, `work`, `agent`, `other`) or by
+            type. The default is everything except heartbeats; `"all"` includes them.
+        **look
+            `width` is in pixels. `by="events"` spaces the events evenly and `by="time"` places them by time; the default
+            is `"events"` if no message has latency. `label` is the text beside a message: a function of the message, or
+            a field name. In a simulation, `state` is the text on a node's line: a function of the node, an attribute
+            name, or True for the attributes that each event changed. `conversation` selects the messages of agents by
+            the conversation's name or the id of any of its messages, as in `frames.mail()`, and shows their content.
+        """
+        return draw("diagram", self)(start=start, end=end, nodes=nodes, kinds=kinds, **look)
+
+    def film(
+        self,
+        start: float | None = None,
+        end: float | None = None,
+        *,
+        nodes: Iterable[Any] | None = None,
+        kinds: str | Iterable[str] | None = None,
+        **look: Any,
+    ) -> Any:
+        """Return an animation of the masters, their messages and their logs. It plays without a kernel and has `.save()`.
+
+        Playback slows down while messages are in flight and skips idle periods.
+
+        Parameters
+        ----------
+        start, end : float, optional
+            The time range in seconds; by default the whole trace, or as much of its end as fits.
+        nodes, kinds : optional
+            As for `diagram`.
+        **look
+            `width` in pixels.
+        """
+        return draw("film", self)(start=start, end=end, nodes=nodes, kinds=kinds, **look)
+
+    def report(self, path: str | os.PathLike[str]) -> Path:
+        """Write a self-contained HTML report on the cluster and its runs, and return its path."""
+        written: Path = draw("report", self)(path)
+        return written
+
+    # --- Low-level access, hidden from tab completion -------------------------------------------------------
+
+    @property
+    def began(self) -> float:
+        """The Unix time at which the cluster started."""
+        return self._backend.began
+
+    @property
+    def called(self) -> str:
+        """The name used in messages."""
+        return self._backend.called
+
+    @property
+    def has_pace(self) -> bool:
+        """Whether cluster time can be slowed down or stopped."""
+        return self._backend.has_pace
+
+    @property
+    def moves_time(self) -> bool:
+        """Whether time advances only while the caller waits, as in a simulation."""
+        return self._backend.moves_time
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether the caller is a handler that runs while virtual time advances."""
+        return self._backend.is_moving
+
+    def clock(self) -> float:
+        """Return the time on the clock that measures the timeouts of `wait`."""
+        return self._backend.clock()
+
+    def read(self, fn: Callable[[], _T]) -> _T:
+        """Call `fn` while no node is handling an event, and return its result."""
+        return self._backend.read(fn)
+
+    def wait(self, signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
+        """Wait until `done()` is true; return False on timeout."""
+        return self._backend.wait(signal, done, timeout)
+
+    def plane(self) -> Plane:
+        """Return the masters' tables."""
+        return self._backend.plane()
+
+    def records(self) -> Iterator[Record]:
+        """Iterate over the trace, oldest record first."""
+        return self._backend.records()
+
+    def masters_up(self) -> dict[NodeId, Master | None]:
+        """Return the state machine of each voting master, or None for one that is down."""
+        return self._backend.masters_up()
+
+    def stored(self, master: NodeId) -> Stored | None:
+        """Return the contents of a master's disk, or None if it cannot be read."""
+        disk = self._backend.deployment.host.disk(master)
+        found = None if disk is None else load(disk)
+        return found if isinstance(found, Stored) else None
+
+    def heartbeat_ages(self) -> dict[NodeId, float]:
+        """Return the seconds since the leader last heard from each worker."""
+        return self._backend.heartbeat_ages()
+
+    def own_nodes(self) -> dict[NodeId, bool]:
+        """Return whether each custom node is alive."""
+        return self._backend.custom_nodes()
+
+    def lock_rows(self) -> list[LockInfo]:
+        """Return the locks that are held."""
+        return self._backend.lock_rows()
+
+    def names_of(self, run: RunId) -> Mapping[TaskId, str]:
+        """Return the names of those tasks of a run whose names differ from their ids."""
+        return self._runs.task_names(run)
+
+    def counts_of(self, run: RunId) -> tuple[int, ...] | None:
+        """Return the masters' count of a run's tasks in each state; None if they do not know the run."""
+        return self._backend.task_counts(run)
+
+    def cancel(self, run: RunId) -> Cancelled:
+        """Cancel a run; see `Run.cancel`."""
+        return self._runs.cancel(run)
+
+    def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
+        """Retry tasks and return their number; see `Run.retry`."""
+        return self._runs.retry(run, tasks, everything)
+
+    def forget(self, run: RunId) -> None:
+        """Release a run; see `Run.release`."""
+        self._runs.forget(run)
+
+    def explain(self, run: Run, task: TaskId) -> Explanation:
+        """Explain the state of a task; see `Run.explain`."""
+        return diagnose_task(self._backend, run.id, task)
+
+    def why_left(self, run: RunId) -> Explanation:
+        """Explain what the first unfinished task of a run is waiting for."""
+        return diagnose_run(self._backend, run)
+
+    def why_gone(self, run: RunId, task: TaskId) -> str:
+        """Explain why a task's value is not in the store, and how to get it back."""
+        return self._runs.why_gone(run, task)
+
+    def why_no_retry(self, run: RunId) -> str:
+        """Explain why a run cannot be retried; empty if it can."""
+        return self._runs.why_no_retry(run)
+
+    def value_of(self, attempt: AttemptId) -> Any:
+        """Return the value of an attempt."""
+        return self._runs.value_of(attempt)
+
+    def error_of(self, attempt: AttemptId) -> Raised | None:
+        """Return the exception of an attempt, if it is still stored."""
+        return self._runs.error_of(attempt)
+
+    def discard(self, attempt: AttemptId) -> None:
+        """Delete the value of an attempt."""
+        self._runs.discard(attempt)
+
+    def perform_here(self, run: Run, at: int) -> Callable[[], Any]:
+        """Return a function that runs a task in the calling thread; see `Run.rerun`."""
+        return self._runs.local_call(progress_of(run), at)
+
+    def run_frames(self, run: Run) -> RunFrames:
+        """Return a run's tables; see `Run.frames`."""
+        return run.frames
+
+
+def backend_of(cluster: ClusterAPI) -> Backend:
+    """Return the backend of a cluster or simulation. This is a function so that it stays out of the public API."""
+    return cluster._backend
+
+
+def _copy_of_node(machine: Any) -> Any:
+    """Deep-copy a custom node. Attributes that cannot be copied, such as locks, are shared with the original."""
+    if not isinstance(machine, CallbackMachine):
+        return None
+    with contextlib.suppress(Exception):
+        return copy.deepcopy(machine.node)
+    clone = copy.copy(machine.node)
+    for name, value in vars(machine.node).items():
+        with contextlib.suppress(Exception):
+            setattr(clone, name, copy.deepcopy(value))
+    return clone

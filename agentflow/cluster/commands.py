@@ -1,0 +1,256 @@
+"""Sends commands to the masters and waits for their replies."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from agentflow.core.control.commands import ClientCommand, SubmitRun
+from agentflow.core.nodes.client import Command
+from agentflow.deploy.backend import Backend, Callback
+from agentflow.deploy.checks import checked_timeout
+from agentflow.errors import InvalidConfig, TimedOut, Unknown
+from agentflow.ids import NodeId
+from agentflow.runtime.wait import OneTimeGate
+
+__all__ = ["Commands", "Pipeline", "UpdateBuffer"]
+
+MAX_IN_FLIGHT: Final = 1000
+"""Commands that a pipeline keeps in flight: enough to keep the masters busy, few enough to avoid timeouts."""
+
+MAX_BYTES_IN_FLIGHT: Final = 4 * 2**20
+"""The limit on their total size. A larger command is sent alone."""
+
+SMALL_BYTES: Final = 4096
+"""Commands up to this size are bundled into shared messages."""
+
+_PENDING: Final = object()
+
+
+class Commands:
+    """Sends commands through a client node, which finds the leader and retries."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def send(
+        self,
+        client: NodeId,
+        command: ClientCommand,
+        timeout: float | None = None,
+        *,
+        updates: UpdateBuffer | None = None,
+    ) -> Any:
+        """Send a command and return its result, or raise the error that it was answered with.
+
+        With `updates`, the command is a `SubmitRun`, and the client follows the new run without a further request.
+        """
+        limit = self._check((command,), timeout)
+        replies: list[Any] = []
+        gate = OneTimeGate()
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if replies:
+                assert updates is not None, "only a client that follows a run replies more than once"
+                updates(reply, final)
+                return
+            if updates is not None and final:
+                updates.is_unused = True
+            replies.append(reply)
+            gate.open()
+
+        known = len(command.ids) if updates is not None and isinstance(command, SubmitRun) else -1
+        self._backend.ask(client, Command(command, limit, known), on_reply)
+        # No timeout here: the client replies at the limit, and the host replies if the cluster is closed.
+        self._backend.wait(gate, lambda: bool(replies), None)
+        if not replies:
+            raise self._no_reply(client)
+        if isinstance(replies[0], BaseException):
+            raise replies[0]
+        return replies[0]
+
+    def send_many(
+        self, client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None
+    ) -> list[Any]:
+        """Send commands through a `Pipeline` and return their results in order."""
+        limit = self._check(commands, timeout)
+        if not commands:
+            return []
+        backend = self._backend
+        pipeline = Pipeline(backend.ask, client, commands, sizes, limit, may_bundle=backend.may_bundle())
+        pipeline.fill()
+        try:
+            backend.wait(pipeline.gate, lambda: pipeline.is_done, None)
+        finally:
+            pipeline.stop()
+        if pipeline.is_done and pipeline.failure is None:
+            return pipeline.replies
+        error = pipeline.failure or self._no_reply(client)
+        error.add_note(pipeline.summary())
+        raise error
+
+    def checked_timeout(self, timeout: float | None) -> float:
+        """Validate a command timeout; None stands for the backend's default."""
+        limit = checked_timeout(self._backend.default_timeout() if timeout is None else timeout)
+        if not limit:
+            raise InvalidConfig(f"timeout must be a number of seconds > 0, not {timeout!r}", field="timeout")
+        return limit
+
+    def _check(self, commands: Sequence[ClientCommand], timeout: float | None) -> float:
+        """Raise if the commands cannot be sent; return the timeout of each."""
+        backend = self._backend
+        backend.check_open()
+        backend.deployment.check_led("this command cannot be carried out")
+        backend.check_can_wait()
+        backend.check_sizes(commands)
+        return self.checked_timeout(timeout)
+
+    def _no_reply(self, client: NodeId) -> TimedOut:
+        state = self._backend.deployment.host.state(client)
+        return TimedOut(
+            f"{client} is {state} and does not answer; resume it, then read whether the command took effect"
+        )
+
+
+class UpdateBuffer:
+    """Holds the progress updates of a new run until it has a listener, and then forwards them in order.
+
+    Attributes
+    ----------
+    is_unused : bool
+        Whether the client declined to follow the run, so that no updates will arrive here.
+    """
+
+    __slots__ = ("_early", "_listener", "_lock", "is_unused")
+
+    def __init__(self) -> None:
+        self.is_unused = False
+        self._early: list[tuple[Any, bool]] = []
+        self._listener: Callback | None = None
+        self._lock = threading.Lock()
+
+    def __call__(self, update: Any, final: bool) -> None:
+        """Buffer or forward one update."""
+        with self._lock:
+            if self._listener is None:
+                self._early.append((update, final))
+                return
+        self._listener(update, final)
+
+    def forward_to(self, listener: Callback) -> None:
+        """Pass the buffered updates and all later ones to a listener."""
+        with self._lock:
+            for update, final in self._early:
+                listener(update, final)
+            self._early.clear()
+            self._listener = listener
+
+
+class Pipeline:
+    """Keeps a window of one client's commands in flight and collects the replies. It is thread-safe.
+
+    The commands are independent. After the first failure no more are sent, but those in flight are awaited, so that
+    the outcome of each is known.
+
+    Parameters
+    ----------
+    ask : callable
+        `Backend.ask`.
+    client : str
+        The client node that sends the commands.
+    commands : sequence of ClientCommand
+        The commands.
+    sizes : sequence of int
+        The approximate size of each, in bytes.
+    timeout : float
+        The timeout of each, in seconds.
+    may_bundle : bool
+        Whether small commands may share a message.
+
+    Attributes
+    ----------
+    replies : list
+        The result of each command, or its exception.
+    failure : BaseException or None
+        The first exception.
+    gate : OneTimeGate
+        Opens when no command is in flight.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[[NodeId, Any, Callback], object],
+        client: NodeId,
+        commands: Sequence[ClientCommand],
+        sizes: Sequence[int],
+        timeout: float,
+        *,
+        may_bundle: bool = True,
+    ) -> None:
+        self.replies: list[Any] = [_PENDING] * len(commands)
+        self.gate = OneTimeGate()
+        self.failure: BaseException | None = None
+        self._ask = ask
+        self._client = client
+        self._commands = commands
+        self._sizes = sizes
+        self._timeout = timeout
+        self._small_bytes = SMALL_BYTES if may_bundle else -1
+        self._lock = threading.RLock()
+        self._sent = 0
+        self._in_flight = 0
+        self._bytes = 0
+        self._is_over = False
+
+    def fill(self) -> None:
+        """Send commands until the window is full."""
+        with self._lock:
+            while self._sent < len(self._commands) and self._has_room(self._sizes[self._sent]):
+                self._send(self._sent)
+
+    def stop(self) -> None:
+        """Send no further commands."""
+        with self._lock:
+            self._commands = self._commands[: self._sent]
+
+    @property
+    def is_done(self) -> bool:
+        """Whether no command is in flight."""
+        return not self._in_flight
+
+    def summary(self) -> str:
+        """Report how many commands took effect, may have, and did not."""
+        sent, total = self.replies[: self._sent], len(self.replies)
+        unsure = sum(reply is _PENDING or isinstance(reply, Unknown) for reply in sent)
+        done = sum(reply is not _PENDING and not isinstance(reply, BaseException) for reply in sent)
+        return f"{done:,} of {total:,} took effect, {unsure:,} may have, {total - done - unsure:,} did not"
+
+    def _has_room(self, size: int) -> bool:
+        return not self._in_flight or (
+            self._in_flight < MAX_IN_FLIGHT and self._bytes + size <= MAX_BYTES_IN_FLIGHT
+        )
+
+    def _send(self, at: int) -> None:
+        size = self._sizes[at]
+        self._sent = at + 1
+        self._in_flight += 1
+        self._bytes += size
+
+        def on_reply(reply: Any, final: bool) -> None:
+            with self._lock:
+                self.replies[at] = reply
+                self._in_flight -= 1
+                self._bytes -= size
+                if isinstance(reply, BaseException):
+                    self.failure = self.failure or reply
+                    self.stop()
+                self.fill()
+                # A command that fails at once re-enters this function, which may have opened the gate already.
+                if not (self._in_flight or self._is_over):
+                    self._is_over = True
+                    self.gate.open()
+
+        self._ask(
+            self._client, Command(self._commands[at], self._timeout, -1, size <= self._small_bytes), on_reply
+        )

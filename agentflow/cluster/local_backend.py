@@ -1,0 +1,290 @@
+"""The backend whose masters and workers run in this process.
+
+After `close`, no thread, port or file is left. The exception is the thread of a user's function that has not returned,
+which is reported in a `LeftRunning` warning.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
+
+from agentflow._util.forks import Birthplace
+from agentflow._util.text import plural
+from agentflow.core.nodes.worker import Worker
+from agentflow.core.raft import RaftConfig
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.core.topology import checked_topology
+from agentflow.deploy.checks import (
+    check_led,
+    check_parts,
+    checked_bytes,
+    checked_masters,
+    checked_seed,
+    checked_speed,
+    checked_type,
+    worker_specs,
+)
+from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
+from agentflow.deploy.deployment import Deployment
+from agentflow.deploy.masters import ignore_reply
+from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
+from agentflow.deploy.worker_spec import WorkerSpec
+from agentflow.errors import InvalidConfig, TimedOut
+from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.locks import ClusterLocks
+from agentflow.executors import Runner, runner_for
+from agentflow.executors.choose import stays_in_process
+from agentflow.executors.packing import pack
+from agentflow.ids import CLIENT, NodeId, RunId
+from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
+from agentflow.objects.memory_limit import MemoryLimit
+from agentflow.observe.diagnosis import diagnose_cluster
+from agentflow.runtime.host import Host
+from agentflow.runtime.realtime import RealtimeDriver
+from agentflow.runtime.trace import Trace
+from agentflow.transport.codec import CheckingCodec
+from agentflow.transport.network import Network
+
+if TYPE_CHECKING:
+    from agentflow.agents.bus import Bus
+
+__all__ = ["LocalBackend"]
+
+ELECTION_SECS = 30.0
+"""The timeout of the first election, which takes half a second on an idle machine."""
+
+FOLLOWERS_WAIT_SECS: Final = 0.5
+"""How long followers may put off applying commands while more keep arriving."""
+
+CLOSE_SECS = 1.0
+"""How long `close` waits for functions that are still running."""
+
+DEFAULT_HEALTH: Final = HealthCheckConfig(
+    heartbeat_interval_secs=0.2, suspect_after_secs=0.6, offline_after_secs=1.0
+)
+
+
+class LocalBackend(RealtimeBackend):
+    """Starts the nodes and waits for the first leader. The parameters are those of `Cluster`.
+
+    Attributes
+    ----------
+    launcher : RunnerLauncher
+        Runs the workers' tasks on their executors.
+    max_tasks : int
+        The slots of each of the initial workers.
+    """
+
+    def __init__(
+        self,
+        masters: int,
+        workers: int | Mapping[str, Any],
+        *,
+        max_tasks: int,
+        config: RaftConfig | None,
+        executor: Any,
+        name: str | None,
+        health: HealthCheckConfig | None,
+        network: Network | None,
+        seed: int,
+        trace_limit: int | None,
+        speed: float,
+        max_result_bytes: int | None,
+        objects: str | os.PathLike[str] | None,
+        codec_check: bool,
+        locks: str | None,
+        lock_ttl_secs: timedelta | float,
+        nodes: Mapping[NodeId, NodeFactory] | Sequence[NodeFactory] | NodeFactory | None,
+        topology: Any,
+        memory_limit: int | str | None,
+    ) -> None:
+        neighbours = checked_topology(topology)
+        custom = checked_nodes(nodes, neighbours)
+        masters = checked_masters(masters, may_be_none=nodes is not None)
+        seed, speed = checked_seed(seed), checked_speed(speed)
+        specs = worker_specs(workers, max_tasks=max_tasks, executor=executor, engines=True)
+        check_led(masters, specs)
+        check_parts(config=config, health=health, network=network, name=name)
+        self.max_tasks = specs[0].max_tasks if specs and executor == "processes" else int(max_tasks)
+        self._bus: Bus | None = None
+        network = Network() if network is None else network
+        network.unless_told(0)
+        host = Host(trace=Trace(trace_limit), network=network, codec=CheckingCodec() if codec_check else None)
+        calls = CallRunner(
+            _open_store(objects, memory_limit),
+            checked_bytes("max_result_bytes", max_result_bytes),
+            clock=lambda: self.driver.now,
+            speed=lambda: self.driver.speed,
+        )
+        cluster_locks = ClusterLocks(locks, lock_ttl_secs)
+        host.launcher = self.launcher = RunnerLauncher(
+            calls,
+            self._make_runner,
+            cluster_locks,
+            tell=lambda worker, wait: self.ask(worker, wait, ignore_reply),
+        )
+        birthplace = Birthplace(
+            display_name(name), "make a cluster of this process's own with af.Cluster(...)"
+        )
+        super().__init__(
+            name=name,
+            began=time.time(),
+            driver=RealtimeDriver(host, seed=seed, birthplace=birthplace),
+            calls=calls,
+            locks=cluster_locks,
+            client=CLIENT,
+        )
+        try:
+            for each in (executor, *(spec.executor for spec in specs if spec.executor is not None)):
+                self.check_executor(each)
+            self._deployment = self.driver.call(
+                Deployment,
+                host,
+                raft=config or RaftConfig.fast(),
+                health=health or DEFAULT_HEALTH,
+                masters=masters,
+                seed=seed,
+                executor=executor,
+                patience=FOLLOWERS_WAIT_SECS,
+            )
+            self._deployment.custom.topology = neighbours
+            self._deployment.custom.guard.inspect_all(custom.values())
+            self.driver.call(self._add_initial_nodes, specs, custom)
+            if masters:
+                self._await_leader()
+            if speed != 1.0:  # set last, so that the first election is not slowed down
+                self.driver.speed = speed
+        except BaseException:
+            self.closed = True
+            self.driver.close()
+            if isinstance(calls.objects, DividedStore):
+                calls.objects.close()
+            raise
+
+    def _add_initial_nodes(self, specs: list[WorkerSpec], custom: Mapping[NodeId, NodeFactory]) -> None:
+        deployment = self._deployment
+        if deployment.master_ids:
+            deployment.add_client(CLIENT)
+        for spec in specs:
+            deployment.add_worker(spec)
+        for node_id, make in custom.items():
+            deployment.custom.add(node_id, make, start=False)
+        for node_id in custom:  # started afterwards, so that each knows all its peers
+            deployment.host.restart(node_id)
+
+    def _await_leader(self) -> None:
+        deadline = time.monotonic() + 4 * self._deployment.raft.election_timeout + ELECTION_SECS
+        while self.leader() is None:
+            if time.monotonic() > deadline:
+                raise TimedOut(f"no leader was elected; {diagnose_cluster(self)}")
+            time.sleep(0.002)
+
+    @property
+    def deployment(self) -> Deployment:  # noqa: D102
+        return self._deployment
+
+    def add_node(self, node_id: NodeId, make: NodeFactory) -> None:  # noqa: D102
+        custom = self._deployment.custom
+        custom.guard.inspect_all([*custom.factories.values(), make])
+        self.read(lambda: custom.add(node_id, make))
+
+    def bus(self) -> Bus:  # noqa: D102
+        from agentflow.agents.live import LiveBus
+
+        def create() -> Bus:
+            if self._bus is None:
+                self._bus = LiveBus(self.driver, self.began, self.called)
+            return self._bus
+
+        return self._bus or self.read(create)
+
+    # --- Executors ------------------------------------------------------------------------------------------
+
+    def check_executor(self, executor: Any) -> None:  # noqa: D102
+        if isinstance(executor, str) or not (callable(executor) or isinstance(executor, Runner)):
+            runner_for(executor, name="check", slots=1).close(0.0)
+
+    def _make_runner(self, worker_id: NodeId) -> tuple[Runner, bool]:
+        """Return the runner of a worker, and whether it was created here."""
+        spec = self._deployment.worker_specs[worker_id]
+        executor = self._deployment.executor_of(spec)
+        runner = runner_for(
+            executor,
+            name=worker_id,
+            slots=spec.max_tasks,
+            clock=lambda: self.driver.now,
+            processes=self._deployment.process_count(),
+        )
+        return runner, runner is not executor
+
+    def retire(self, node_id: NodeId) -> None:  # noqa: D102
+        self.launcher.retire(node_id)
+
+    def sends_functions(self) -> bool:  # noqa: D102
+        executors = map(self._deployment.executor_of, list(self._deployment.worker_specs.values()))
+        return not all(map(stays_in_process, executors))
+
+    def still_running(self, run: RunId) -> list[str]:  # noqa: D102
+        def is_on_workers() -> bool:
+            machines = map(self._deployment.host.machine, self._deployment.worker_specs)
+            workers = [machine for machine in machines if isinstance(machine, Worker)]
+            return any(order.run == run for worker in workers for order in worker.running.values())
+
+        # The cancellation may reach the workers after its reply has reached this client.
+        self.wait(None, lambda: not self.read(is_on_workers), 2.0)
+        return self.launcher.overdue_of(run)
+
+    def diagnostics(self) -> dict[str, Any]:  # noqa: D102
+        if self.closed:
+            return {}
+        launcher, deployment = self.launcher, self._deployment
+        executors = {worker: deployment.executor_of(spec) for worker, spec in deployment.worker_specs.items()}
+        return {
+            "speed": self.driver.speed,
+            "threads": frozenset(
+                worker
+                for worker, executor in executors.items()
+                if executor == "threads" or isinstance(executor, ThreadPoolExecutor)
+            ),
+            "asking": launcher.asking,
+            "overdue": launcher.overdue,
+            "troubles": launcher.troubles,
+            "queued": launcher.queued,
+            "waits": launcher.waits,
+            "unchecked": (
+                *(["the store of values"] if isinstance(self.calls.objects, DividedStore) else []),
+                *(["the database of locks"] if self.locks.is_external else []),
+            ),
+        }
+
+    def _stop(self, *, shut_down: bool) -> str:
+        self.launcher.is_closing = True
+        self.driver.close()
+        running = self.launcher.close(CLOSE_SECS)
+        if not running:
+            return ""
+        return (
+            f"{self.called} was closed with {plural(len(running), 'function')} still running, which cannot be "
+            f"stopped from outside: {', '.join(running[:8])}"
+        )
+
+
+def _open_store(location: str | os.PathLike[str] | None, memory_limit: int | str | None) -> ObjectStore:
+    """Return the object store: in memory, or files in a folder or under a URL."""
+    url = os.fspath(location) if isinstance(location, os.PathLike) else location
+    checked_type("objects", url, str, '"file:///scratch"')
+    if url is None:
+        return MemoryStore(MemoryLimit(memory_limit))
+    if memory_limit not in ("auto", None):
+        raise InvalidConfig(
+            "memory_limit= cannot be combined with objects=: all results are files there, so there is nothing to "
+            "spill; leave out one of them",
+            field="memory_limit",
+        )
+    return DividedStore(FileStore(url, dumps=lambda value: pack(value, "the result")), MemoryStore())

@@ -1,0 +1,269 @@
+"""Adds and removes the nodes of a running cluster, and injects faults."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
+
+from agentflow.cluster.commands import Commands
+from agentflow.core.control.commands import DrainWorker, RemoveWorker
+from agentflow.deploy.backend import Backend
+from agentflow.deploy.checks import checked_spec, checked_type, slots_of
+from agentflow.deploy.custom_nodes import as_defined_now
+from agentflow.deploy.worker_spec import WorkerSpec
+from agentflow.errors import AgentflowError, NoSuchNode, Refused, TimedOut
+from agentflow.ids import CLIENT, NodeId
+
+__all__ = ["Membership"]
+
+
+class Membership:
+    """Changes the nodes of a cluster. `ClusterAPI` documents the methods of the same names.
+
+    Nodes are given by id or by handle.
+    """
+
+    def __init__(self, backend: Backend, commands: Commands) -> None:
+        self._backend = backend
+        self._commands = commands
+
+    def node_id(self, node: Any) -> NodeId:
+        """Return the id of a node, or raise `NoSuchNode`."""
+        self._backend.check_open()
+        node_id = getattr(node, "id", node)
+        if not isinstance(node_id, str):
+            # None is usually `cluster.leader` during an election.
+            hint = "; without a leader, wait until the masters have elected one" if node is None else ""
+            raise NoSuchNode(f"name a node by its id or its handle, not by {node!r}{hint}", node=node)
+        return self._backend.deployment.check_node(node_id)
+
+    def custom_node_id(self, node: Any, consequence: str) -> NodeId:
+        """Return the id of a custom node; for any other node, raise an error that ends with `consequence`."""
+        node_id = self.node_id(node)
+        if node_id not in self._backend.deployment.custom.factories:
+            raise Refused(f"{node_id} is not a node of your own class, {consequence}")
+        return node_id
+
+    # --- Masters --------------------------------------------------------------------------------------------
+
+    def add_master(self, timeout: float | None) -> NodeId:
+        """Start a master and wait until it votes."""
+        deployment = self._backend.deployment
+
+        def begin() -> NodeId:
+            if deployment.leader() is None:
+                raise Refused("there is no leader to admit a master; cluster.diagnose() says why")
+            return deployment.add_master()
+
+        node_id = self._backend.read(begin)
+        if not self._await_change(node_id, lambda: node_id not in deployment.changes.joining, timeout):
+            raise TimedOut(
+                f"{node_id} did not become a voter{_within(timeout)}. It joins as soon as it can: add_master() waits for it "
+                f"again, remove_master({node_id!r}) cancels that, cluster.diagnose() says what prevents it"
+            )
+        return node_id
+
+    def remove_master(self, master: Any, timeout: float | None) -> None:
+        """Remove a master from the configuration and wait until it has stopped."""
+        backend, deployment = self._backend, self._backend.deployment
+        named = getattr(master, "id", master)
+        if isinstance(named, str) and named in deployment.changes.left:
+            return  # it left after an earlier call had timed out
+        node_id = self.node_id(master)
+
+        def begin() -> None:
+            self._check_can_leave(node_id)
+            deployment.remove_master(node_id)
+
+        backend.read(begin)
+        if self._await_change(node_id, lambda: node_id not in deployment.master_ids, timeout):
+            return
+        if backend.read(lambda: node_id in deployment.changes.leaving):
+            raise TimedOut(
+                f"{node_id} has not left{_within(timeout)}. It leaves as soon as the other masters agree on it: "
+                f"remove_master({node_id!r}) waits for that again, cluster.diagnose() says what prevents it"
+            )
+        raise TimedOut(
+            f"{node_id} is still a master: no leader could begin to remove it{_within(timeout)}; cluster.diagnose() "
+            "says why"
+        )
+
+    def _check_can_leave(self, node_id: NodeId) -> None:
+        deployment = self._backend.deployment
+        voters, changes = deployment.voters, deployment.changes
+        if node_id not in deployment.master_ids:
+            raise NoSuchNode(
+                f"{node_id!r} is not a master; the masters are {', '.join(voters)}", node=node_id
+            )
+        others = [each for each in voters if each != node_id and each not in changes.leaving]
+        if not others:
+            raise Refused(f"{node_id} is the only master; close the cluster instead")
+        if deployment.leader() == node_id and not any(map(deployment.is_up, others)):
+            raise Refused(f"{node_id} leads and no other master is up; restart one first")
+        if (missing := changes.missing_without(node_id)) and changes.has_majority():
+            raise Refused(
+                f"{node_id} cannot leave while {' and '.join(missing)} cannot be reached: the others would lack a majority "
+                f"and could not elect a leader. Bring {missing[0]} back or remove it first"
+            )
+
+    def _await_change(self, node_id: NodeId, done: Callable[[], bool], timeout: float | None) -> bool:
+        """Wait for a master to join or leave. After a timeout or an interrupt, the change continues unattended."""
+        backend, is_done = self._backend, False
+        try:
+            is_done = backend.wait(None, lambda: backend.read(done), timeout)
+        finally:
+            if not is_done:
+                backend.read(lambda: backend.deployment.stop_waiting(node_id))
+        return is_done
+
+    def transfer_leadership(self, to: Any, timeout: float | None) -> None:
+        """Make a master the leader and wait until it is."""
+        backend, deployment = self._backend, self._backend.deployment
+        target = self.node_id(to)
+        voters = backend.voters()
+        if target not in voters:
+            raise NoSuchNode(
+                f"{target!r} is not a voting master; these are: {', '.join(voters)}", node=target
+            )
+        if backend.read(lambda: deployment.host.state(target)) != "up":
+            raise Refused(f"{target} is not up, so it cannot lead; restart or resume it first")
+        if backend.leader() == target:
+            return
+        backend.read(lambda: deployment.transfer(target))
+
+        def retry() -> None:
+            if deployment.leader() not in (None, target):
+                deployment.transfer(target)
+
+        # A leader abandons a transfer after one election timeout, even if only one message was lost.
+        interval = deployment.raft.election_timeout
+        limit = left = 2 * interval if timeout is None else timeout
+        while not backend.wait(None, lambda: backend.leader() == target, min(left, interval)):
+            left -= interval
+            if left <= 0:
+                raise TimedOut(f"{target} does not lead after {limit:g} s; cluster.diagnose() says why")
+            backend.read(retry)
+
+    # --- Workers --------------------------------------------------------------------------------------------
+
+    def add_worker(
+        self,
+        group: str = "default",
+        *,
+        max_tasks: int | None = None,
+        cpu_cores: float = 4.0,
+        gpu_count: int = 0,
+        resources: Mapping[str, float] | None = None,
+        attributes: Mapping[str, str | float | bool] | None = None,
+        executor: Any = None,
+    ) -> NodeId:
+        """Start a worker and return its id."""
+        backend = self._backend
+        backend.check_open()
+        backend.deployment.check_starts_workers()
+        if executor is not None:
+            backend.check_executor(executor)
+        checked_type("resources", resources, Mapping, "{'gpu': 1}")
+        checked_type("attributes", attributes, Mapping, "{'arch': 'x86_64'}")
+        slots = self._default_slots(executor) if max_tasks is None else max_tasks
+        spec = checked_spec(
+            WorkerSpec(
+                group, slots, cpu_cores, gpu_count, dict(resources or {}), dict(attributes or {}), executor
+            )
+        )
+        return backend.read(lambda: backend.deployment.add_worker(spec))
+
+    def _default_slots(self, executor: Any) -> int:
+        deployment = self._backend.deployment
+        if executor is not None or deployment.executor != "processes":
+            return slots_of(executor)
+        # The workers of executor="processes" share the cores, so a new one gets as many slots as the others.
+        others = [spec.max_tasks for spec in list(deployment.worker_specs.values()) if spec.executor is None]
+        return min(others, default=slots_of("processes"))
+
+    def remove_worker(self, worker: Any, *, drain: bool = True, timeout: float | None = None) -> None:
+        """Drain a worker, deregister it and stop it."""
+        backend, deployment = self._backend, self._backend.deployment
+        worker_id = self.node_id(worker)
+        if worker_id not in deployment.worker_specs:
+            raise NoSuchNode(
+                f"{worker_id!r} is not a worker; the workers are {', '.join(deployment.worker_specs)}",
+                node=worker_id,
+            )
+
+        def is_idle() -> bool:
+            state = deployment.plane().workers.get(worker_id)
+            return state is None or not state.alive or not state.running
+
+        def stop() -> None:
+            backend.retire(worker_id)
+            deployment.remove_worker(worker_id)
+
+        if backend.read(lambda: worker_id in deployment.plane().workers):
+            if drain:
+                self._commands.send(CLIENT, DrainWorker(worker_id))
+                backend.wait(None, lambda: backend.read(is_idle), timeout)
+            undo = backend.silence_worker(worker_id)
+            try:
+                self._commands.send(CLIENT, RemoveWorker(worker_id))
+            except AgentflowError:
+                undo()
+                raise
+        backend.read(stop)
+
+    # --- Faults ---------------------------------------------------------------------------------------------
+
+    def kill(self, node: Any) -> None:
+        """Crash a node."""
+        backend, node_id = self._backend, self.node_id(node)
+
+        def crash() -> None:
+            backend.retire(node_id)
+            backend.deployment.host.crash(node_id, "kill")
+
+        backend.read(crash)
+
+    def restart(self, node: Any) -> None:
+        """Restart a node; a custom node gets the current definition of its class."""
+        deployment, node_id = self._backend.deployment, self.node_id(node)
+        make = deployment.custom.factories.get(node_id)
+
+        def restart() -> None:
+            if make is not None and (current := as_defined_now(make)) is not make:
+                deployment.remake(node_id, current)
+            deployment.host.restart(node_id)
+
+        self._backend.read(restart)
+
+    def pause(self, node: Any) -> None:
+        """Suspend a node."""
+        node_id = self.node_id(node)
+        self._backend.read(lambda: self._backend.deployment.host.pause(node_id))
+
+    def resume(self, node: Any) -> None:
+        """Resume a paused node."""
+        node_id = self.node_id(node)
+        self._backend.read(lambda: self._backend.deployment.host.resume(node_id))
+
+    def slow(self, node: Any, ms: float, to: Any) -> None:
+        """Add latency to a node's messages."""
+        node_id, destination = self.node_id(node), "" if to is None else self.node_id(to)
+        self._backend.change_network(lambda: self._backend.network.slow(node_id, ms, to=destination))
+
+    def partition(self, groups: Iterable[Collection[Any]]) -> None:
+        """Cut the links between groups of nodes. A single node counts as a group."""
+        sides = [{self.node_id(node) for node in _as_group(group)} for group in groups]
+        self._backend.change_network(lambda: self._backend.network.partition(*sides))
+
+    def heal(self) -> None:
+        """Restore all links."""
+        self._backend.check_open()
+        self._backend.change_network(self._backend.network.heal)
+
+
+def _as_group(group: Any) -> Iterable[Any]:
+    return [group] if isinstance(group, str) or not isinstance(group, Iterable) else group
+
+
+def _within(timeout: float | None) -> str:
+    return "" if timeout is None else f" within {timeout:g} s"

@@ -1,0 +1,290 @@
+"""Waits for the tasks of a run and reads their results.
+
+A wait that times out, is interrupted or is cancelled does not affect the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Final, Protocol
+
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.commands import ErrorReport
+from agentflow.core.control.retry import LINEAGE_LIMIT
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.nodes.messages import TaskFailure
+from agentflow.deploy.checks import checked_timeout
+from agentflow.errors import (
+    AgentflowError,
+    NoQuorum,
+    ObjectLost,
+    TaskCancelled,
+    TaskFailed,
+    TaskSkipped,
+    TimedOut,
+    Unknown,
+    UpstreamFailed,
+)
+from agentflow.execution.failures import Raised, own_error
+from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task, lending
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.observe.diagnosis import diagnose_run
+from agentflow.observe.waiting import Watcher
+
+__all__ = ["COMPLETED", "ResultReader", "ResultSource", "wait_for"]
+
+COMPLETED: Final = int(StateCode.COMPLETED)
+"""A plain integer, because it is compared once for every result of a map."""
+
+_UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
+
+
+def wait_for(
+    run: RunProgress,
+    done: Callable[[], bool],
+    timeout: float | None,
+    what: str | Callable[[], str],
+    *,
+    attentive: bool = True,
+    watcher: Callable[[], Watcher] | None = None,
+) -> None:
+    """Wait until `done()` is true, or raise `TimedOut`.
+
+    Parameters
+    ----------
+    run, done, timeout
+        The run, the condition and the limit in seconds.
+    what : str or callable
+        Names what was awaited in the error message.
+    attentive : bool
+        Test `done` after every update, and not only when the run ends.
+    watcher : callable, optional
+        Creates the progress display.
+    """
+    timeout = checked_timeout(timeout)
+    with run.changed:
+        run.attentive += attentive
+    try:
+        is_done = _wait(run, done, timeout, watcher)
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(f"{run.id} goes on; you can wait for it again, and run.cancel() ends it")
+        raise
+    finally:
+        with run.changed:
+            run.attentive -= attentive
+    if is_done:
+        return
+    what = what if isinstance(what, str) else what()
+    left = f"{run.left} of {len(run.ids)} tasks {'is' if run.left == 1 else 'are'} left"
+    if timeout is None:
+        fact = f"{run.id} will not finish {what}: {left}, and no event is left that could change that."
+    else:
+        fact = f"{run.id} did not finish {what} within {round(timeout, 3):g} s: {left}, and the run goes on."
+    raise TimedOut(f"{fact} {diagnose_run(run.backend, run.id)}", run=run.id)
+
+
+def _wait(
+    run: RunProgress,
+    done: Callable[[], bool],
+    timeout: float | None,
+    make_watcher: Callable[[], Watcher] | None,
+) -> bool:
+    backend = run.backend
+    if backend.moves_time or not is_in_task():
+        if make_watcher is None or done():
+            return backend.wait(run.changed, done, timeout)
+        with make_watcher() as watcher:
+            return watcher.wait(run.changed, done, timeout)
+    # A task that waits lends its slot to other tasks: the one that it waits for may need it.
+    brief = LEND_AFTER_SECS if timeout is None else min(timeout, LEND_AFTER_SECS)
+    if backend.wait(run.changed, done, brief):
+        return True
+    with lending(backend.calls, run.id):
+        return backend.wait(run.changed, done, None if timeout is None else timeout - brief)
+
+
+class ResultSource(Protocol):
+    """The part of `RunManager` that a `ResultReader` uses."""
+
+    def value_of(self, attempt: AttemptId) -> Any: ...  # noqa: D102
+    def error_of(self, attempt: AttemptId) -> Raised | None: ...  # noqa: D102
+    def why_gone(self, run: RunId, task: TaskId) -> str: ...  # noqa: D102
+    def why_no_retry(self, run: RunId) -> str: ...  # noqa: D102
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]: ...  # noqa: D102
+
+
+class ResultReader:
+    """Reads results for one call, and has lost values recomputed.
+
+    A store on disk can lose values, for example in a power cut. All lost values that the call wants are recomputed
+    together, at most `LINEAGE_LIMIT` times each.
+
+    Parameters
+    ----------
+    source : ResultSource
+        Reads the store.
+    run : RunProgress
+        The run.
+    wanted : iterable of int, optional
+        The positions of all tasks that will be read; by default every task.
+    timeout : float, optional
+        Seconds from now after which waiting for a lost value raises `TimedOut`.
+    waits : bool
+        If false, lost values are recomputed in the background, and reading one raises `ObjectLost`.
+    """
+
+    def __init__(
+        self,
+        source: ResultSource,
+        run: RunProgress,
+        wanted: Iterable[int] | None = None,
+        timeout: float | None = None,
+        *,
+        waits: bool = True,
+    ) -> None:
+        self._source = source
+        self._run = run
+        self._wanted = wanted
+        timeout = checked_timeout(timeout)
+        self._deadline = None if timeout is None else run.backend.clock() + timeout
+        self._waits = waits
+        self._checked: dict[TaskId, AttemptId] = {}
+        """The values that were last checked for loss."""
+        self._recomputing: Collection[TaskId] = ()
+        """Those among them that are being recomputed."""
+        self._refusal: Exception | None = None
+
+    def read(self, at: int) -> Any:
+        """Return the value of a settled task, or raise the error that explains why it has none."""
+        run, losses = self._run, 0
+        while True:
+            attempt = run.attempts[at]
+            try:
+                return self._read_once(at)
+            except ObjectLost:
+                losses += 1
+                is_current = run.states[at] in SETTLED and run.attempts[at] == attempt
+                if losses > LINEAGE_LIMIT:
+                    name = run.ids[at]
+                    raise ObjectLost(
+                        f"the value of {name!r} of {run.id} was lost {losses} times in a row, although it was computed "
+                        "again; check that all workers and this program use the same folder of values, and its disk",
+                        key=name,
+                    ) from None
+                if (is_current and not self._recompute(at, attempt)) or not self._waits:
+                    raise
+            self._await_new_outcome(at, attempt)
+
+    def _read_once(self, at: int) -> Any:
+        run, source = self._run, self._source
+        state, name = run.states[at], run.ids[at]
+        if state == COMPLETED:
+            if at in run.released:
+                if why := source.why_no_retry(run.id):
+                    raise ObjectLost(f"the value of {name!r} of {run.id} is gone: {why}", key=name)
+                raise ObjectLost(
+                    f"the value of {name!r} was released when no task needed it any more; submit(keep=...) keeps "
+                    f"it, and run.retry(tasks=[{name!r}]) computes it again",
+                    key=name,
+                )
+            try:
+                return source.value_of(run.attempts[at])
+            except ObjectLost:
+                raise ObjectLost(
+                    f"the value of {name!r} of {run.id} is gone: {source.why_gone(run.id, name)}", key=name
+                ) from None
+        if state not in SETTLED:
+            raise ObjectLost(f"{name!r} of {run.id} is being computed again; wait for it", key=name)
+        if state == StateCode.CANCELLED:
+            raise TaskCancelled(f"{name!r} of {run.id} was cancelled before it finished", task=name)
+        if state == StateCode.SKIPPED:
+            raise self._skip_error(at)
+        raise self._failure(at)
+
+    # --- Errors ---------------------------------------------------------------------------------------------
+
+    def _skip_error(self, at: int) -> AgentflowError:
+        run = self._run
+        name, root = run.ids[at], run.roots.get(at)
+        if root is None:
+            reason = run.errors[at].report.message if at in run.errors else ""
+            why = f": {reason}" if reason else ", and nothing failed; run.explain(task) says why"
+            return TaskSkipped(f"{name!r} of {run.id} was skipped{why}", task=name, root=None)
+        cause = run.ids[root]
+        if run.states[root] == StateCode.CANCELLED:
+            return TaskCancelled(
+                f"{name!r} of {run.id} never ran: {cause!r} before it was cancelled", task=name
+            )
+        failure = self._failure(root)
+        error = UpstreamFailed(
+            f"{name!r} of {run.id} never ran: {cause!r} before it failed: {_reason(run.errors.get(root))}",
+            task=name,
+            root=cause,
+        ).with_traceback(failure.__traceback__)
+        error.__cause__ = failure.with_traceback(None)
+        return error
+
+    def _failure(self, at: int) -> TaskFailed:
+        """Return the error of a failed task, with a traceback that leads into the user's function."""
+        run = self._run
+        name, failure = run.ids[at], run.errors.get(at) or _UNKNOWN_FAILURE
+        report, raised = failure.report, self._source.error_of(failure.attempt)
+        # The message leaves out the attempt id: ids count across all runs, and would be mistaken for a retry count.
+        where = f" on {failure.worker}" if failure.attempt >= 0 else ""
+        details = f"\n\n{report.traceback}" if report.traceback and raised is None else ""
+        error = TaskFailed(
+            f"{name!r} of {run.id} failed{where}: {_reason(failure)}{details}",
+            task=name,
+            attempt=failure.attempt,
+            worker=failure.worker,
+            traceback=report.traceback,
+        )
+        if raised is None:
+            error.__cause__ = own_error(report)
+        else:
+            error.__cause__ = raised.error
+            error.__traceback__ = raised.trace
+        return error
+
+    # --- Lost values ----------------------------------------------------------------------------------------
+
+    def _recompute(self, at: int, attempt: AttemptId) -> bool:
+        """Request a lost value, along with all other wanted values that are lost; return whether it will be computed."""
+        run, name = self._run, self._run.ids[at]
+        if at in run.released:
+            return False
+        if self._checked.get(name) != attempt:
+            kept = run.kept_values()
+            names = kept if self._wanted is None else [run.ids[each] for each in self._wanted]
+            self._checked = {**{each: kept[each] for each in names if each in kept}, name: attempt}
+            self._recomputing, self._refusal = (), None
+            try:
+                self._recomputing = self._source.recompute(run, self._checked)
+            except (NoQuorum, Unknown, ObjectLost) as error:
+                self._refusal = error
+        if isinstance(self._refusal, ObjectLost):
+            raise ObjectLost(
+                f"the value of {name!r} of {run.id} is lost, and {self._refusal}", key=name
+            ) from None
+        if self._refusal is not None and self._waits:
+            self._refusal.add_note(f"the value of {name!r} is lost; reading it again has it computed again")
+            raise self._refusal
+        return name in self._recomputing
+
+    def _await_new_outcome(self, at: int, lost: AttemptId) -> None:
+        run = self._run
+
+        def has_settled_again() -> bool:
+            state = run.states[at]
+            return state in SETTLED and (state != COMPLETED or run.attempts[at] != lost)
+
+        left = None if self._deadline is None else max(0.0, self._deadline - run.backend.clock())
+        what = f"{run.ids[at]!r}, whose value was lost,"
+        wait_for(run, lambda: run.done or has_settled_again(), left, what)
+        if run.lost is not None and not has_settled_again():
+            raise run.lost
+
+
+def _reason(failure: TaskFailure | None) -> str:
+    report = (failure or _UNKNOWN_FAILURE).report
+    return f"{report.type}: {report.message}" if report.message else report.type

@@ -1,0 +1,449 @@
+"""Submits runs, follows their progress, and cancels, retries and releases them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import threading
+from collections.abc import Callable, Collection, Generator, Mapping
+from typing import Any, Final, cast
+
+import msgspec
+
+from agentflow.cluster.commands import Commands, UpdateBuffer
+from agentflow.cluster.retention import Retention, RunRegistry
+from agentflow.cluster.reuse import reusable
+from agentflow.cluster.run import Cancelled, Run, progress_of
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.commands import CancelRun, ForgetRun, RetryRun, SubmitRun, Tick
+from agentflow.core.control.placement import MAX_NESTING
+from agentflow.core.control.plane import Plane
+from agentflow.core.nodes.client import Watch
+from agentflow.core.nodes.messages import Order, growth_of
+from agentflow.core.nodes.orders import order_again
+from agentflow.core.scheduling import Workflow
+from agentflow.deploy.backend import Backend, Callback
+from agentflow.deploy.checks import check_readable
+from agentflow.errors import InvalidConfig, NoSuchTask, ObjectLost, Refused, StorageFailed, Unknown
+from agentflow.execution.call_runner import InputsLost
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.compile import CallTable, Keep, compile_flow
+from agentflow.execution.copied_generators import warn_of_copied_generators
+from agentflow.execution.current_task import CurrentTask, InTask
+from agentflow.execution.failures import Raised
+from agentflow.execution.locks import NO_LOCKS, ClusterLocks
+from agentflow.execution.slot_lending import level_here
+from agentflow.execution.tracing import spans_here
+from agentflow.execution.unchanged import CodeMarks, is_other, marks_of
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+
+__all__ = ["RunManager"]
+
+REGISTER_SECS: Final = 5.0
+"""How long `attach` waits for a `submit` on another thread to register a run that the masters already have."""
+
+
+class RunManager:
+    """The runs of one cluster, as seen by this process.
+
+    Parameters
+    ----------
+    cluster : Cluster or Simulation
+        The public object. Runs refer to it for their tables and views; the manager does not call it.
+    backend : Backend
+        The cluster's nodes and object store.
+    commands : Commands
+        Sends commands to the masters.
+    retention : Retention, optional
+        Frees unreferenced runs. Without it, as in a simulation, every run is kept.
+
+    Attributes
+    ----------
+    registry : RunRegistry
+        The runs that this process knows.
+    """
+
+    is_traced = True
+    """Whether runs get OpenTelemetry spans if the program has a tracer."""
+
+    def __init__(
+        self, cluster: Any, backend: Backend, commands: Commands, retention: Retention | None = None
+    ) -> None:
+        self.cluster = cluster
+        self.backend = backend
+        self.retention = retention
+        self.registry = RunRegistry() if retention is None else retention.registry
+        self._commands = commands
+        self._registering = threading.Lock()
+
+    # --- Submitting -----------------------------------------------------------------------------------------
+
+    def submit(
+        self,
+        flow: Workflow,
+        key: str | None = None,
+        timeout: float | None = None,
+        *,
+        keep: Keep = None,
+        reuse: Run | None = None,
+        settings: CallerSettings | None = None,
+        tick: Tick | None = None,
+    ) -> Run:
+        """Submit a workflow and return its run once a majority of the masters has stored it.
+
+        `settings` are the library settings for its tasks; by default those of this thread. `tick` marks the run of a
+        schedule. `ClusterAPI.submit` documents the other parameters.
+        """
+        if self.backend.must_await:
+            later = functools.partial(
+                self.submit, flow, key, timeout, keep=keep, reuse=reuse, settings=settings, tick=tick
+            )
+            return cast("Run", PendingRun(later))
+        spans = spans_here() if self.is_traced else None
+        submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick)
+        run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
+        return run
+
+    def _submit(
+        self,
+        flow: Workflow,
+        key: str | None,
+        timeout: float | None,
+        keep: Keep,
+        reuse: Run | None,
+        settings: CallerSettings | None,
+        tick: Tick | None,
+        traceparent: str = "",
+    ) -> Run:
+        if key is not None and (not isinstance(key, str) or not key):
+            raise InvalidConfig(
+                f"an idempotency key must be a non-empty string, not {key!r}", field="idempotency_key"
+            )
+        is_new_key = key is None
+        key = key or self.backend.new_key()
+        for output in flow.sources.values():
+            if output.home is not self.cluster:
+                raise InvalidConfig(
+                    f"{output!r} belongs to another cluster; pass its value instead", field="args"
+                )
+        marks = marks_of(flow, is_thorough=reuse is not None)
+        taken = None if reuse is None else self._reusable(flow, marks, reuse)
+        command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
+        table.about, table.traceparent = (flow, marks), traceparent
+        command = self._completed(command, flow, tick)
+        warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions())
+
+        # Functions and arguments go to the object store. The masters get only the graph.
+        objects, payload = self.backend.calls.objects, ("payload", key)
+        is_first = is_new_key or payload not in objects
+        if is_first or self._are_calls_stale(key):
+            self.backend.prepare_calls(table)
+            try:
+                objects.put(payload, table)
+            except StorageFailed as error:
+                error.add_note(f"{flow.name!r} was not submitted")
+                raise
+        updates = UpdateBuffer()
+        try:
+            run_id = self._commands.send(CLIENT, command, timeout, updates=updates)
+        except Unknown as error:
+            error.key = key  # type: ignore[attr-defined]
+            raise
+        except Refused:
+            if is_first:
+                objects.delete(payload)
+            raise
+
+        # Two threads may submit with the same key. They must share one `Run`, because the client sends updates only to
+        # the last that asked for them.
+        with self._registering:
+            known = self.registry.get(run_id)
+            if known is not None:
+                self._check_same_work(known, table)
+                return known
+            run = Run(run_id, flow, command.ids, key, self, tuple(table.ends))
+            progress_of(run).marks = marks
+            self.register(run, None if updates.is_unused else updates)
+        if self.retention is not None and (flow.sources or reuse is not None):
+            self.retention.keep_sources(progress_of(run), None if reuse is None else reuse.id)
+        return run
+
+    def _reusable(self, flow: Workflow, marks: CodeMarks, run: Run) -> dict[TaskId, AttemptId]:
+        if not isinstance(run, Run) or run.id not in self.registry:
+            hint = (
+                f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in self.all() else ""
+            )
+            raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
+        kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
+        return reusable(self.backend, flow, marks, progress_of(run), kept)
+
+    def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+        """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
+        if self.backend.locks is None and any(each.locks for each in command.options):
+            task = next(node.id for node in flow.tasks.values() if node.locks)
+            raise InvalidConfig(f"{task!r} declares locks, and {NO_LOCKS}", field="locks")
+        if level := level_here():
+            if level > MAX_NESTING:
+                raise Refused(
+                    f"{command.name!r} would be the {level}th run in a row that a task of the one before submitted, and "
+                    f"{MAX_NESTING} is the most. If you intend that, let the tasks return a Workflow: then none has to wait"
+                )
+            command = msgspec.structs.replace(command, level=level)
+        if tick is not None:
+            command = msgspec.structs.replace(command, tick=tick)
+        check_readable(command)
+        return command
+
+    def _are_calls_stale(self, key: str) -> bool:
+        """Return whether the calls stored under an idempotency key were left by a crash and must be replaced."""
+        return False
+
+    def _check_same_work(self, known: Run, table: CallTable) -> None:
+        """Raise if an idempotency key is reused for other calls. The masters can compare only the task ids."""
+        if not self._has_calls(known.key):
+            return
+        before: CallTable = self.backend.calls.objects.get(("payload", known.key))
+        for task, at in table.position.items():
+            old, new = before.calls[before.position[task]], table.calls[at]
+            if old is not None and new is not None and old is not new and (what := is_other(old, new)):
+                raise InvalidConfig(
+                    f"the idempotency key {known.key!r} belongs to {known.id} ({known.flow.name!r}), where {task!r} has "
+                    f"{'another function' if what == 'function' else 'other arguments'}; give other work another key",
+                    field="idempotency_key",
+                )
+
+    def register(self, run: Run, updates: UpdateBuffer | None = None) -> None:
+        """Add a run to the registry and follow it: through `updates`, or else with a new request."""
+        self.registry[run.id] = run
+        if updates is not None:
+            updates.forward_to(_listener(run))
+        elif not run.done:
+            self._follow(run, 0)
+
+    def _follow(self, run: Run, version: int) -> None:
+        """Request the updates of a run that come after `version`."""
+        self.backend.ask(CLIENT, Watch(run.id, len(run), version), _listener(run))
+
+    # --- Finding runs ---------------------------------------------------------------------------------------
+
+    def attach(self, run_id: RunId) -> Run:
+        """Return the run with this id, or raise `NoSuchTask`."""
+        backend, registry = self.backend, self.registry
+        is_live = not (backend.moves_time or backend.closed)
+        if run_id not in registry and is_live and backend.read(lambda: self._is_in_tables(run_id)):
+            # A task may ask for its own run before `submit` has returned.
+            backend.wait(None, lambda: run_id in registry or not self._is_in_tables(run_id), REGISTER_SECS)
+        run = registry.get(run_id)
+        if run is None:
+            raise NoSuchTask(
+                f"there is no run {run_id!r}; this cluster has {', '.join(registry) or 'none'}", task=run_id
+            )
+        return run
+
+    def all(self) -> dict[RunId, Run]:
+        """Return all runs by id."""
+        return dict(self.registry)
+
+    def count(self) -> int:
+        """Return the number of runs, without contacting any node."""
+        return len(self.registry)
+
+    def _is_in_tables(self, run_id: RunId) -> bool:
+        return run_id in self.backend.plane().runs
+
+    def _has_calls(self, key: str) -> bool:
+        return ("payload", key) in self.backend.calls.objects
+
+    def task_names(self, run_id: RunId) -> Mapping[TaskId, str]:
+        """Return the names of those tasks of a run whose names differ from their ids."""
+        run = self.registry.progress(run_id)
+        nodes = () if run is None else (node for _, node in run.flow.parts()[2])
+        return {node.id: node.name for node in nodes if node.name != node.id}
+
+    # --- Changing runs --------------------------------------------------------------------------------------
+
+    def cancel(self, run: RunId) -> Cancelled:
+        """Cancel the unsettled tasks of a run."""
+        count = int(self._commands.send(CLIENT, CancelRun(run)))
+        return Cancelled(count, self.backend.still_running(run))
+
+    def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
+        """Run the given tasks again, or else the failed ones or `everything`; return their number."""
+        progress = progress_of(run)
+        self._check_can_run_again(progress)
+        if self.backend.deployment.holds_nodes and self._has_calls(run.key):
+            # Pickle the calls afresh: the user may have corrected a helper or a global since.
+            self.backend.calls.objects.get(("payload", run.key)).shipped = None
+        version, count, pending = self._commands.send(CLIENT, RetryRun(run.id, tasks, everything))
+        if count:
+            was_done = progress.done
+            known = progress.resume(version, pending)
+            if was_done:
+                self._follow(run, known)
+        return int(count)
+
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Recompute those values that the store has lost, and return their tasks. Only shared stores lose values."""
+        return ()
+
+    def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
+        """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
+        backend = self.backend
+        self._check_can_run_again(run)
+        order = backend.read(lambda: order_again(backend.plane(), run.id, at))
+        try:
+            call = backend.calls.here(order)
+        except InputsLost as error:
+            lost = [run.ids[task] for task in error.tasks]
+            raise ObjectLost(
+                f"{order.id!r} takes values that are gone; run.retry(tasks={lost!r}) computes them again",
+                key=order.id,
+            ) from None
+        if order.locks and backend.locks is not None:
+            return functools.partial(_call_with_locks, backend.locks, order, call)
+        return call
+
+    def _check_can_run_again(self, run: RunProgress) -> None:
+        """Raise if the functions and arguments of a run have been freed."""
+        if self.retention is None:
+            return
+        if run.id not in self.registry:
+            raise NoSuchTask(f"{run.id} was released; submit the work again", task=run.id)
+        if self.retention.has_freed(run.id) and not self._has_calls(run.key):
+            raise ObjectLost(
+                f"{run.id} cannot run again: no variable held it when it had ended, and its functions and arguments "
+                "went with its values; submit the work again",
+                key=run.id,
+            )
+        if run.flow.tasks and not run.flow.calls and not self._has_calls(run.key):
+            raise ObjectLost(
+                f"{run.id} cannot run again: an executor keeps no functions and arguments of calls that succeeded; "
+                "submit the call again",
+                key=run.id,
+            )
+
+    def forget(self, run: RunId) -> None:
+        """Delete the values, calls and tables of a finished run."""
+        backend = self.backend
+        attempts, state = backend.read(
+            lambda: (_exclusive_attempts(backend.plane(), run), backend.plane().runs.get(run))
+        )
+        self._commands.send(CLIENT, ForgetRun(run))
+        self.registry.pop(run, None)
+        objects = backend.calls.objects
+        for attempt in attempts:
+            objects.delete(("value", attempt))
+            objects.delete(("error", attempt))
+            objects.delete(("payload", growth_of(attempt)))
+        if state is not None:
+            objects.delete(("payload", state.payload))
+
+    def release_calls(self, run: RunProgress) -> None:
+        """Delete the functions and arguments of a finished run, which then cannot be retried."""
+        if self.retention is not None and not self.backend.closed:
+            self.retention.release_calls(run.id)
+            self.backend.calls.forget(run.key)
+
+    def abandon_all(self) -> None:
+        """End every unfinished run with `Closed`, because no more updates will arrive."""
+        for run in map(self.registry.progress, self.registry):
+            if run is not None:
+                run.abandon()
+
+    # --- Values ---------------------------------------------------------------------------------------------
+
+    def value_of(self, attempt: AttemptId) -> Any:
+        """Return the value of an attempt."""
+        return self.backend.calls.objects.get(("value", attempt))
+
+    def error_of(self, attempt: AttemptId) -> Raised | None:
+        """Return the exception of an attempt, if it is still stored."""
+        objects, key = self.backend.calls.objects, ("error", attempt)
+        try:
+            return objects.get(key) if key in objects else None
+        except ObjectLost:  # the file is damaged; the masters still have the type, message and traceback
+            return None
+
+    def discard(self, attempt: AttemptId) -> None:
+        """Delete a value at the user's request. Reading it afterwards does not recompute it."""
+        self.backend.calls.objects.delete(("value", attempt))
+
+    def is_freed(self, run: RunId, attempt: AttemptId) -> bool:
+        """Return whether a value was freed because its run was unreferenced."""
+        return self.retention is not None and self.retention.is_freed(run, attempt)
+
+    def why_gone(self, run_id: RunId, task: TaskId) -> str:
+        """Explain why a task's value is not in the store, and how to get it back."""
+        if self.backend.closed:
+            return "its file was deleted when the cluster was closed; submit the workflow to a new one"
+        run, retry = self.registry.progress(run_id), f"run.retry(tasks=[{task!r}]) computes it again"
+        if run is None or self.retention is None or not self.retention.has_freed(run_id):
+            return self.why_no_retry(run_id) or f"it is no longer in the store; {retry}"
+        if not self._has_calls(run.key) or self.why_no_retry(run_id):
+            retry = "submit the work again"
+        return (
+            f"no variable held the run when it had ended, and of such runs the newest {self.retention.max_bytes:,} "
+            f"bytes stay. {retry}, and a run that is held keeps its values; Cluster(keep_bytes=...) keeps more"
+        )
+
+    def why_no_retry(self, run: RunId) -> str:
+        """Explain why a run cannot be retried, and what to do instead; empty if it can."""
+        return "" if run in self.registry else "the run was released; submit the workflow again"
+
+
+class PendingRun:
+    """What `submit` returns to a coroutine on the cluster's own loop, such as an agent's handler.
+
+    Blocking that loop would stop the masters, so the workflow is submitted on a thread, whether or not this object is
+    awaited. Awaiting it returns the finished run.
+    """
+
+    def __init__(self, submit: Callable[[], Run]) -> None:
+        from agentflow.agents.thread import HandlerThread
+
+        thread = HandlerThread("agentflow-submit", asyncio.get_running_loop())
+        self._run = thread.run(contextvars.copy_context().run, submit)
+        thread.close()
+
+    def __await__(self) -> Generator[Any, None, Run]:
+        # Shielded, so that cancelling the wait does not cancel the submission.
+        run: Run = yield from asyncio.shield(self._run).__await__()
+        return (yield from run.__await__())
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"there is no {name!r} yet: in a coroutine of an agent, await the run first, as in "
+            "run = await cluster.submit(...)"
+        )
+
+    def __repr__(self) -> str:
+        return "<run being submitted; await it>"
+
+
+def _listener(run: Run) -> Callback:
+    """Return the callback for a run's updates. It references the `Run`, which keeps an unfinished run from being dropped."""
+    return lambda update, final: progress_of(run).update(update, final)
+
+
+def _call_with_locks(locks: ClusterLocks, order: Order, call: Callable[[], Any]) -> Any:
+    with locks.hold_all(CLIENT, order) as held:
+        context = contextvars.Context()
+        value = context.run(InTask(CurrentTask(order, CLIENT, held), call))
+        return context.run(asyncio.run, value) if asyncio.iscoroutine(value) else value
+
+
+def _exclusive_attempts(plane: Plane, run: RunId) -> set[AttemptId]:
+    """Return the attempts whose values a run produced or took, and that no other run needs."""
+    runs = plane.runs
+    if run not in runs:
+        return set()
+    others = [other for other in runs.values() if other.id != run]
+    own = {row.attempt for row in runs[run].history}
+    for other in others:
+        own.difference_update(other.value)
+    taken = {value for value in runs[run].value if value >= 0} - own
+    for other in others:
+        if taken:
+            taken.difference_update(other.value, [row.attempt for row in other.history])
+    return own | taken

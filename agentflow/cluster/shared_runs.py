@@ -1,0 +1,234 @@
+"""The runs of a cluster that several programs share, and whose object store can lose files.
+
+The local copy of the masters' tables may be behind the leader. So a run is reported as missing only after a round trip to
+the leader.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from agentflow._util.text import plural
+from agentflow.cluster.commands import Commands
+from agentflow.cluster.retention import Retention
+from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.run_manager import RunManager
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.commands import KeyGet, RetryRun
+from agentflow.core.control.runs import RunState
+from agentflow.core.scheduling import Workflow
+from agentflow.errors import NoSuchTask, ObjectLost, Unpicklable
+from agentflow.execution.compile import CallTable
+from agentflow.execution.stored_flow import unpack_flow
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+from agentflow.objects import ObjectStore
+from agentflow.objects.base import is_intact
+from agentflow.remote.backend import RemoteBackend
+from agentflow.runtime.wait import wait_until
+
+__all__ = ["SharedRunManager", "read_run"]
+
+_log = logging.getLogger("agentflow")
+
+FIRST_UPDATE_SECS: Final = 2.0
+"""How long attaching or listing runs waits for the states of their tasks."""
+
+
+class SharedRunManager(RunManager):
+    """A run manager that also finds the runs of other programs, and recomputes lost values."""
+
+    backend: RemoteBackend
+    retention: Retention
+
+    def __init__(
+        self, cluster: Any, backend: RemoteBackend, commands: Commands, retention: Retention
+    ) -> None:
+        super().__init__(cluster, backend, commands, retention)
+        self._discarded: set[AttemptId] = set()
+        backend.on_gone = self.abandon_all
+
+    def _sync_with_leader(self) -> None:
+        """Do a linearizable read. Afterwards, `read` sees every run that the leader had."""
+        self._commands.send(CLIENT, KeyGet(""))
+
+    # --- The runs of other programs -------------------------------------------------------------------------
+
+    def attach(self, run_id: RunId) -> Run:
+        """Return the run with this id. Raises `NoQuorum` if it is unknown here and there is no leader to ask."""
+        if not self.backend.closed:
+            if run_id in self.registry:
+                self._follow_if_retried(self.registry[run_id])
+            else:
+                self._load(run_id)
+                if run_id not in self.registry:
+                    self._sync_with_leader()
+                    self._load(run_id)
+        run = super().attach(run_id)
+        self._await_updates([progress_of(run)])
+        return run
+
+    def all(self) -> dict[RunId, Run]:
+        """Return all runs that the masters know, by id."""
+        backend = self.backend
+        if not backend.closed:
+            new = backend.read(lambda: [each for each in backend.plane().runs if each not in self.registry])
+            if new:
+                self._load(*new)
+                self._await_updates([run for run in map(self.registry.progress, new) if run is not None])
+        return super().all()
+
+    def count(self) -> int:  # noqa: D102
+        return super().count() if self.backend.closed else len({*self.registry, *self.backend.plane().runs})
+
+    def _load(self, *run_ids: RunId) -> None:
+        backend = self.backend
+        with self._registering:
+            for state in backend.read(lambda: list(map(backend.plane().runs.get, run_ids))):
+                if state is not None and state.id not in self.registry:
+                    self.retention.exempt(state.id)
+                    self.register(read_run(backend.calls.objects, state, self))
+
+    def _await_updates(self, runs: list[RunProgress]) -> None:
+        """Wait until newly followed runs have caught up with the masters' tables."""
+        backend = self.backend
+        if backend.closed or backend.driver.is_on_loop:
+            return
+
+        def read_versions() -> list[tuple[RunProgress, float]]:
+            states = ((run, backend.plane().runs.get(run.id)) for run in runs if not run.done)
+            return [
+                (run, math.inf if state.done else len(state.changes))
+                for run, state in states
+                if state is not None
+            ]
+
+        due = backend.read(read_versions)
+        wait_until(
+            None, lambda: all(run.done or run.version >= version for run, version in due), FIRST_UPDATE_SECS
+        )
+
+    def _follow_if_retried(self, run: Run) -> None:
+        """Follow a finished run again if another program has retried it."""
+        backend, progress = self.backend, progress_of(run)
+        with self._registering:
+            state = backend.read(lambda: backend.plane().runs.get(run.id)) if run.done else None
+            if state is not None and len(state.changes) > progress.version:
+                self._follow(run, progress.resume())
+
+    def why_no_retry(self, run: RunId) -> str:  # noqa: D102
+        backend = self.backend
+        if (why := backend.why_superseded() or super().why_no_retry(run)) or backend.closed:
+            return why
+        leader, state = backend.read(lambda: (backend.deployment.leader(), backend.plane().runs.get(run)))
+        if state is None:
+            return "" if leader is None else "another program has released the run; submit the workflow again"
+        if not self._has_calls(state.payload):
+            return "the run's functions and arguments are no longer in the store; submit the workflow again"
+        return ""
+
+    def _check_can_run_again(self, run: RunProgress) -> None:
+        super()._check_can_run_again(run)
+        backend = self.backend
+        if not backend.closed and backend.read(
+            lambda: backend.deployment.leader() and not self._is_in_tables(run.id)
+        ):
+            self._sync_with_leader()
+            if not backend.read(lambda: self._is_in_tables(run.id)):
+                raise NoSuchTask(
+                    f"{run.id} was released by another program; submit the work again", task=run.id
+                )
+
+    # --- Lost files -----------------------------------------------------------------------------------------
+
+    def _are_calls_stale(self, key: str) -> bool:
+        # A power cut can tear a write, or undo a deletion and leave calls that belong to no run.
+        backend = self.backend
+
+        def has_run() -> bool:
+            return backend.read(lambda: key in backend.plane().run_of_key)
+
+        if not has_run():
+            self._sync_with_leader()
+            if not has_run():
+                return True
+        return not is_intact(backend.calls.objects, ("payload", key))
+
+    def discard(self, attempt: AttemptId) -> None:  # noqa: D102
+        self._discarded.add(attempt)
+        super().discard(attempt)
+
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Recompute those values that the store has lost, and return their tasks.
+
+        Values that this program deleted are not recomputed, and none are if the caller cannot wait for the masters.
+
+        Raises
+        ------
+        ObjectLost
+            If the run's functions and arguments are lost too.
+        """
+        backend = self.backend
+        if backend.closed or backend.driver.is_on_loop or run.id not in self.registry:
+            return ()
+        objects = backend.calls.objects
+        lost = {
+            task: attempt
+            for task, attempt in values.items()
+            if not (
+                attempt in self._discarded
+                or self.is_freed(run.id, attempt)
+                or is_intact(objects, ("value", attempt))
+            )
+        }
+        if not lost:
+            return ()
+        if not is_intact(objects, ("payload", run.key)):
+            if not backend.read(lambda: self._is_in_tables(run.id)):
+                return ()  # another program has released it
+            raise ObjectLost(
+                "cannot be computed again: the run's functions and arguments are gone too; submit the work again"
+            )
+        try:
+            version, count, _ = self._commands.send(
+                CLIENT, RetryRun(run.id, tuple(lost), lost=tuple(lost.values()))
+            )
+        except NoSuchTask:
+            return ()
+        if count:
+            fact = "%s has lost %s, as after a power cut; computing again, beginning with %r"
+            _log.warning(fact, run.id, plural(count, "result"), next(iter(lost)))
+        with self._registering:
+            if run.done and run.version < version and (handle := self.registry.get(run.id)) is not None:
+                self._follow(handle, run.resume())
+        return lost
+
+
+def read_run(objects: ObjectStore, state: RunState, manager: RunManager) -> Run:
+    """Rebuild another program's run from the masters' tables and the stored workflow. It is not registered yet.
+
+    If the workflow is gone or cannot be unpickled here, the run has no functions, but its states and results can be read.
+    """
+    try:
+        table: CallTable = objects.get(("payload", state.payload))
+        if not isinstance(table.about, bytes):
+            return _run_without_calls(state, manager)
+        flow, marks = unpack_flow(table.about, table.call_of, manager.cluster)
+    except (ObjectLost, Unpicklable):
+        return _run_without_calls(state, manager)
+    run = Run(state.id, flow, tuple(table.position), state.key, manager, tuple(table.ends))
+    progress_of(run).marks = marks
+    return run
+
+
+def _run_without_calls(state: RunState, manager: RunManager) -> Run:
+    ids = state.ids
+    dependencies = [[ids[each] for each in needs] for needs in state.dependencies]
+    flow = Workflow(state.name, zip(ids, dependencies, strict=True))
+    flow.origin = state.origin
+    needed = {task for needs in dependencies for task in needs}
+    return Run(
+        state.id, flow, tuple(ids), state.key, manager, tuple(task for task in ids if task not in needed)
+    )

@@ -1,0 +1,471 @@
+"""The backend whose masters and workers are other processes."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any, Final, NoReturn, Protocol, TypeVar
+
+from agentflow._util.forks import Birthplace
+from agentflow._util.versions import versions_here
+from agentflow.core.control.commands import ClientCommand
+from agentflow.core.nodes.master import MasterConfig
+from agentflow.core.record import Record
+from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
+from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
+from agentflow.errors import Closed, InvalidConfig, Refused
+from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.compile import CallTable
+from agentflow.execution.locks import ClusterLocks
+from agentflow.executors.pickling import has_bytecode, is_picklable
+from agentflow.ids import CLIENT, NodeId, RunId
+from agentflow.objects import ObjectStore
+from agentflow.observe.explaining import Machines
+from agentflow.remote.agent_bus import ProcessBus
+from agentflow.remote.followed_history import FollowedHistory
+from agentflow.remote.home import Home
+from agentflow.remote.merged_trace import MergedTrace
+from agentflow.remote.mirrors import Mirrors
+from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
+from agentflow.remote.process_host import ProcessHost
+from agentflow.remote.resources import is_out_of_files
+from agentflow.remote.shared_faults import SharedFaults
+from agentflow.remote.submission_checks import WorkerVersions, check_sizes
+from agentflow.runtime.loops import LoopThread
+from agentflow.runtime.networked import NetworkedDriver
+from agentflow.runtime.trace import Trace
+from agentflow.runtime.wait import wait_until
+from agentflow.transport.network import Network
+from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster, Tally
+
+__all__ = ["RemoteBackend", "Site", "check_executor"]
+
+_T = TypeVar("_T")
+
+RETRY_SECS: Final = (0.02, 0.25)
+"""The shortest and longest pause between connection attempts, which are cheap for nodes on this machine."""
+
+REFRESH_SECS: Final = 0.25
+"""The interval at which the mirrors are refreshed in the background."""
+
+IDLE_REFRESH_SECS: Final = 1.0
+"""The same while the masters commit nothing, because each refresh wakes every node."""
+
+HELLO_SECS: Final = 1.0
+"""How long the first submission waits for the workers' handshakes, which report their versions."""
+
+EXPIRY_WARNING_SECS: Final = 7 * 86400.0
+"""Certificates that expire within this time are reported."""
+
+
+class Site(Protocol):
+    """Where the nodes run, and all that depends on it: `HomeSite` on this machine, `ConnectedSite` on several."""
+
+    @property
+    def nodes(self) -> RemoteNodes:
+        """The processes."""
+        ...
+
+    @property
+    def deployment(self) -> ProcessDeployment:
+        """The same processes behind the interface of `Deployment`."""
+        ...
+
+    @property
+    def home(self) -> Home | None:
+        """The folder of a home."""
+        return None
+
+    def why_gone(self) -> str:
+        """Explain why the cluster no longer exists; empty if it does."""
+        return ""
+
+    def address_of(self, node_id: NodeId) -> Address | None:
+        """Return the address of a node, if it is known."""
+        ...
+
+    def on_roster(self, master: NodeId, roster: Roster) -> None:
+        """Handle a master's list of the masters."""
+        return
+
+    async def refresh(self, refresh_mirrors: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Call `refresh_mirrors`, and find the nodes that other clients have added or removed."""
+        ...
+
+    def diagnostics(self, common: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields of a `ClusterSnapshot` that add to or replace the common ones."""
+        ...
+
+    def prepare_calls(self, table: CallTable) -> None:
+        """Add what the workers need to run these calls."""
+        return
+
+    def silence_worker(self, worker_id: NodeId) -> Callable[[], None] | None:
+        """Do as `Backend.silence_worker`, or return None to have the worker paused."""
+        return None
+
+    def ensure_running(self) -> None:
+        """Wait for a leader, starting nodes if that is possible and necessary."""
+        ...
+
+    def shut_down(self) -> str:
+        """Stop all nodes; return a warning about those that could not be stopped, if any."""
+        ...
+
+
+class RemoteBackend(RealtimeBackend):
+    """A client of nodes in other processes. It reads them through local mirrors, which `read` refreshes.
+
+    Parameters
+    ----------
+    credentials : Credentials
+        This client's certificate.
+    name, began, locks
+        As for `RealtimeBackend`.
+    config : MasterConfig
+        The masters' settings.
+    values : ObjectStore
+        The store that all processes share.
+    max_result_bytes, network, trace_limit
+        As for `Cluster`.
+    reopening : str
+        As for `Backend`.
+    make_bus, make_site : callable
+        Called with this backend on the loop: `make_bus` before the links exist, and `make_site` after them.
+
+    Attributes
+    ----------
+    process : str
+        The name of this process among the others.
+    on_gone : callable
+        Called at each refresh once the cluster has been deleted or its history replaced.
+    """
+
+    driver: NetworkedDriver
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        *,
+        name: str,
+        began: float,
+        config: MasterConfig,
+        values: ObjectStore,
+        locks: ClusterLocks,
+        max_result_bytes: int | None,
+        network: Network | None,
+        trace_limit: int,
+        reopening: str,
+        make_bus: Callable[[RemoteBackend], ProcessBus],
+        make_site: Callable[[RemoteBackend], Site],
+    ) -> None:
+        self.process = f"{credentials.name}.{secrets.token_hex(4)}"
+        self.on_gone: Callable[[], None] = lambda: None
+        self._reopening = reopening
+        self._versions = WorkerVersions(versions_here())
+        self._has_submitted = False
+        calls = CallRunner(values, max_result_bytes, clock=lambda: self.driver.now)
+        network = Network() if network is None else network
+        network.unless_told(0)
+        self.host = ProcessHost(trace=Trace(trace_limit), network=network)
+        self.merged = MergedTrace(trace_limit, self._local_name)
+        self._merged_up_to = 0
+        self.loops = LoopThread.acquire()
+        in_a_child = f"open it there with {reopening}" if reopening else "connect there with af.connect(...)"
+        driver = NetworkedDriver(
+            self.host, began=began, loops=self.loops, birthplace=Birthplace(display_name(name), in_a_child)
+        )
+        super().__init__(name=name, began=began, driver=driver, calls=calls, locks=locks, client=self.process)
+
+        def connect() -> None:
+            bus = driver.gateway = self._bus = make_bus(self)
+            self.links = Links(
+                credentials,
+                self.process,
+                receive=self._on_message,
+                serve=bus.serve,
+                changed=self._on_peer_changed,
+                hear_roster=lambda master, roster: self.site.on_roster(master, roster),
+                hear_standing=lambda peer, standing: self.history.hear(peer, standing),
+                address_of=lambda node: self.site.address_of(node) or bus.address_of(node),
+                limits=Limits(retry_s=RETRY_SECS),
+                turns=driver,
+            )
+            bus.connect(self.links, self.merged)
+            self.mirrors = Mirrors(self.links, self.merged, config, lambda: driver.now)
+            self.history = FollowedHistory(self.mirrors.forget, self.mirrors.forget_all)
+            self.site = make_site(self)
+            self.faults = SharedFaults(network, self.process, self.site.nodes, self._local_name)
+            for node in self.site.nodes.ids:
+                self.links.keep(node)
+            self.deployment.add_client(CLIENT)
+            self._refreshing = self._refresh_in_background()
+
+        driver.call(connect)
+
+    def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
+        """Run a coroutine on the loop and wait for its result."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loops.loop).result()
+
+    def _on_message(self, sent: Record) -> None:
+        if not self.history.refuses(sent.source):
+            self._bus.hear(sent)
+
+    def _on_peer_changed(self, peer: Peer, is_connected: bool) -> None:
+        standings = self.history.standings
+        if not is_connected:
+            standings.lose(peer.id)
+        elif peer.role is Role.MASTER:
+            # A master must learn which history this client has seen before it gets any command.
+            self.links.send_standing(peer.id, standings.position)
+        self._bus.changed(peer, is_connected)
+
+    def _local_name(self, node_id: NodeId) -> NodeId:
+        return node_id.removeprefix(f"{self.process}/")
+
+    @property
+    def deployment(self) -> ProcessDeployment:  # noqa: D102
+        return self.site.deployment
+
+    @property
+    def reopening(self) -> str:  # noqa: D102
+        return self._reopening
+
+    def bus(self) -> ProcessBus:  # noqa: D102
+        return self._bus
+
+    # --- Time -----------------------------------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """Seconds since the start, by the masters' clock if that is ahead of this machine's."""
+        return super().now if self.closed else self.driver.now + self.merged.ahead
+
+    @property
+    def has_pace(self) -> bool:  # noqa: D102
+        return False
+
+    def set_speed(self, speed: float) -> None:  # noqa: D102
+        if speed != 1.0:
+            raise Refused(
+                "the nodes are processes, and their time is the machine's; a cluster without home= can be slowed down"
+            )
+
+    # --- Reading --------------------------------------------------------------------------------------------
+
+    def read(self, fn: Callable[[], _T]) -> _T:
+        """Refresh the mirrors, then call `fn` on the loop."""
+        if not self.closed and not self.loops.is_on_loop:
+            self.driver.birthplace.check()
+            self.run(self._refresh_all())
+        return self.driver.call(fn)
+
+    async def _refresh_all(self) -> None:
+        """Refresh the nodes' state and the events of agents in other processes."""
+        await self._bus.gather()
+        await self.site.refresh(self._refresh_mirrors)
+
+    async def _refresh_mirrors(self) -> None:
+        nodes = self.site.nodes
+        alive = [node for node in nodes.ids if nodes.state(node) in ("up", "starting")]
+        self.history.review()
+        if self.history.superseded or self.site.why_gone():
+            self.on_gone()
+        connected = {peer.id for peer in self.links.peers() if not self.history.refuses(peer.id)}
+        own_records = self.host.trace.since(self._merged_up_to)
+        self._merged_up_to = self.host.trace.next
+        self.merged.add("", own_records)
+        await self.mirrors.refresh(tuple(node for node in alive if node in connected))
+        await self.faults.sync()
+
+    def _refresh_in_background(self) -> asyncio.Future[None]:
+        """Start a refresh and schedule the next, so that changes are noticed even if nothing calls `read`."""
+        applied = self.mirrors.replica.applied
+
+        def repeat() -> None:
+            self._refreshing = self._refresh_in_background()
+
+        def schedule_next(_: object) -> None:
+            is_idle = self.mirrors.replica.applied == applied
+            self.driver.after(IDLE_REFRESH_SECS if is_idle else REFRESH_SECS, repeat)
+
+        task = asyncio.ensure_future(self.site.refresh(self._refresh_mirrors))
+        task.add_done_callback(schedule_next)
+        return task
+
+    def workers(self) -> tuple[NodeId, ...]:
+        """Return the workers, including those that other programs have just started."""
+        return super().workers() if self.is_forked else self.read(super().workers)
+
+    def records(self) -> Iterator[Record]:  # noqa: D102
+        return self.read(super().records)
+
+    def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:  # noqa: D102
+        found = {node: report.refused for node, report in self.site.nodes.reports().items()}
+        return {**found, self.process: self.links.refused.tallies()}
+
+    def process_metrics(self) -> dict[NodeId, bytes | None]:  # noqa: D102
+        return self.run(self.site.nodes.metrics())
+
+    def diagnostics(self) -> dict[str, Any]:  # noqa: D102
+        nodes = self.site.nodes
+        workers = {
+            node: report.worker
+            for node in self.deployment.worker_specs
+            if (report := self.mirrors.report(node)) is not None
+            and report.worker is not None
+            and nodes.state(node) != "down"
+        }
+        common: dict[str, Any] = {
+            "asking": {attempt: locks for each in workers.values() for attempt, locks in each.asking.items()},
+            "overdue": {attempt: text for each in workers.values() for attempt, text in each.overdue.items()},
+            "troubles": {node: each.trouble for node, each in workers.items() if each.trouble},
+            "queued": {attempt for each in workers.values() for attempt in each.queued},
+            "waits": {attempt: run for each in workers.values() for attempt, run in each.waits.items()},
+            "expiring": self._expiring_certificates(),
+            "objections": self.history.objections(
+                (tally for tallies in self.refusals().values() for tally in tallies),
+                lambda node: node not in nodes.ids or nodes.state(node) != "up",
+            ),
+            "machines": self._machines(),
+            "checked": (
+                "the answers of the nodes",
+                "their certificates",
+                "their open files",
+                "the masters' disk space",
+            ),
+            "unchecked": ("the store of values", "the database of locks"),
+        }
+        if why := self.site.why_gone() or self.why_superseded():
+            common["closed"] = f"{why}."
+        return common | self.site.diagnostics(common)
+
+    def _machines(self) -> Machines:
+        """Return which nodes answer, and what they report about their machines."""
+        nodes, connected = self.site.nodes, {peer.id for peer in self.links.peers()}
+        states = {node: nodes.state(node) for node in nodes.ids}
+        late = [node for node in states if node in connected and self.mirrors.is_late(node)]
+        reports = {
+            node: each for node, each in nodes.reports().items() if node in connected and node not in late
+        }
+        out_of_files = [node for node, report in reports.items() if report.is_out_of_files]
+        return Machines(
+            unanswered=[node for node in late if states[node] != "paused"],
+            unreached=[node for node, state in states.items() if state == "up" and node not in connected],
+            out_of_files=[*out_of_files, "this program"] if is_out_of_files() else out_of_files,
+            free_bytes={
+                node: each.free_bytes for node, each in reports.items() if each.free_bytes is not None
+            },
+        )
+
+    def _expiring_certificates(self) -> dict[NodeId, float]:
+        expiry = {node: report.expires for node, report in self.site.nodes.reports().items()}
+        expiry[self.process.rpartition(".")[0]] = self.links.expires
+        soon = time.time() + EXPIRY_WARNING_SECS
+        return {node: at for node, at in expiry.items() if at < soon}
+
+    def still_running(self, run: RunId) -> list[str]:  # noqa: D102
+        def is_on_workers() -> bool:
+            reports = map(self.mirrors.report, self.deployment.worker_specs)
+            workers = [each.worker for each in reports if each is not None and each.worker is not None]
+            return any(order.run == run for worker in workers for order in worker.running)
+
+        self.wait(None, lambda: not self.read(is_on_workers), 2.0)
+        return [text for text in self.read(self.diagnostics)["overdue"].values() if f" of {run} (" in text]
+
+    # --- Whether the cluster still exists -------------------------------------------------------------------
+
+    def why_superseded(self) -> str:
+        """Explain that the masters have another history than when this client connected; empty if they do not."""
+        if not self.history.superseded:
+            return ""
+        return (
+            f"the masters of {self.called} were wiped or restored since this program connected: "
+            f"{self.history.superseded}. Its runs may be gone or have other ids; "
+            f"{self.reopening or 'af.connect(...)'} opens what is there now"
+        )
+
+    def check_open(self) -> None:  # noqa: D102
+        super().check_open()
+        if why := self.why_superseded() or self.site.why_gone():
+            raise Closed(why)
+
+    def is_reusable(self) -> bool:  # noqa: D102
+        return not (self.closed or self.read(self.why_superseded) or self.site.why_gone())
+
+    def ensure_running(self) -> None:  # noqa: D102
+        self.site.ensure_running()
+
+    # --- Commands and submissions ---------------------------------------------------------------------------
+
+    def check_sizes(self, commands: Sequence[ClientCommand]) -> None:  # noqa: D102
+        check_sizes(commands, self.mirrors.tables_bytes)
+
+    def may_bundle(self) -> bool:  # noqa: D102
+        reports = self.site.nodes.reports().values()
+        return all(each.master.reads_asks for each in reports if each.master is not None)
+
+    def sends_functions(self) -> bool:  # noqa: D102
+        return True
+
+    def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
+        def knows_all_versions() -> bool:
+            state = self.site.nodes.state
+            alive = {node for node in self.deployment.worker_specs if state(node) in ("up", "starting")}
+            return self.links.versions().keys() >= alive
+
+        if not self._has_submitted and not self.driver.is_on_loop:
+            wait_until(None, lambda: self.driver.call(knows_all_versions), HELLO_SECS)
+        self._has_submitted = True
+        self._versions.check(self.links.versions(), lambda: is_picklable(table) and has_bytecode(table))
+        self.site.prepare_calls(table)
+
+    # --- Changing the nodes ---------------------------------------------------------------------------------
+
+    def check_executor(self, executor: Any) -> None:  # noqa: D102
+        check_executor(executor)
+
+    def silence_worker(self, worker_id: NodeId) -> Callable[[], None]:  # noqa: D102
+        return self.site.silence_worker(worker_id) or super().silence_worker(worker_id)
+
+    def add_node(self, node_id: NodeId, make: NodeFactory) -> NoReturn:  # noqa: D102
+        raise Refused(f"{node_id!r} cannot be added: {ONLY_IN_THIS_PROCESS}")
+
+    def change_network(self, change: Callable[[], None]) -> None:
+        """Change the network here and in every other process."""
+        super().change_network(change)
+        self.run(self.faults.publish())
+
+    # --- Closing --------------------------------------------------------------------------------------------
+
+    def check_can_shut_down(self) -> None:  # noqa: D102
+        if self.site.home is None:
+            self.check_open()
+        elif self.closed:
+            raise Closed(f"{self.called} is closed; {self.reopening}.shutdown() ends it")
+
+    def _stop(self, *, shut_down: bool) -> str:
+        warning = self.site.shut_down() if shut_down else ""
+        self.disconnect()
+        return warning
+
+    def disconnect(self) -> None:
+        """Close the connections and the driver; the nodes keep running."""
+        self.closed = True
+        self.driver.call(lambda: self._refreshing.cancel())
+        self._bus.end()
+        self.loops.run(self.links.close())
+        self.driver.close()
+        self.site.nodes.reap()
+
+
+def check_executor(executor: Any) -> None:
+    """Raise unless an executor is one that a worker process can create from its name."""
+    if executor not in ("threads", "processes"):
+        raise InvalidConfig(
+            f"executor={executor!r} cannot be sent to another process; give a worker of a home 'threads' or "
+            "'processes'",
+            field="executor",
+        )

@@ -1,0 +1,267 @@
+"""Opens a home, whose nodes are processes on this machine that outlive their clients."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import shlex
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.core.raft import RaftConfig
+from agentflow.core.raft.quorum import majority
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.checks import check_parts, checked_masters
+from agentflow.deploy.masters import master_config
+from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
+from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
+from agentflow.execution.compile import CallTable
+from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.run_code import CodeRecorder
+from agentflow.ids import NodeId
+from agentflow.observe.diagnosis import diagnose_cluster
+from agentflow.observe.explaining import Machines
+from agentflow.observe.explaining.findings import some
+from agentflow.remote.agent_bus import ProcessBus
+from agentflow.remote.agent_registry import AgentRegistry
+from agentflow.remote.backend import RemoteBackend, Site, check_executor
+from agentflow.remote.home import Home, HomeSettings
+from agentflow.remote.home_nodes import HomeDeployment, HomeNodes
+from agentflow.remote.home_repair import certify, repair_settings
+from agentflow.remote.home_settings import changed_settings, new_settings
+from agentflow.remote.resources import write_error
+from agentflow.remote.values import home_locks, home_values
+from agentflow.transport.certificates import Role
+from agentflow.transport.network import Network
+from agentflow.transport.tcp import Address, Credentials
+from agentflow.transport.tcp.listener import NO_FILES
+
+__all__ = ["USER", "HomeSite", "ObservedFolder", "open_home"]
+
+USER: Final = "user"
+"""The name in the certificate that a home issues to its clients."""
+
+START_SECS: Final = 60.0
+"""The timeout for starting the processes and electing a leader, which takes a second or two on an idle machine."""
+
+ELECTION_SECS: Final = 10.0
+"""The timeout for an election among masters that are already running."""
+
+OBSERVE_SECS: Final = 5.0
+"""How long an observer waits for a leader, in case an election is in progress."""
+
+NOT_GIVEN: Final[dict[str, Any]] = {"masters": 3, "workers": WORKERS, "max_tasks": MAX_TASKS, "seed": 0}
+"""The values that leave a setting of an existing home unchanged; None for the settings that are not listed."""
+
+NEW_HOME: Final[dict[str, Any]] = {"executor": "threads", "lock_ttl_secs": 10.0}
+"""The defaults that apply only to a new home."""
+
+
+@dataclasses.dataclass(frozen=True)
+class ObservedFolder:
+    """The path of a home that is to be opened without starting any node."""
+
+    path: str | os.PathLike[str]
+
+    def __fspath__(self) -> str:
+        return os.fspath(self.path)
+
+
+def open_home(
+    folder: str | os.PathLike[str],
+    *,
+    name: str | None,
+    network: Network | None,
+    trace_limit: int,
+    **requested: Any,
+) -> RemoteBackend:
+    """Create or open a home, start its nodes if necessary, and wait for a leader. The parameters are those of `Cluster`."""
+    if requested["executor"] is not None:
+        check_executor(requested["executor"])
+    requested["masters"] = checked_masters(requested["masters"])
+    check_parts(config=requested["config"], health=requested["health"], network=network, name=name)
+    given = {field: value for field, value in requested.items() if value != NOT_GIVEN.get(field)}
+    wanted = new_settings(**{**requested, **NEW_HOME, **given})
+    home, observe_only = Home(folder), isinstance(folder, ObservedFolder)
+    repair_settings(home, wanted)
+    settings, is_new = home.found(lambda: wanted)
+    changes: tuple[str, ...] = ()
+    if not is_new:
+        home.check_release()
+        settings, changes = changed_settings(home, settings, wanted, given)
+    certify(home, settings.cluster, USER, Role.CLIENT)
+    backend = RemoteBackend(
+        Credentials(home.certificate_of(USER)),
+        name=name or home.folder.name,
+        began=settings.began,
+        config=master_config(RaftConfig(**settings.raft), HealthCheckConfig(**settings.health)),
+        values=home_values(home),
+        locks=ClusterLocks(home_locks(home, settings), settings.lock_ttl_secs, is_checked=True),
+        max_result_bytes=settings.max_result_bytes,
+        network=network,
+        trace_limit=trace_limit,
+        reopening=f"af.Cluster(home={str(home.folder)!r})",
+        make_bus=lambda backend: direct_bus(backend, home),
+        make_site=lambda backend: HomeSite(backend, home, settings, observe_only=observe_only),
+    )
+    site = backend.site
+    assert isinstance(site, HomeSite)
+    try:
+        home.check_unmoved(site.nodes.ids)
+        if changes and not observe_only:
+            site.change_settings(changes, lambda stored: changed_settings(home, stored, wanted, given)[0])
+        site.ensure_running()
+        if is_new or network is not None:
+            backend.change_network(lambda: None)  # publishes this client's network
+        else:
+            backend.read(backend.faults.adopt)
+    except BaseException:
+        backend.disconnect()
+        raise
+    return backend
+
+
+def direct_bus(backend: RemoteBackend, home: Home) -> ProcessBus:
+    """Return a bus on which the clients of a home connect to each other directly."""
+    return ProcessBus(backend.driver, backend, AgentRegistry(home, backend.process), backend.process)
+
+
+class HomeSite(Site):
+    """The nodes of a home. With `observe_only`, nodes that are down are not started."""
+
+    def __init__(
+        self, backend: RemoteBackend, home: Home, settings: HomeSettings, *, observe_only: bool
+    ) -> None:
+        self._backend = backend
+        self._home = home
+        self._observe_only = observe_only
+        self._code = CodeRecorder()
+        self._nodes = backend.host.processes = HomeNodes(home, settings, backend.links, backend.mirrors)
+        self._deployment = HomeDeployment(backend.host, self._nodes, backend.merged)
+
+    @property
+    def nodes(self) -> HomeNodes:  # noqa: D102
+        return self._nodes
+
+    @property
+    def deployment(self) -> HomeDeployment:  # noqa: D102
+        return self._deployment
+
+    @property
+    def home(self) -> Home:  # noqa: D102
+        return self._home
+
+    def why_gone(self) -> str:  # noqa: D102
+        if not self._nodes.is_gone:
+            return ""
+        return (
+            f"{self._home.folder} was deleted or moved, and {self._backend.called} with it; {self._backend.reopening} "
+            "opens what is there now, or makes a new cluster"
+        )
+
+    def address_of(self, node_id: NodeId) -> Address | None:  # noqa: D102
+        return self._home.address_of(node_id)
+
+    async def refresh(self, refresh_mirrors: Callable[[], Coroutine[Any, Any, None]]) -> None:  # noqa: D102
+        self._deployment.follow()
+        await refresh_mirrors()
+
+    def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
+        table.code = self._code.pack()
+
+    def diagnostics(self, common: dict[str, Any]) -> dict[str, Any]:  # noqa: D102
+        machines = self._machines(common["machines"])
+        if self._nodes.is_gone:
+            return {"machines": machines}
+        checked = (*common["checked"], "writing in the home")
+        return {"machines": machines, "checked": checked, "unchecked": ("the database of locks",)}
+
+    def _machines(self, reported: Machines) -> Machines:
+        """Add what the folder shows: which processes exist, why others exited, and whether it is writable."""
+        nodes, values = self._nodes, self._home.folder / "values"
+        error = None if nodes.is_gone else write_error(values)
+        states = {node: nodes.state(node) for node in nodes.ids}
+        return msgspec.structs.replace(
+            reported,
+            unanswered=[
+                node for node in (*reported.unanswered, *reported.unreached) if states[node] != "down"
+            ],
+            # A worker that hung before this client connected has never reported, so it appears to be starting.
+            unreached=[
+                node
+                for node in nodes.settings.workers
+                if states[node] == "starting" and self._home.address_of(node) is not None
+            ],
+            unwritable={} if error is None or error.errno in NO_FILES else {str(values): error},
+            last_errors={
+                node: text
+                for node, state in states.items()
+                if state == "down" and (text := nodes.last_error(node))
+            },
+        )
+
+    # --- Starting and stopping ------------------------------------------------------------------------------
+
+    def ensure_running(self) -> None:  # noqa: D102
+        if self._observe_only:
+            self._await_leader(OBSERVE_SECS)
+        else:
+            self._await_leader(START_SECS if self._nodes.ensure_majority() else ELECTION_SECS)
+
+    def change_settings(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
+        """Store new settings and stop the nodes, which read them only at startup. Raise if a run is unfinished."""
+        backend, folder = self._backend, self._home.folder
+        if self._nodes.has_majority:
+            self._await_leader(ELECTION_SECS)
+            if busy := backend.read(
+                lambda: [run.id for run in backend.plane().runs.values() if not run.done]
+            ):
+                names = ", ".join(f"{field}=" for field in fields)
+                raise InvalidConfig(
+                    f"changing {names} restarts the processes of {folder}, which still work on {some(busy)}. "
+                    f"Wait for that, or run `agentflow stop {shlex.quote(str(folder))}` and open it again: "
+                    f"tasks that were running start again. Leave {names} out to open it as it is",
+                    field=fields[0],
+                )
+        self.shut_down()
+        with self._home.writing():
+            self._home.change(change)
+
+    def shut_down(self) -> str:  # noqa: D102
+        if not self._nodes.is_gone:
+            self._backend.run(self._nodes.shut_down_all())
+            self._nodes.await_end()
+        return ""
+
+    def _await_leader(self, timeout: float) -> None:
+        backend = self._backend
+        deadline, is_starting = time.monotonic() + timeout, timeout == START_SECS
+        while backend.leader() is None:
+            if why := backend.why_superseded():
+                raise Closed(why)
+            if not self._observe_only:
+                backend.read(self._check_disks)
+            if time.monotonic() > deadline or (is_starting and backend.read(self._nodes.has_failed_to_start)):
+                # Running masters that cannot elect a leader are no error: the user may be opening the cluster to repair it.
+                if self._observe_only or (not is_starting and backend.masters_up()):
+                    return
+                raise TimedOut(
+                    f"no leader was elected; {diagnose_cluster(backend)} The nodes' logs are in {self._home.folder}/nodes"
+                )
+            time.sleep(0.01)
+
+    def _check_disks(self) -> None:
+        """Raise if too few masters still have their own disks to elect a leader."""
+        masters, folder = self._nodes.settings.masters, self._home.folder
+        objections = {name: each.objection for name, each in self._backend.history.standings.masters.items()}
+        lost = {name: each.text for name, each in objections.items() if each and each.cause == "lost_disk"}
+        if len(set(masters) - lost.keys()) < majority(masters):
+            facts = "; ".join(f"{name} {text}" for name, text in sorted(lost.items()))
+            raise Refused(
+                f"{folder} cannot elect a leader: {facts}. Nothing was changed. End its processes with "
+                f"`agentflow stop {folder}`. Then put the masters' own disks back, go on from the newest one with "
+                "`agentflow recover`, or restore a backup"
+            )

@@ -1,0 +1,147 @@
+"""Controls single messages, timers and requests, for lessons and experiments.
+
+Nothing here advances time: a delivered or released message arrives at the current instant.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Final
+
+from agentflow._util import numeric
+from agentflow._util.rows import Column, Rows, Schema
+from agentflow.cluster.handles import Request
+from agentflow.cluster.keyvalue import checked_key, plain_value
+from agentflow.cluster.membership import Membership
+from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
+from agentflow.errors import InvalidConfig
+from agentflow.ids import NodeId
+from agentflow.simulation.backend import VirtualBackend
+from agentflow.simulation.message_types import check_type
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+__all__ = ["ManualControl", "key_command", "message_number"]
+
+PENDING: Final = Schema(
+    "pending",
+    "one row for each message in flight",
+    (
+        Column("message", "count", "its number, for deliver() and drop()"),
+        Column("source", "text", "the sender"),
+        Column("destination", "text", "the receiver"),
+        Column("type", "text", "its type"),
+        Column("sent_s", "seconds", "when it was sent"),
+        Column("arrives_s", "seconds", "when it arrives; none while it is held"),
+        Column("held", "flag", "whether it is held"),
+        Column("payload", "any", "the message itself"),
+    ),
+)
+
+
+class ManualControl:
+    """The single-step controls of a simulation. `Simulation` documents the methods of the same names."""
+
+    def __init__(self, backend: VirtualBackend, membership: Membership) -> None:
+        self._backend = backend
+        self._membership = membership
+
+    # --- Messages -------------------------------------------------------------------------------------------
+
+    def pending(self) -> pd.DataFrame:
+        """List the messages in flight."""
+        rows = [
+            (
+                *(sent.message, sent.source, sent.destination, sent.type, sent.time),
+                *(None if arrives == math.inf else arrives, arrives == math.inf, sent.payload),
+            )
+            for arrives, sent in self._backend.world.driver.pending()
+        ]
+        return Rows(PENDING, rows, self._backend.began).to_pandas()
+
+    def hold(self, source: Any, destination: Any, kind: str) -> int:
+        """Hold the matching messages, and return how many are held."""
+        return self._backend.world.driver.hold(*self._pattern(source, destination, kind))
+
+    def release(self, source: Any, destination: Any, kind: str) -> int:
+        """Deliver the matching held messages, and return their number."""
+        return self._backend.world.driver.release(*self._pattern(source, destination, kind))
+
+    def _pattern(self, source: Any, destination: Any, kind: str) -> tuple[NodeId, NodeId, str]:
+        if kind != "":
+            check_type(kind, self._backend.world)
+        node_id = self._membership.node_id
+        return (
+            node_id(source) if source != "" else "",
+            node_id(destination) if destination != "" else "",
+            kind,
+        )
+
+    def fix_draws(self, node: str, fractions: tuple[float, ...]) -> None:
+        """Queue the next results of a custom node's `ctx.random`."""
+        if node not in self._backend.world.nodes:
+            raise InvalidConfig(f"{node!r} is not a node of your own, so it has no ctx.random", field="node")
+        for each in fractions:
+            if (number := numeric.number(each)) is None or not 0 <= number < 1:
+                raise InvalidConfig(f"a draw is a fraction from 0 up to 1, not {each!r}", field="fractions")
+        self._backend.world.fix_draws(node, tuple(map(float, fractions)))
+
+    # --- Requests -------------------------------------------------------------------------------------------
+
+    def requests(self) -> list[Request]:
+        """Return handles for the requests made so far."""
+        return [
+            self._handle(number, asked.what) for number, asked in self._backend.world.requests.by_hand.items()
+        ]
+
+    def send_command(self, client: NodeId, command: ClientCommand, timeout: float, label: str) -> Request:
+        """Start a key-value command without waiting for it."""
+        world, number = self._backend.world, self._next_number()
+        world.requests.command(client, command, timeout, number=number)
+        world.driver.settle()
+        return self._handle(number, label)
+
+    def send_message(self, node_id: NodeId, message: Any, label: str) -> Request:
+        """Pass a message to a custom node's `on_local`."""
+        world, number = self._backend.world, self._next_number()
+        world.requests.ask(node_id, message, number=number)
+        world.driver.settle()
+        return self._handle(number, label)
+
+    def _next_number(self) -> int:
+        self._backend.requests_made += 1
+        return self._backend.requests_made
+
+    def _handle(self, number: int, label: str) -> Request:
+        def replies() -> list[Any] | None:
+            asked = self._backend.world.requests.by_hand.get(
+                number
+            )  # of the current world, which a rewind replaces
+            return None if asked is None else asked.answers
+
+        return Request(label, replies, "let time pass, for example by run_for(1)")
+
+
+def message_number(message: Any) -> int:
+    """Return the number of a message that is given as a number, a row or a record."""
+    if isinstance(message, bool):
+        raise InvalidConfig(f"{message!r} is not a message; give its number", field="message")
+    try:
+        return int(getattr(message, "message", message))
+    except (TypeError, ValueError):
+        raise InvalidConfig(
+            f"{message!r} is not a message; give its number, or a row of pending()", field="message"
+        ) from None
+
+
+def key_command(function: str, args: tuple[Any, ...]) -> ClientCommand:
+    """Return the command that a method of `KeyValueClient` would send."""
+    commands: dict[str, tuple[Any, int]] = {"set": (KeySet, 2), "get": (KeyGet, 1), "cas": (KeyCas, 3)}
+    if function not in commands:
+        raise InvalidConfig(f"a client can set, get and cas; there is no {function!r}", field="function")
+    make, count = commands[function]
+    if len(args) != count or not isinstance(args[0], str):
+        raise InvalidConfig(f"{function} takes a key and {count - 1} values, not {args!r}", field="args")
+    command: ClientCommand = make(checked_key(args[0]), *map(plain_value, args[1:]))
+    return command
