@@ -53,10 +53,10 @@ class GuestProcess:
     Parameters
     ----------
     make : callable
-        Creates the launcher in the guest, as `make(clock=, tell=)`. Must be picklable.
+        Creates the launcher in the guest, as `make(clock=, report_wait=)`. Must be picklable.
     path : sequence of str
         The import path on which the guest finds agentflow.
-    clock, tell : callable
+    clock, report_wait : callable
         See `worker_launcher`.
     """
 
@@ -65,11 +65,11 @@ class GuestProcess:
         make: Callable[..., RunnerLauncher],
         path: Sequence[str],
         clock: Callable[[], float],
-        tell: Callable[[NodeId, Wait], None],
+        report_wait: Callable[[NodeId, Wait], None],
     ) -> None:
         self.activity = Activity()
         self._clock = clock
-        self._tell = tell
+        self._report_wait = report_wait
         self._lock = threading.Lock()
         self._is_ending = False
         self._used_at = time.monotonic()
@@ -171,7 +171,7 @@ class GuestProcess:
         if kind == "activity":
             (self.activity,) = parts
         elif kind == "wait":
-            self._tell(*parts)
+            self._report_wait(*parts)
         else:
             ends: dict[ReportEnds, list[tuple[AttemptId, Any]]] = {}
             for attempt, outcome in parts:
@@ -209,7 +209,9 @@ class _Guest:
         self._lock = threading.RLock()
         self._offset = 0.0
         self._reported = Activity()
-        self._launcher = make(clock=self._now, tell=lambda worker, wait: self._send("wait", worker, wait))
+        self._launcher = make(
+            clock=self._now, report_wait=lambda worker, wait: self._send("wait", worker, wait)
+        )
 
     def run(self, source: IO[bytes]) -> None:
         threading.Thread(target=self._keep_reporting, name="agentflow-guest-activity", daemon=True).start()

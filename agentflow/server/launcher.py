@@ -46,7 +46,7 @@ def worker_launcher(
     locks_url: str | None,
     lock_ttl_secs: timedelta | float,
     clock: Callable[[], float],
-    tell: Callable[[NodeId, Wait], None],
+    report_wait: Callable[[NodeId, Wait], None],
     max_result_bytes: int | None = None,
     processes: int | None = None,
     home: Home | None = None,
@@ -70,8 +70,8 @@ def worker_launcher(
         How long a lease outlives its holder.
     clock : callable
         Returns the cluster's time in seconds.
-    tell : callable
-        `tell(worker_id, wait)` reports that an attempt is waiting for a run. Must be thread-safe.
+    report_wait : callable
+        `report_wait(worker_id, wait)` reports that an attempt is waiting for a run. Must be thread-safe.
     max_result_bytes : int, optional
         A task with a larger result fails.
     processes : int, optional
@@ -118,11 +118,11 @@ def worker_launcher(
             max_result_bytes=max_result_bytes,
             processes=processes,
         )
-        start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, tell)
+        start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, report_wait)
         projects = Projects(home, objects, start_guest, call_runner.forget, is_guest=is_guest)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     if executor == "threads":
-        return RunnerLauncher(call_runner, make, locks, tell, projects)
+        return RunnerLauncher(call_runner, make, locks, report_wait, projects)
     return _ThreadedLauncher(call_runner, make, locks, None, projects)
 
 

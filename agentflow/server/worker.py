@@ -60,7 +60,7 @@ class WorkerProcess(NodeProcess):
             locks_url=locks_url,
             lock_ttl_secs=lock_ttl_secs,
             clock=lambda: self.driver.now,
-            tell=self._report_wait,
+            report_wait=self._report_wait,
             max_result_bytes=max_result_bytes,
             processes=processes,
             home=home,

@@ -31,7 +31,7 @@ def main(folder, settings):
     launcher = worker_launcher(
         shared_values(folder),
         clock=lambda: time.monotonic() - began,
-        tell=lambda worker, wait: say("wait", wait),
+        report_wait=lambda worker, wait: say("wait", wait),
         **settings,
     )
 
