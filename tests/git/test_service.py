@@ -130,7 +130,7 @@ def served(gitea, home, tmp_path_factory):
     with closing(Journal(repository.folder / "git.db")) as journal:  # as the service left it
         ledger = Ledger(lambda *_: ["etl"], [repository.path], 60.0, 1)
         (look,) = ledger.due(0.0)
-        ledger.seen(look, {"main": repository.seen}, 0.0)
+        ledger.polled(look, {"main": repository.seen}, 0.0)
         journal.save(ledger)
     repository.missed = repository.push({"README.md": "words"})
     with Service(repository.folder, home) as service:
