@@ -3,13 +3,11 @@
 import threading
 
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.remote import home_site
 from agentflow.remote.relayed_bus import RelayedBus
-
-SOON = 60.0
-"""Seconds that something which takes a moment may take on a machine that is busy with other things."""
 
 
 class Home:
@@ -42,12 +40,7 @@ class Home:
         """Wait until something is true, without asking how long that takes."""
         if self.virtual:
             return self.place.run_until(lambda sim: claim(), limit=600)
-        pause = threading.Event()
-        for _ in range(int(SOON / 0.005)):
-            if claim():
-                return True
-            pause.wait(0.005)
-        return claim()
+        return until(claim)
 
     def let_pass(self, seconds):
         """Let time pass: virtual time at once."""

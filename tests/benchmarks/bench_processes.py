@@ -57,7 +57,6 @@ def nats(requests: int) -> Iterator[Measures]:
     needs("nats")
     server_path = program("nats-server")
     import nats as client
-
     from tests.external.nats_server import NatsServer
 
     async def ask(url: str) -> list[float]:

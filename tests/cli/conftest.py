@@ -8,11 +8,10 @@ import subprocess
 import sys
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.cli.certs import run_certs
-
-SOON = 60.0
 
 
 def free_port(host):

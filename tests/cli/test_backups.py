@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from polling import SOON
 from typer.testing import CliRunner
 
 import agentflow as af
@@ -17,7 +18,6 @@ from agentflow.cli.commands import app
 
 pytestmark = pytest.mark.timeout(300)
 
-SOON = 60.0
 PAGE = Path(af.__file__).parent.parent / "notebooks" / "guide" / "backups.md"
 BACK_UP_HOME, BACK_UP_MACHINES, RESTORE_HOME, RESTORE_MACHINES, RECOVER_MASTER, RECOVER_HOME = re.findall(
     r"```sh\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL

@@ -4,13 +4,12 @@ import shutil
 import signal
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.cluster import reach
 
 pytestmark = pytest.mark.timeout(300)
-
-SOON = 60.0
 
 
 @pytest.fixture

@@ -16,13 +16,13 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 from own_program import running
+from polling import SOON
 
 import agentflow as af
 from agentflow.cli.deploy import monitoring
 
 pytestmark = pytest.mark.timeout(300)
 
-SOON = 60.0
 METRIC = re.compile(r"\b(?:agentflow|process)_\w+|\bup\b")
 
 

@@ -9,10 +9,9 @@ import urllib.error
 import urllib.request
 
 import pytest
+from polling import SOON
 
 pytestmark = pytest.mark.timeout(300)
-
-SOON = 60.0
 
 
 def get(url):

@@ -4,13 +4,12 @@ import asyncio
 import signal
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.remote.mirrors import Mirrors
 
 pytestmark = pytest.mark.timeout(300)
-
-SOON = 60.0
 
 
 @pytest.fixture
@@ -38,29 +37,25 @@ def admit_as_leader(machines, master):
         admin.transfer_leadership(master, timeout=SOON)
 
 
-def until(cluster, done):
-    assert cluster.wait(None, done, SOON), cluster.diagnose()
-
-
 def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(machines):
     start(machines, "m1")
     with machines.connect() as early:
         admit_as_leader(machines, "m2")
         machines.worker("w1")
-        until(early, lambda: early.leader == "m2" and "w1" in early.workers)
+        until(lambda: early.leader == "m2" and "w1" in early.workers, early.diagnose)
         admit_as_leader(machines, "m3")
         with machines.connect() as admin:
             admin.remove_master("m1", timeout=SOON)
         assert machines.await_end("m1") == 0
         assert early.submit(pow, 2, 5).result(timeout=SOON) == 32
-        until(early, lambda: early.frames.nodes().id.tolist() == ["m2", "m3"])
+        until(lambda: early.frames.nodes().id.tolist() == ["m2", "m3"], early.diagnose)
 
     # Its options name a master that has left, and not the one that came.
     machines.end("m2")
     del machines.places["m3"]
     start(machines, "m2", "--join")
     with af.connect(machines.places["m2"], tls=machines.certs / "me", timeout=SOON) as late:
-        until(late, lambda: late.frames.nodes().id.tolist() == ["m2", "m3"])
+        until(lambda: late.frames.nodes().id.tolist() == ["m2", "m3"], late.diagnose)
         assert late.submit(pow, 2, 6).result(timeout=SOON) == 64
         late.shutdown()
     assert [machines.await_end(name) for name in ("m2", "m3", "w1")] == [0, 0, 0]
@@ -108,9 +103,9 @@ def test_a_client_keeps_its_workers_while_no_master_answers(machines):
     start(machines, "m1")
     machines.worker("w1")
     with machines.connect() as cluster:
-        until(cluster, lambda: "w1" in cluster.workers)
+        until(lambda: "w1" in cluster.workers, cluster.diagnose)
         machines.end("m1")
-        until(cluster, lambda: "m1 is down" in str(cluster.diagnose()))
+        until(lambda: "m1 is down" in str(cluster.diagnose()), cluster.diagnose)
         assert list(cluster.workers) == ["w1"]
         cluster.partition({"w1"}, {"m1"})
         assert "1 worker" in repr(cluster)

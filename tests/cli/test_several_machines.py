@@ -13,6 +13,7 @@ import urllib.request
 
 import pytest
 from own_program import running
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.cli.certs import run_certs
@@ -24,7 +25,6 @@ from agentflow.remote import connected_site
 pytestmark = pytest.mark.timeout(300)
 
 MASTERS = ("m1", "m2", "m3")
-SOON = 60.0
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -50,13 +50,6 @@ def machines(nothing_left_behind, tmp_path_factory, machines_at):
     finally:
         for name in list(made.running):
             made.end(name, signal.SIGKILL)
-
-
-def until(cluster, done):
-    limit = time.monotonic() + SOON
-    while not done():
-        assert time.monotonic() < limit, cluster.diagnose()
-        time.sleep(0.02)
 
 
 def test_another_client_finds_the_runs_and_their_results(machines):
@@ -85,7 +78,7 @@ def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
     machines.worker("w2", "--group", "spare")
     machines.await_words("w2")
     with machines.connect() as cluster:
-        until(cluster, lambda: "w2" in cluster.workers)
+        until(lambda: "w2" in cluster.workers, cluster.diagnose)
         run = cluster.submit(os.getppid, group="spare")
         assert run.result(timeout=SOON) == os.getpid()
         sleeping = cluster.submit(time.sleep, 3600, group="spare")
@@ -93,12 +86,12 @@ def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
         def places():
             return sleeping.frames.attempts().worker.tolist()
 
-        until(cluster, lambda: places() == ["w2"])
+        until(lambda: places() == ["w2"], cluster.diagnose)
         machines.end("w2", signal.SIGKILL)
-        until(cluster, lambda: cluster.workers["w2"].state == "down")
+        until(lambda: cluster.workers["w2"].state == "down", cluster.diagnose)
         machines.worker("w2", "--group", "spare")
-        until(cluster, lambda: places() == ["w2", "w2"])
-        until(cluster, lambda: cluster.workers["w2"].state == "up")
+        until(lambda: places() == ["w2", "w2"], cluster.diagnose)
+        until(lambda: cluster.workers["w2"].state == "up", cluster.diagnose)
         sleeping.cancel()
         cluster.remove_worker("w2", drain=False)
         assert set(cluster.workers) == {"w1"}
@@ -110,10 +103,10 @@ def test_a_dead_leader_is_followed_by_another_and_comes_back(machines):
         before = cluster.leader
         cluster.client("c").set("key", 1)
         machines.end(before, signal.SIGKILL)
-        until(cluster, lambda: cluster.leader not in (None, before))
+        until(lambda: cluster.leader not in (None, before), cluster.diagnose)
         assert cluster.client("c").get("key") == 1
         machines.master(before)
-        until(cluster, lambda: cluster.masters[before].state == "up")
+        until(lambda: cluster.masters[before].state == "up", cluster.diagnose)
 
 
 def test_the_authority_is_replaced_while_the_cluster_works(machines):
@@ -164,17 +157,17 @@ def test_agents_of_two_machines_talk_through_the_masters(machines):
             cluster.agent("b")
 
         machines.end("m1", signal.SIGKILL)
-        until(cluster, lambda: cluster.masters["m1"].state == "down")
+        until(lambda: cluster.masters["m1"].state == "down", cluster.diagnose)
         assert ask(2) == ["a", 2]
         machines.master("m1")
-        until(cluster, lambda: cluster.masters["m1"].state == "up")
+        until(lambda: cluster.masters["m1"].state == "up", cluster.diagnose)
         assert ask(3) == ["a", 3]
         assert {("a", "b"), ("b", "a")} <= {
             *cluster.frames.messages()[["source", "destination"]].itertuples(index=False)
         }
 
         other.kill()
-        until(cluster, lambda: not a.peers)
+        until(lambda: not a.peers, cluster.diagnose)
         with pytest.raises(NoResponders):
             ask(4)
 

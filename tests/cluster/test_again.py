@@ -3,13 +3,12 @@
 import threading
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Progress
 from agentflow.execution.unchanged import ComputedAgain, unchanged
-
-SOON = 60.0
 
 
 class Flaky:
@@ -519,7 +518,7 @@ def test_a_run_that_failed_is_named_by_the_run_it_feeds(everywhere):
 # --- cancelling -----------------------------------------------------------------------------------------------------------
 
 
-def test_cancelling_names_the_functions_that_run_on(expendable, gate, eventually, tmp_path):
+def test_cancelling_names_the_functions_that_run_on(expendable, gate, tmp_path):
     def stuck():
         begun.touch()
         passed()
@@ -529,7 +528,7 @@ def test_cancelling_names_the_functions_that_run_on(expendable, gate, eventually
     flow.add(stuck, id="stuck")
     flow.add(pow, 2, 3, id="after", after=["stuck"])
     run = expendable.submit(flow)
-    assert eventually(begun.exists)
+    until(begun.exists)
     cancelled = run.cancel()
     assert cancelled == 2
     assert len(cancelled.still_running) == 1
@@ -537,7 +536,7 @@ def test_cancelling_names_the_functions_that_run_on(expendable, gate, eventually
     assert "still running" in repr(cancelled)
     assert expendable.diagnose().leaked
     gate.open()
-    assert eventually(lambda: not hasattr(expendable.diagnose(), "leaked"))
+    until(lambda: not hasattr(expendable.diagnose(), "leaked"))
     assert repr(run.cancel()) == "<0 tasks cancelled>"
 
 

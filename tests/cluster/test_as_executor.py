@@ -16,10 +16,9 @@ import dask
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON, until
 
 import agentflow as af
-
-SOON = 60.0
 
 
 def boom(value):
@@ -120,11 +119,11 @@ def test_futures_end_one_by_one_and_a_loop_can_await_them(live):
         assert asyncio.run(ask()) == 3
 
 
-def test_no_future_outlives_its_cluster(eventually):
+def test_no_future_outlives_its_cluster():
     with af.Cluster(masters=1, workers=1) as cluster:
         pool = cluster.as_executor()
-        future = pool.submit(eventually, lambda: cluster._backend.launcher.is_closing)
-        assert eventually(lambda: cluster.runs)
+        future = pool.submit(until, lambda: cluster._backend.launcher.is_closing)
+        until(lambda: cluster.runs)
     with pytest.raises((af.Closed, af.TaskCancelled)):
         future.result(SOON)
     assert isinstance(pool.submit(int).exception(SOON), af.Closed)

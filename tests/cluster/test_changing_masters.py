@@ -4,13 +4,12 @@ import threading
 import time
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.deploy.checks import EvenMasters
 
 pytestmark = pytest.mark.filterwarnings(f"ignore::{EvenMasters.__module__}.{EvenMasters.__name__}")
-
-SOON = 60.0
 
 
 def led(seed=7, masters=3, **options):
@@ -61,12 +60,12 @@ def test_when_a_change_has_returned_the_leader_may_die_with_its_last_words(chang
         assert sim.run_for(3).check()
 
 
-def test_a_live_cluster_leads_again_when_its_leader_dies_right_after_a_master_was_removed(eventually):
+def test_a_live_cluster_leads_again_when_its_leader_dies_right_after_a_master_was_removed():
     for _ in range(5):
         with af.Cluster(masters=4, workers=0) as cluster:
             cluster.remove_master(others(cluster)[0])
             lose(cluster, cluster.leader)
-            assert eventually(lambda cluster=cluster: cluster.leader), cluster.diagnose()
+            until(lambda cluster=cluster: cluster.leader, lambda: cluster.diagnose())
 
 
 def test_a_master_that_leaves_is_there_until_the_others_can_do_without_it():

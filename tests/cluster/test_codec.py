@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.core.agents.messages import AgentMessage, Presence, Reset
@@ -10,8 +11,6 @@ from agentflow.core.agents.relayed import Answered, Attending, Neighbour, Questi
 from agentflow.core.nodes import messages
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.transport.codec import TYPES, MessageCodec, Undecodable
-
-SOON = 60.0
 
 
 def boom():

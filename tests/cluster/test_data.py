@@ -8,10 +8,10 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 
-SOON = 60.0
 LENGTH = 1 << 18
 KINDS = ["threads", "processes", "home"]
 
@@ -123,9 +123,9 @@ def wait_at(item, slow, passed):
     return passed() if item == slow else item
 
 
-def test_the_tasks_behind_a_slow_one_in_its_batch_run_elsewhere(cluster, gate, eventually):
+def test_the_tasks_behind_a_slow_one_in_its_batch_run_elsewhere(cluster, gate):
     run = cluster.map(wait_at, range(300), slow=100, passed=gate.passed)
-    assert eventually(lambda: run.counts["COMPLETED"] == 299)
+    until(lambda: run.counts["COMPLETED"] == 299)
     gate.open()
     assert run.result(timeout=SOON) == [True if i == 100 else i for i in range(300)]
 
@@ -151,9 +151,7 @@ def meet_at_20(array, folder, passed):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_kill_in_the_middle_of_a_batch_changes_no_result(
-    kind, tmp_path_factory, gate, tmp_path, eventually
-):
+def test_a_kill_in_the_middle_of_a_batch_changes_no_result(kind, tmp_path_factory, gate, tmp_path):
     flow = af.Workflow("killed")
     ends = [
         flow.add(spoil, flow.add(meet_at_20, flow.add(increment, flow.add(make, i)), tmp_path, gate.passed))
@@ -161,7 +159,7 @@ def test_a_kill_in_the_middle_of_a_batch_changes_no_result(
     ]
     with started(kind, tmp_path_factory) as cluster:
         run = cluster.submit(flow, keep=False)
-        assert eventually((tmp_path / "arrived").exists)
+        until((tmp_path / "arrived").exists)
         victims = [cluster.leader, "worker-1", "worker-2"]
         for each in victims:
             cluster.kill(each)

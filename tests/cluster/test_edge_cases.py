@@ -10,14 +10,13 @@ import random
 import threading
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.control.commands import AttemptState, DrainWorker, decode
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.snapshot import load, save
-
-SOON = 60.0
 
 
 class Unpicklable(Exception):
@@ -319,7 +318,7 @@ def test_23_a_retry_handler_that_raises_ends_the_task(sim):
     )
 
 
-def test_24_a_thread_past_its_timeout_is_counted_replaced_and_its_result_refused(eventually):
+def test_24_a_thread_past_its_timeout_is_counted_replaced_and_its_result_refused():
     gate, together = threading.Event(), threading.Barrier(4)
     with af.Cluster(masters=1, workers=1) as cluster:
         flow = af.Workflow("slow")
@@ -328,11 +327,11 @@ def test_24_a_thread_past_its_timeout_is_counted_replaced_and_its_result_refused
         run = cluster.submit(flow)
         with pytest.raises(af.TaskFailed, match=r"timeout of 1\.5 s"):
             run.result("t0", timeout=SOON)
-        assert eventually(lambda: len(getattr(cluster.diagnose(), "leaked", ())) == 4)
+        until(lambda: len(getattr(cluster.diagnose(), "leaked", ())) == 4)
         # Every slot is leaked, and every slot has a thread all the same.
         assert cluster.map(lambda _: together.wait(SOON), range(4)).wait(SOON).ok
         gate.set()
-        assert eventually(lambda: cluster.diagnose().cause == "well")
+        until(lambda: cluster.diagnose().cause == "well")
         assert run.counts["FAILED"] == 4
         assert set(run.frames.attempts()["state"]) == {"TIMED_OUT"}
 

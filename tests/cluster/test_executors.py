@@ -6,11 +6,10 @@ import os
 import threading
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.executors import InlineRunner
-
-SOON = 60.0
 
 
 def square(x):

@@ -4,11 +4,11 @@ import threading
 import time
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.nodes.messages import Greet
 
-SOON = 60.0
 MASTERS = ("master-1", "master-2", "master-3")
 
 
@@ -246,7 +246,7 @@ def test_a_slow_worker_is_slow_and_alive(sim):
     assert sim.network.describe().get("slow") is None
 
 
-def test_a_killed_worker_thread_may_end_and_its_value_is_kept_by_nobody(fresh, eventually):
+def test_a_killed_worker_thread_may_end_and_its_value_is_kept_by_nobody(fresh):
     gate, entered, ended = threading.Event(), threading.Semaphore(0), threading.Semaphore(0)
 
     def hold():
@@ -269,7 +269,7 @@ def test_a_killed_worker_thread_may_end_and_its_value_is_kept_by_nobody(fresh, e
     assert values == [("value", 2)]
 
 
-def test_threads_of_killed_workers_do_not_pile_up(fresh, eventually):
+def test_threads_of_killed_workers_do_not_pile_up(fresh):
     together = threading.Barrier(8)  # threads start as they are needed; now every slot has its own
     assert fresh.map(lambda _: together.wait(SOON), range(8)).wait(SOON).ok
     before = threading.active_count()
@@ -277,7 +277,7 @@ def test_threads_of_killed_workers_do_not_pile_up(fresh, eventually):
         fresh.kill("worker-1")
         fresh.restart("worker-1")
         fresh.map(int, range(40)).wait(SOON)
-    assert eventually(lambda: threading.active_count() <= before)
+    until(lambda: threading.active_count() <= before)
 
 
 def test_a_node_is_named_by_its_handle_too(sim):
@@ -386,10 +386,10 @@ def test_removing_workers_to_none_and_adding_one_again(sim):
     assert run.wait().ok
 
 
-def test_a_removed_worker_in_real_time_leaves_no_thread(fresh, eventually):
+def test_a_removed_worker_in_real_time_leaves_no_thread(fresh):
     fresh.map(int, range(20)).wait(SOON)
     fresh.remove_worker("worker-1")
-    assert eventually(lambda: not [t for t in threading.enumerate() if t.name.startswith("worker-1/")])
+    until(lambda: not [t for t in threading.enumerate() if t.name.startswith("worker-1/")])
     assert fresh.submit(int, 5).result(timeout=SOON) == 5
 
 

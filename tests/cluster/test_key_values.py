@@ -6,7 +6,7 @@ import agentflow as af
 from agentflow.cluster import commands
 from agentflow.cluster.commands import Pipeline
 from agentflow.core.control.commands import KeyGet
-from agentflow.observe.status.message_labels import saying
+from agentflow.observe.status.message_labels import message_label
 
 
 def test_many_keys_are_written_and_read_back(everywhere):
@@ -24,7 +24,7 @@ def test_many_small_keys_take_few_messages_and_large_ones_their_own(live):
     client.set_many({f"k{number}": number for number in range(3000)} | {"a": "x" * 5000, "b": "y" * 5000})
     sent = [each for each in live.records() if each.kind == "send" and each.time > began]
     bundles = [each for each in sent if each.type == "Asks"]
-    assert "250 requests" in {saying(each).label for each in bundles}
+    assert "250 requests" in {message_label(each).label for each in bundles}
     assert not {"a", "b"} & {ask.command.key for each in bundles for ask in each.payload.asks}
     assert sum(each.type in ("Ask", "Asks", "Tell", "Tells") for each in sent) < 3000
 

@@ -9,11 +9,11 @@ import time
 import types
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.cluster import local_backend
 
-SOON = 60.0
 EXECUTIONS = itertools.count(1)
 """A kernel counts on, from one test to the next."""
 

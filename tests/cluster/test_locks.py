@@ -7,10 +7,9 @@ import time
 from pathlib import Path
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
-
-SOON = 60.0
 
 
 @pytest.fixture
@@ -182,7 +181,7 @@ def test_tasks_that_wait_for_a_lock_keep_nobody_from_working():
         assert waiting.frames.attempts()["number"].tolist() == [1] * 8
 
 
-def test_explain_says_who_holds_the_lock(cluster, eventually):
+def test_explain_says_who_holds_the_lock(cluster):
     inside, go_on = threading.Event(), threading.Event()
 
     def work():
@@ -197,7 +196,7 @@ def test_explain_says_who_holds_the_lock(cluster, eventually):
     run.wait(SOON)
     with cluster.lock("etl"):
         run = cluster.submit(locked_flow(int, 1))
-        assert eventually(lambda: "lock held by notebook (token 3)" in run.explain("t0"))
+        until(lambda: "lock held by notebook (token 3)" in run.explain("t0"))
         assert "t0" in run.explain("t0")
     assert run.wait(SOON).explain("t0").startswith("'t0' completed")
 
@@ -336,7 +335,7 @@ def test_whoever_is_killed_the_accepted_tokens_never_decrease(seed):
     assert accepted == sorted(accepted)
 
 
-def test_a_lost_lock_fails_the_attempt(cluster, eventually):
+def test_a_lost_lock_fails_the_attempt(cluster):
     inside, go_on, told = threading.Event(), threading.Event(), []
 
     def work():
@@ -357,7 +356,7 @@ def test_a_lost_lock_fails_the_attempt(cluster, eventually):
     assert "'etl' (token 1) was lost" in str(caught.value.__cause__)
     assert run.frames.attempts()["state"].tolist() == ["FAILED"]
     go_on.set()
-    assert eventually(lambda: told == [1]), "the code that goes on is told when it asks"
+    until(lambda: told == [1], lambda: "the code that goes on is told when it asks")
 
 
 def test_a_lost_lock_is_tried_again_where_the_task_may_be(cluster):
@@ -403,7 +402,7 @@ def take_away(cluster, key):
     return asyncio.run(cluster._backend.locks._opened().force_release(key, "a test"))
 
 
-def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster, eventually):
+def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster):
     """A thread cannot be stopped: until it ends nobody else may believe that the lock is free."""
     inside, go_on = threading.Event(), threading.Event()
 
@@ -415,7 +414,7 @@ def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster, eventuall
     assert inside.wait(SOON)
     run.cancel()
     other = cluster.submit(locked_flow(lambda: af.current_task().token, 1))
-    assert eventually(lambda: "lock held by worker-" in other.explain("t0"))
+    until(lambda: "lock held by worker-" in other.explain("t0"))
     go_on.set()
     assert other.result("t0", timeout=SOON) == 2
 
@@ -433,7 +432,7 @@ def test_a_run_that_waits_for_a_lock_can_be_cancelled(cluster):
 # --- the database -------------------------------------------------------------------------------------------
 
 
-def test_clusters_that_name_one_database_exclude_each_other(tmp_path, eventually):
+def test_clusters_that_name_one_database_exclude_each_other(tmp_path):
     url = f"sqlite:///{tmp_path}/locks.db"
     with (
         af.Cluster(masters=1, workers=1, locks=url) as one,
@@ -441,7 +440,7 @@ def test_clusters_that_name_one_database_exclude_each_other(tmp_path, eventually
     ):
         with one.lock("etl"):
             run = two.submit(locked_flow(lambda: af.current_task().token, 1))
-            assert eventually(lambda: "lock held by notebook" in run.explain("t0"))
+            until(lambda: "lock held by notebook" in run.explain("t0"))
             assert two.frames.locks()["key"].tolist() == ["etl"]
         assert run.result("t0", timeout=SOON) == 2
     assert (tmp_path / "locks.db").exists(), "a database that the user named is the user's"
@@ -509,7 +508,7 @@ def test_a_database_that_fails_later_fails_the_task_and_says_why(tmp_path):
             cluster.submit(int, locks=["etl"]).result(timeout=SOON)
 
 
-def test_a_database_that_is_busy_delays_the_task_and_fails_nothing(tmp_path, eventually):
+def test_a_database_that_is_busy_delays_the_task_and_fails_nothing(tmp_path):
     import sqlite3
 
     path = tmp_path / "locks.db"
@@ -519,13 +518,13 @@ def test_a_database_that_is_busy_delays_the_task_and_fails_nothing(tmp_path, eve
         blocker = sqlite3.connect(path, isolation_level=None)
         blocker.execute("BEGIN IMMEDIATE")
         run = cluster.submit(locked_flow(lambda: af.current_task().token, 1))
-        assert eventually(lambda: "unknown whether it is free" in run.explain("t0"))
+        until(lambda: "unknown whether it is free" in run.explain("t0"))
         blocker.execute("ROLLBACK")
         blocker.close()
         assert run.result("t0", timeout=SOON) == 1
 
 
-def test_a_database_without_room_delays_the_task_and_fails_nothing(tmp_path, eventually, monkeypatch):
+def test_a_database_without_room_delays_the_task_and_fails_nothing(tmp_path, monkeypatch):
     import sqlite3
 
     from agentflow.locks.dialects.sqlite import Sqlite
@@ -539,7 +538,7 @@ def test_a_database_without_room_delays_the_task_and_fails_nothing(tmp_path, eve
         with monkeypatch.context() as disk:
             disk.setattr(Sqlite, "acquire", full)
             run = cluster.submit(locked_flow(lambda: af.current_task().token, 1))
-            assert eventually(lambda: "has no space left on its disk" in run.explain("t0"))
+            until(lambda: "has no space left on its disk" in run.explain("t0"))
         assert run.result("t0", timeout=SOON) == 1
 
 
@@ -559,16 +558,14 @@ def linger(path):
     time.sleep(1000)
 
 
-def test_a_task_in_another_process_has_its_token_and_is_ended_when_its_lock_is_lost(
-    tmp_path, eventually, eager
-):
+def test_a_task_in_another_process_has_its_token_and_is_ended_when_its_lock_is_lost(tmp_path, eager):
     with af.Cluster(masters=1, workers=1, executor="processes", lock_ttl_secs=120) as cluster:
         pid, token, task = cluster.submit(token_elsewhere, id="t", locks=["etl"]).result(timeout=60)
         assert pid != os.getpid()
         assert (token, task) == (1, "t")
         sign = tmp_path / "sign"
         run = cluster.submit(linger, str(sign), locks=["etl"])
-        assert eventually(sign.exists, 60)
+        until(sign.exists)
         assert take_away(cluster, "etl")
         with pytest.raises(af.TaskFailed, match="was lost"):
             run.result(timeout=SOON)

@@ -12,12 +12,11 @@ import weakref
 import numpy as np
 import psutil
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.executors.spawning import THREAD_VARIABLES, core_count
 from agentflow.objects import shared_memory
-
-SOON = 60.0
 
 CENTER = """
 import resource
@@ -94,7 +93,7 @@ def test_processes_pass_values_through_their_pipes_when_the_disk_is_full(tmp_pat
     assert output_of(tmp_path, program) == "4.0"
 
 
-def test_a_killed_program_leaves_no_process_and_no_file(tmp_path, eventually):
+def test_a_killed_program_leaves_no_process_and_no_file(tmp_path):
     program = """
         def hold_the_gil():
             import ctypes
@@ -122,7 +121,7 @@ def test_a_killed_program_leaves_no_process_and_no_file(tmp_path, eventually):
             return True
 
     assert len(children) >= 2
-    assert eventually(lambda: all(map(is_gone, children)) and not os.listdir(tmp_path))
+    until(lambda: all(map(is_gone, children)) and not os.listdir(tmp_path))
 
 
 @pytest.mark.parametrize("settings", [{"executor": "processes"}, {"memory_limit": 1000}])

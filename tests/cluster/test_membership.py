@@ -4,11 +4,10 @@ import concurrent.futures
 import threading
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.control.snapshot import save
-
-SOON = 60.0
 
 
 def voters(cluster):
@@ -104,20 +103,20 @@ def test_a_group_of_something_else_is_refused(workers):
 
 
 @pytest.mark.parametrize("kind", ["kernel", "home"])
-def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, gate, eventually):
+def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, gate):
     home = {} if kind == "kernel" else {"home": tmp_path / "home"}
     with af.Cluster(masters=1, workers=0, **home) as cluster:
         adaptive = cluster.adapt(0, 2, idle_secs=0.0)
         passed = gate.passed
         run = cluster.map(lambda _: passed(), range(20))
-        assert eventually(lambda: len(cluster.workers) == 2)
+        until(lambda: len(cluster.workers) == 2)
         gate.open()
         assert run.wait(SOON).ok
-        assert eventually(lambda: len(cluster.workers) == 0)
+        until(lambda: len(cluster.workers) == 0)
         assert cluster.submit(pow, 2, 3).result(timeout=SOON) == 8, "and back from nothing"
         again = cluster.adapt(1, 1)
         assert "stopped" in repr(adaptive)
-        assert eventually(lambda: len(cluster.workers) >= 1)
+        until(lambda: len(cluster.workers) >= 1)
         again.stop()
         cluster.shutdown()
 
@@ -128,10 +127,10 @@ def test_limits_that_cannot_be_are_refused(live, limits):
         live.adapt(*limits)
 
 
-def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh, eventually):
+def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh):
     from agentflow.cluster.autoscale import look
 
-    assert eventually(lambda: "worker-1" in fresh.plane().workers)
+    until(lambda: "worker-1" in fresh.plane().workers)
 
     flow = af.Workflow("special")
     flow.add(abs, -1, group="gpu", id="a")
@@ -141,7 +140,7 @@ def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh, eventually):
     run.cancel()
 
 
-def test_a_worker_comes_for_cores_and_none_for_a_lock_that_is_taken(fresh, eventually):
+def test_a_worker_comes_for_cores_and_none_for_a_lock_that_is_taken(fresh):
     from agentflow.cluster.autoscale import look
 
     with af.Cluster(masters=1, workers=0) as cluster:
@@ -152,6 +151,6 @@ def test_a_worker_comes_for_cores_and_none_for_a_lock_that_is_taken(fresh, event
     gate = threading.Event()
     run = fresh.map(lambda _: gate.wait(SOON), range(3), locks="one")
     # Until a worker has registered and taken one of them, all three wait.
-    assert eventually(lambda: fresh.read(lambda: look(fresh.plane(), "default", [])) == (0, []))
+    until(lambda: fresh.read(lambda: look(fresh.plane(), "default", [])) == (0, []))
     gate.set()
     run.wait(SOON)

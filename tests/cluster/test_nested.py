@@ -5,10 +5,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
-
-SOON = 60.0
 
 
 def square(x):
@@ -81,14 +80,14 @@ def test_a_task_that_waits_for_a_run_behind_it_in_the_queue_lets_it_pass(one):
     assert read.result(timeout=SOON) == 9
 
 
-def test_an_attempt_that_is_given_up_while_it_waits_leaves_a_slot_behind(one, eventually):
+def test_an_attempt_that_is_given_up_while_it_waits_leaves_a_slot_behind(one):
     release = threading.Event()
 
     def whole():
         return one.submit(release.wait, SOON).result()
 
     run = one.submit(whole)
-    assert eventually(lambda: len(one.runs) == 2)
+    until(lambda: len(one.runs) == 2)
     assert run.cancel() == 1
     release.set()
     assert one.map(square, range(4)).result(timeout=SOON) == [0, 1, 4, 9]
@@ -117,14 +116,14 @@ def test_a_recursion_without_end_is_refused(one):
     assert "let the tasks return a Workflow" in str(failed.value)
 
 
-def test_a_pool_that_cannot_lend_is_explained_with_the_way_out(eventually):
+def test_a_pool_that_cannot_lend_is_explained_with_the_way_out():
     with ThreadPoolExecutor(1) as pool, af.Cluster(masters=1, workers=1, executor=pool) as cluster:
 
         def whole():
             return cluster.submit(square, 3).result(timeout=SOON)
 
         run = cluster.submit(whole)
-        assert eventually(lambda: cluster.diagnose().cause == "slots_kept")
+        until(lambda: cluster.diagnose().cause == "slots_kept")
         with pytest.raises(af.TimedOut, match="return a Workflow instead of waiting for a run"):
             run.wait(0.01)
         cluster.attach("run-2").cancel()

@@ -8,10 +8,9 @@ from typing import ClassVar
 import fsspec
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
 
 
 def chain():

@@ -5,10 +5,9 @@ import logging
 import threading
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
-
-SOON = 60.0
 
 
 class Counter:
@@ -80,9 +79,9 @@ def test_stable_survives_a_kill_and_timers_ring(cluster):
     assert cluster.ask("a", "tick") == "tick"
 
 
-def test_a_look_at_a_node_hurts_neither(cluster, eventually):
+def test_a_look_at_a_node_hurts_neither(cluster):
     cluster.ask("b", 1)
-    assert eventually(lambda: cluster.node("a").heard == ["b"])
+    until(lambda: cluster.node("a").heard == ["b"])
     cluster.node("a").heard.append("nobody")
     assert cluster.node("a").heard == ["b"]
 
@@ -112,9 +111,9 @@ def test_an_exception_takes_down_its_node_alone_and_shows_the_line(cluster, capl
     assert cluster.ask("b", 1) > 0
 
 
-def test_what_nodes_say_is_in_the_tables_and_the_diagram(cluster, eventually):
+def test_what_nodes_say_is_in_the_tables_and_the_diagram(cluster):
     total = cluster.ask("a", 1)
-    assert eventually(lambda: cluster.node("b").heard)
+    until(lambda: cluster.node("b").heard)
     messages = cluster.frames.messages()
     assert ("a", "b", "COUNT") in set(zip(messages.source, messages.destination, messages.type, strict=True))
     told = {(record.node, record.kind): record.payload for record in cluster.records()}
@@ -123,9 +122,9 @@ def test_what_nodes_say_is_in_the_tables_and_the_diagram(cluster, eventually):
     assert "COUNT" in cluster.diagram().svg()
 
 
-def test_a_cell_shows_what_each_node_holds_and_the_messages(cluster, eventually):
+def test_a_cell_shows_what_each_node_holds_and_the_messages(cluster):
     total = cluster.ask("a", 1)
-    assert eventually(lambda: cluster.node("b").heard == ["a"])
+    until(lambda: cluster.node("b").heard == ["a"])
     shown = cluster._repr_mimebundle_()
     lines = shown["text/plain"].splitlines()
     assert lines[0] == repr(cluster)
@@ -133,7 +132,7 @@ def test_a_cell_shows_what_each_node_holds_and_the_messages(cluster, eventually)
     assert "stable.count" in shown["text/html"]
 
 
-def test_the_faults_are_those_of_every_node(cluster, eventually):
+def test_the_faults_are_those_of_every_node(cluster):
     cluster.partition("a", "b")
     cluster.ask("a", 1)
     cluster.heal()
@@ -141,7 +140,7 @@ def test_the_faults_are_those_of_every_node(cluster, eventually):
     cluster.ask("a", 1)
     assert cluster.node("b").heard == []
     cluster.resume("b")
-    assert eventually(lambda: cluster.node("b").heard == ["a"])
+    until(lambda: cluster.node("b").heard == ["a"])
 
 
 def test_the_judges_of_nodes_look_at_a_live_cluster_too():

@@ -6,11 +6,10 @@ import types
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.execution.unchanged import ComputedAgain
-
-SOON = 60.0
 
 
 def computed(run):

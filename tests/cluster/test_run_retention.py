@@ -5,10 +5,10 @@ import threading
 
 import numpy as np
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 
-SOON = 60.0
 MB = 1_000_000
 
 
@@ -82,7 +82,7 @@ def test_large_arguments_go_with_the_values_and_that_is_said(small):
     assert small.attach("run-8").result() == 7 * MB // 8
 
 
-def test_a_run_that_nobody_holds_goes_on_to_its_end(small, eventually):
+def test_a_run_that_nobody_holds_goes_on_to_its_end(small):
     gate, done = threading.Event(), threading.Event()
 
     def work():
@@ -93,7 +93,7 @@ def test_a_run_that_nobody_holds_goes_on_to_its_end(small, eventually):
     gc.collect()
     gate.set()
     assert done.wait(SOON)
-    assert eventually(lambda: small.attach("run-1").done)
+    until(lambda: small.attach("run-1").done)
 
 
 def test_a_value_stays_as_long_as_a_run_that_took_it_over(small):
@@ -130,14 +130,14 @@ def test_a_chain_of_runs_keeps_its_last_links_only(small):
     assert kept_mb(small) <= 6
 
 
-def test_tables_of_old_runs_are_dropped_and_idempotency_keys_with_them(small, eventually):
+def test_tables_of_old_runs_are_dropped_and_idempotency_keys_with_them(small):
     for number in range(200):
         small.submit(abs, number, idempotency_key=f"k{number}").result(timeout=SOON)
     small.memory()
-    assert eventually(lambda: len(small.plane().runs) < 80)
-    assert eventually(lambda: len(small.runs) < 80)
-    assert eventually(lambda: len(small.plane().run_of_key) < 80)
-    assert eventually(lambda: len(small._backend.calls.objects) < 170)
+    until(lambda: len(small.plane().runs) < 80)
+    until(lambda: len(small.runs) < 80)
+    until(lambda: len(small.plane().run_of_key) < 80)
+    until(lambda: len(small._backend.calls.objects) < 170)
     assert small.attach("run-200").result() == 199
     with pytest.raises(af.NoSuchTask, match="there is no run 'run-1'"):
         small.attach("run-1")

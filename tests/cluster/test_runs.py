@@ -13,11 +13,10 @@ import weakref
 
 import pandas as pd
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.runtime.wait import wait_until
-
-SOON = 60.0
 
 
 def boom(*_):
@@ -561,7 +560,7 @@ def test_cancelling_settles_what_has_not_settled(sim):
     assert sim.now < 100
 
 
-def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody(eventually):
+def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody():
     started, gate, ended = threading.Event(), threading.Event(), threading.Event()
 
     def hold():
@@ -580,12 +579,12 @@ def test_a_cancelled_threads_slot_is_free_and_its_late_result_kept_by_nobody(eve
         values = len(cluster._backend.calls.objects)
         gate.set()
         assert ended.wait(SOON)
-        assert eventually(lambda: "hold" not in cluster.diagnose())
+        until(lambda: "hold" not in cluster.diagnose())
         assert len(cluster._backend.calls.objects) == values
         assert run.frames.attempts().state.item() == "CANCELLED"
 
 
-def test_the_functions_of_a_run_that_go_on_are_warned_of_once(caplog, eventually):
+def test_the_functions_of_a_run_that_go_on_are_warned_of_once(caplog):
     gate, together = threading.Event(), threading.Barrier(5)
 
     def hold(_):
@@ -597,12 +596,12 @@ def test_the_functions_of_a_run_that_go_on_are_warned_of_once(caplog, eventually
         together.wait(SOON)
         assert len(run.cancel().still_running) == 4
         gate.set()
-        assert eventually(lambda: "Abandoned" not in cluster.diagnose())
+        until(lambda: "Abandoned" not in cluster.diagnose())
     [warned] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert "still runs in" in warned
 
 
-def test_a_task_past_its_timeout_fails_and_its_slot_is_replaced(eventually):
+def test_a_task_past_its_timeout_fails_and_its_slot_is_replaced():
     gate = threading.Event()
     with af.Cluster(masters=1, workers=0) as cluster:
         cluster.add_worker(max_tasks=1)
@@ -615,9 +614,9 @@ def test_a_task_past_its_timeout_fails_and_its_slot_is_replaced(eventually):
         assert "try 1" in cluster.diagnose()
         assert "try 2" in cluster.diagnose()
         gate.set()
-        assert eventually(lambda: "Abandoned" not in cluster.diagnose())
+        until(lambda: "Abandoned" not in cluster.diagnose())
         # The late results reach the worker, and nobody else.
-        assert eventually(lambda: sum(record.kind == "unwanted" for record in cluster.records()) == 2)
+        until(lambda: sum(record.kind == "unwanted" for record in cluster.records()) == 2)
 
 
 def test_a_timeout_in_virtual_time_is_exact(sim):

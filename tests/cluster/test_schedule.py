@@ -8,6 +8,7 @@ from types import ModuleType, SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster import schedule
@@ -17,7 +18,6 @@ from agentflow.core.control.commands import Tick
 from agentflow.core.scheduling.cron import Cron
 
 BERLIN = ZoneInfo("Europe/Berlin")
-SOON = 60.0
 
 
 def at(text, zone=BERLIN):
@@ -68,9 +68,9 @@ def test_programs_that_repeat_work_agree_on_the_times():
     assert [next_time(now, 600.0, None) for now in (0.0, 1.0, 599.9, 600.0)] == [600.0, 600.0, 600.0, 1200.0]
 
 
-def test_work_is_submitted_whenever_it_is_due(fresh, eventually):
+def test_work_is_submitted_whenever_it_is_due(fresh):
     schedule = fresh.schedule(lambda: 7, every=0.05, name="often")
-    assert eventually(lambda: len(fresh.runs) >= 3)
+    until(lambda: len(fresh.runs) >= 3)
     assert schedule.last.result(timeout=SOON) == 7
     other = fresh.schedule(int, every=dt.timedelta(days=2), name="often")
     known = len(fresh.runs)

@@ -7,12 +7,11 @@ import subprocess
 import sys
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.shared_runs import read_run
 from agentflow.execution.shared_values import shared_values
-
-SOON = 60
 
 OTHER = """
 import pickle, sys, types

@@ -7,10 +7,9 @@ import sys
 import traceback
 
 import pytest
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
 
 CELLS = """
 import sys

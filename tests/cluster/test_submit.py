@@ -4,10 +4,10 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+from polling import SOON
+
 import agentflow as af
 from agentflow.cluster.commands import UpdateBuffer
-
-SOON = 60.0
 
 
 def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_it_ends(live, monkeypatch):

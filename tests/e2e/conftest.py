@@ -8,7 +8,7 @@ import nbformat
 import pytest
 from lab import SOON_MS, Lab, Sheet, browser
 
-from agentflow.cli.lab import lay_out
+from agentflow.cli.lab import copy_notebooks
 
 SHOWN = """count => [...document.querySelectorAll("img[src^='data:image/svg+xml']")]
     .filter(e => e.complete && e.naturalWidth > 200).length >= count"""
@@ -46,7 +46,7 @@ def lab(program, installed, tmp_path_factory):
     program("chromium")
     server = Lab(tmp_path_factory.mktemp("lab"), installed)
     try:
-        lay_out(server.root)
+        copy_notebooks(server.root)
         yield server
     finally:
         server.close()

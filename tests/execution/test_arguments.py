@@ -8,12 +8,11 @@ import threading
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.execution.compile import compile_flow
 from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES
-
-SOON = 60.0
 
 
 @dataclasses.dataclass

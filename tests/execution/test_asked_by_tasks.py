@@ -3,13 +3,12 @@
 import pickle
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.run import progress_of
 from agentflow.git.service import outcome_of
 from agentflow.observe.status.runs import run_status
-
-SOON = 60.0
 
 
 def early(calls):

@@ -6,11 +6,10 @@ import socket
 from pathlib import Path
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.execution.files import is_as_it_was
-
-SOON = 60.0
 
 
 def count(source, folder):

@@ -5,6 +5,7 @@ import threading
 import time
 
 import pytest
+from polling import SOON
 
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
@@ -15,8 +16,6 @@ from agentflow.execution.launcher import WorkerRunner
 from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.threads import ThreadRunner
 from agentflow.objects import MemoryStore
-
-SOON = 60.0
 
 
 class Failing(ClusterLocks):

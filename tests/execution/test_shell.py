@@ -1,10 +1,9 @@
 """Commands of the shell as tasks."""
 
 import pytest
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
 
 
 def test_a_command_is_a_task_and_what_it_writes_is_kept(at_home, tmp_path):

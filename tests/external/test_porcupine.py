@@ -52,7 +52,7 @@ def folder(tmp_path):
 
 def run(directory):
     """Judge in a process of its own: the limit on memory is for one that does nothing else."""
-    command = [sys.executable, str(HERE.parent / "porcupine.py"), directory]
+    command = [sys.executable, porcupine.__file__, directory]
     done = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
     return done.returncode, done.stdout.splitlines()
 

@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import textwrap
-import time
 import urllib.error
 import urllib.request
 from contextlib import closing
@@ -16,6 +15,7 @@ from pathlib import Path
 import pytest
 from git_checkout import Checkout
 from gitea_server import BY_PASSWORD, USER, GiteaServer
+from polling import until
 
 import agentflow as af
 from agentflow.git.addresses import read_url
@@ -31,15 +31,6 @@ PAGE = (Path(af.__file__).parents[1] / "notebooks/guide/git.md").read_text(encod
 FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", PAGE, re.DOTALL))
 CONFIGURATION = textwrap.dedent(re.search(r" *```toml\n(.*?) *```", PAGE, re.DOTALL)[1])
 PATIENCE = 60.0
-
-
-def until(found, what):
-    """Wait for what a server or a process does in its own time."""
-    limit = time.monotonic() + PATIENCE
-    while not (have := found()):
-        assert time.monotonic() < limit, f"{what} did not happen"
-        time.sleep(0.05)
-    return have
 
 
 @pytest.fixture(scope="module")
@@ -112,7 +103,7 @@ class Repository:
             path = f"/repos/{self.path}/commits/{commit}/statuses?sort=recentupdate"
             return next((each for each in self.gitea.ask("GET", path) if each["status"] != "pending"), None)
 
-        status = until(found, "the final status")
+        status = until(found, timeout=PATIENCE)
         return status["status"], status["context"], status["description"]
 
     def log(self):
@@ -182,8 +173,8 @@ def test_a_push_runs_and_its_commit_gets_the_status(served, home):
     assert repository.status_of(broken) == ("failure", "agentflow/etl", said)
     assert repository.log().count("was pushed to main") == 2
     with af.Cluster(home=home) as cluster:
-        until(lambda: run.id not in cluster.plane().runs, "the release of the older run")
-        until(lambda: ("payload", run.key) not in cluster._backend.calls.objects, "the end of its functions")
+        until(lambda: run.id not in cluster.plane().runs, timeout=PATIENCE)
+        until(lambda: ("payload", run.key) not in cluster._backend.calls.objects, timeout=PATIENCE)
 
 
 def test_nothing_is_read_of_a_web_hook_that_is_not_signed(served):

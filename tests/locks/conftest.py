@@ -115,19 +115,6 @@ def run():
     return asyncio.run
 
 
-@pytest.fixture
-def eventually():
-    """Wait for something that other threads or servers bring about."""
-
-    def wait(claim, within=PATIENCE_S):
-        ends = time.monotonic() + within
-        while not claim():
-            assert time.monotonic() < ends, "it did not happen in time"
-            time.sleep(0.01)
-
-    return wait
-
-
 def traces(servers):
     """Threads and children, but for the servers, which live longer than a test."""
     own = {server.process.pid for server in servers.running.values() if server.process is not None}

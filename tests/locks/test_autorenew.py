@@ -13,6 +13,7 @@ import time
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from polling import until
 
 from agentflow.errors import InvalidConfig, LockHeld, LockLost
 from agentflow.locks import AutoRenewLock, DistributedLock, LockTable, database
@@ -237,7 +238,7 @@ def test_an_error_of_the_body_releases(make, run, key):
     run(main())
 
 
-def test_a_lock_that_is_dropped_stops_renewing_and_is_released(make, run, key, eventually, eager):
+def test_a_lock_that_is_dropped_stops_renewing_and_is_released(make, run, key, eager):
     async def main():
         lock = make("w1")
         held = await AutoRenewLock.acquire(lock, key)
@@ -249,7 +250,7 @@ def test_a_lock_that_is_dropped_stops_renewing_and_is_released(make, run, key, e
         assert await lock.check_lock(key) is None
 
     run(main())
-    eventually(lambda: not any(t.name.startswith("agentflow-renew") for t in threading.enumerate()))
+    until(lambda: not any(t.name.startswith("agentflow-renew") for t in threading.enumerate()))
 
 
 def test_closing_the_lock_releases_what_renews_itself(make, run, key):
@@ -340,7 +341,7 @@ def test_the_loss_can_be_awaited_from_another_loop(make, run, key, eager):
 
 
 @of_any_engine
-def test_a_loss_after_its_loop_has_closed_harms_nobody(make, run, key, eventually, eager):
+def test_a_loss_after_its_loop_has_closed_harms_nobody(make, run, key, eager):
     lock, operator = make("w1"), make("ops")
     kept = []
 
@@ -351,7 +352,7 @@ def test_a_loss_after_its_loop_has_closed_harms_nobody(make, run, key, eventuall
 
     run(main())
     assert run(operator.force_release(key))
-    eventually(kept[0].lost.is_set)
+    until(kept[0].lost.is_set)
 
 
 def test_a_fork_does_not_hold_its_parents_lock(make, run, key, eager):

@@ -10,6 +10,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from polling import until
 
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.locks import DistributedLock, LockInfo, LockTable, request
@@ -299,7 +300,7 @@ def test_a_waiter_gives_up_at_its_limit_and_names_the_holder(make, run, key, lat
     run(main())
 
 
-def test_a_cancelled_waiter_leaves_no_lock_behind(make, run, key, eventually):
+def test_a_cancelled_waiter_leaves_no_lock_behind(make, run, key):
     async def main():
         first, second = make("w1"), make("w2")
         for pause in (0.0, 0.001, 0.003, 0.01):
@@ -586,9 +587,9 @@ def test_whoever_leaves_a_fair_line_does_not_hold_it_up(make, run, key, until_in
     run(main())
 
 
-def test_a_lock_that_is_dropped_ends_its_threads(url, key, eventually):
+def test_a_lock_that_is_dropped_ends_its_threads(url, key):
     lock = DistributedLock(url)
     LockTable(lock).init_schema()
     assert any(t.name == "agentflow-lock" for t in threading.enumerate())
     del lock
-    eventually(lambda: not any(t.name == "agentflow-lock" for t in threading.enumerate()))
+    until(lambda: not any(t.name == "agentflow-lock" for t in threading.enumerate()))

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
+from polling import until
 
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.locks import DistributedLock
@@ -191,10 +192,10 @@ postgres = pytest.mark.parametrize("engine", ["postgresql"])
 
 
 @pytest.fixture
-def french(root, eventually):
+def french(root):
     """A server that answers in French, if its translations are installed."""
     root("ALTER SYSTEM SET lc_messages = 'C.UTF-8'", "SELECT pg_reload_conf()")
-    eventually(lambda: root("SHOW lc_messages") == [("C.UTF-8",)])
+    until(lambda: root("SHOW lc_messages") == [("C.UTF-8",)])
     yield
     root("ALTER SYSTEM RESET lc_messages", "SELECT pg_reload_conf()")
 

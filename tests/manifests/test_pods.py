@@ -8,17 +8,11 @@ import time
 import pytest
 from containers import SOON, Containers, agentflow, certify
 from pods import TLS, Pods
+from polling import until
 
 pytestmark = pytest.mark.timeout(300)
 
 NODES = ("master-0", "master-1", "master-2", "master-3", "worker-0", "worker-1")
-
-
-def until(done):
-    limit = time.monotonic() + SOON
-    while not done():
-        assert time.monotonic() < limit
-        time.sleep(0.01)
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -2,11 +2,11 @@
 
 import gc
 import threading
-import time
 import urllib.request
 import weakref
 
 import pytest
+from polling import until
 from prometheus_client.parser import text_string_to_metric_families
 
 import agentflow as af
@@ -27,13 +27,6 @@ def values(text):
 
 def total(found, name, *labels):
     return sum(value for key, value in found.items() if key[0] == PREFIX + name and set(labels) <= set(key))
-
-
-def until(done):
-    limit = time.monotonic() + 30
-    while not done():
-        assert time.monotonic() < limit
-        time.sleep(0.01)
 
 
 def test_the_metrics_agree_with_the_tables():

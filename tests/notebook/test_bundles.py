@@ -11,6 +11,7 @@ import time
 import xml.etree.ElementTree as ET
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow._util import views
@@ -18,7 +19,6 @@ from agentflow.notebook import graph_layout
 
 graph_layout.warm().join()  # before the first test begins: compiling outlives a single one
 
-SOON = 60.0
 HOSTILE = "<img src=x onerror=alert(1)>\"'&]]></svg><script>alert(2)</script>\x00\x07\u202e" + "w" * 300
 
 

@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import s3fs
 from moto.server import DomainDispatcherApplication, create_backend_app
+from polling import until
 from werkzeug.serving import make_server
 
 import agentflow as af
@@ -106,12 +107,6 @@ def through_outage(service, call):
         result = pool.submit(call)
         service.recover_after(2)
         return result.result()
-
-
-def until(is_so):
-    deadline = time.monotonic() + PATIENCE
-    while not is_so():
-        assert time.monotonic() < deadline
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,10 @@ import pickle
 
 import psutil
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.remote import home_site
-
-SOON = 60.0
 
 
 @pytest.fixture(scope="module")

@@ -2,13 +2,12 @@
 
 import msgspec
 import pytest
+from polling import SOON
 
 from agentflow.monitoring.metrics_samples import Reading
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.tail import Tail
 from agentflow.remote import mirrors
-
-SOON = 60.0
 
 
 def test_the_trace_goes_on_while_a_node_stands_still(at_home):

@@ -3,10 +3,9 @@
 import time
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
-
-SOON = 60.0
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -30,10 +29,6 @@ def other(one):
     one.heal()
 
 
-def until(cluster, done):
-    assert cluster.wait(None, done, SOON), cluster.diagnose()
-
-
 def faults_of(cluster, node):
     """What the node's own process says of its wires."""
     return cluster.read(lambda: getattr(cluster._backend.mirrors.report(node), "faults", None))
@@ -41,19 +36,19 @@ def faults_of(cluster, node):
 
 def test_a_client_sees_the_cut_of_another_and_adds_to_it(one, other):
     one.partition({"worker-1"}, set(one.masters))
-    until(other, lambda: "it is cut off from the leader" in other.diagnose())
+    until(lambda: "it is cut off from the leader" in other.diagnose(), other.diagnose)
     other.slow("master-1", 5)
-    until(one, lambda: set(one.read(one.network.describe)) == {"partition", "slow"})
-    until(one, lambda: set(faults_of(one, "master-2") or ()) == {"partition", "slow"})
+    until(lambda: set(one.read(one.network.describe)) == {"partition", "slow"}, one.diagnose)
+    until(lambda: set(faults_of(one, "master-2") or ()) == {"partition", "slow"}, one.diagnose)
     one.slow("master-1", 0)
     other.heal()
-    until(one, lambda: not one.read(one.network.describe))
+    until(lambda: not one.read(one.network.describe), one.diagnose)
 
 
 def test_a_client_that_is_cut_off_knows_itself_in_the_faults_of_another(one, other):
     one.partition({"notebook"}, {"master-1"})
     other.slow("master-1", 5)
-    until(one, lambda: "slow" in one.read(one.network.describe))
+    until(lambda: "slow" in one.read(one.network.describe), one.diagnose)
     assert one.network.blocked("notebook", "master-1")
     assert not other.network.blocked("notebook", "master-1")
     other.slow("master-1", 0)
@@ -62,17 +57,17 @@ def test_a_client_that_is_cut_off_knows_itself_in_the_faults_of_another(one, oth
 def test_a_node_that_starts_during_a_cut_is_cut_off(one, other):
     one.partition({"worker-1"}, {"master-1"})
     one.restart("worker-1")
-    until(one, lambda: faults_of(one, "worker-1") == one.network.describe() != {})
+    until(lambda: faults_of(one, "worker-1") == one.network.describe() != {}, one.diagnose)
 
 
 def test_a_node_that_stood_still_while_the_cut_was_mended_is_mended(one):
-    until(one, lambda: one.workers["worker-1"].state == "up")
+    until(lambda: one.workers["worker-1"].state == "up", one.diagnose)
     one.partition({"worker-1"}, set(one.masters))
     one.pause("worker-1")
     one.heal()
     one.resume("worker-1")
     assert one.submit(pow, 2, 5).result(timeout=SOON) == 32
-    until(one, lambda: faults_of(one, "worker-1") == {})
+    until(lambda: faults_of(one, "worker-1") == {}, one.diagnose)
 
 
 def test_a_client_knows_the_workers_that_another_adds_and_removes(one, other):
@@ -89,17 +84,17 @@ def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_st
     added = one.add_master(timeout=SOON).id
     one.transfer_leadership(added, timeout=SOON)
     one.resume("worker-1")
-    until(other, lambda: other.leader == added)
+    until(lambda: other.leader == added, other.diagnose)
     assert other.submit(pow, 2, 5).result(timeout=SOON) == 32
     other.remove_master("master-1", timeout=SOON)
-    until(one, lambda: set(one.masters) == {"master-2", "master-3", added})
+    until(lambda: set(one.masters) == {"master-2", "master-3", added}, one.diagnose)
     assert "master-1" not in set(one.frames.nodes().id)
 
 
 def test_a_master_whose_client_left_before_it_voted_is_named_and_admitted_by_the_next(one):
     with af.Cluster(home=one.home) as hasty, pytest.raises(af.TimedOut):
         hasty.add_master(timeout=0.001)
-    until(one, lambda: one.diagnose().cause == "master_outside")
+    until(lambda: one.diagnose().cause == "master_outside", one.diagnose)
     left = one.diagnose().master
     assert one.add_master(timeout=SOON).id == left
     assert "master_outside" not in one.diagnose().causes
@@ -116,10 +111,10 @@ def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kin
 
 def test_threads_of_a_worker_that_is_down_are_not_reported(one, other):
     run = one.submit(time.sleep, 3600)
-    until(one, lambda: run.frames.attempts().worker.tolist() == ["worker-1"])
-    until(one, lambda: one.read(lambda: one._backend.mirrors.report("worker-1").worker.running))
+    until(lambda: run.frames.attempts().worker.tolist() == ["worker-1"], one.diagnose)
+    until(lambda: one.read(lambda: one._backend.mirrors.report("worker-1").worker.running), one.diagnose)
     run.cancel()
-    until(other, lambda: "leaked" in other.diagnose().causes)
+    until(lambda: "leaked" in other.diagnose().causes, other.diagnose)
     one.kill("worker-1")
     assert "leaked" not in other.diagnose().causes
     one.restart("worker-1")

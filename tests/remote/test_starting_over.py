@@ -6,12 +6,11 @@ import time
 import msgspec
 import psutil
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.remote.home import FORMAT, Home, HomeSettings
 from agentflow.remote.values import home_values
-
-SOON = 60.0
 
 
 def cell(home, **settings):

@@ -4,6 +4,7 @@ import os
 import time
 
 import pytest
+from polling import until
 
 import agentflow as af
 
@@ -23,7 +24,7 @@ def wait_for(path):
 
 
 def test_a_master_that_starts_after_a_sleep_keeps_timeouts_and_dates_events_by_its_clock(
-    tmp_path, monkeypatch, eventually
+    tmp_path, monkeypatch
 ):
     def shift(seconds):
         (tmp_path / "next").write_text(str(seconds))
@@ -39,16 +40,16 @@ def test_a_master_that_starts_after_a_sleep_keeps_timeouts_and_dates_events_by_i
     cluster = af.Cluster(home=tmp_path / "home", masters=1, workers=1)
     try:
         run = cluster.submit(wait_for, str(tmp_path / "go"), timeout=HOUR, commit_timeout=120)
-        assert eventually(lambda: cluster.read(lambda: cluster.plane().live))
+        until(lambda: cluster.read(lambda: cluster.plane().live))
         shift(8 * HOUR)
         cluster.restart("master-1")
-        assert eventually(lambda: is_ahead(8 * HOUR))
+        until(lambda: is_ahead(8 * HOUR))
         (tmp_path / "go").touch()
         assert run.result(timeout=120) == "done"
         assert max(cluster.heartbeat_ages().values()) < HOUR
 
         shift(2 * HOUR)
-        assert eventually(lambda: is_ahead(2 * HOUR))
+        until(lambda: is_ahead(2 * HOUR))
         later = cluster.submit(int, commit_timeout=120)
         later.wait(120)
         tables = cluster.read(lambda: cluster.plane().runs[later.id])

@@ -12,6 +12,7 @@ import time
 import warnings
 
 import pytest
+from polling import until
 
 from agentflow.core.machine import (
     Answer,
@@ -53,14 +54,6 @@ def live(kit):
     yield make
     for driver in drivers:
         driver.close()
-
-
-def until(predicate, limit=60.0):
-    """Wait for something another thread brings about."""
-    end = time.monotonic() + limit
-    while not predicate():
-        assert time.monotonic() < end, "it did not happen"
-        time.sleep(0.002)
 
 
 def answered(driver, node, request):

@@ -4,10 +4,9 @@ import signal
 import threading
 
 import pytest
+from polling import SOON
 
 from agentflow.runtime.wait import OneTimeGate, wait_until
-
-SOON = 60.0
 
 
 def interrupt_when(begun):

@@ -4,9 +4,9 @@ import fcntl
 import os
 import time
 
-import agentflow as af
+from polling import SOON
 
-SOON = 60
+import agentflow as af
 
 
 def enter(home, here, gate):

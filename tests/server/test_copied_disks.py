@@ -5,12 +5,11 @@ import subprocess
 import sys
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 
 pytestmark = pytest.mark.timeout(300)
-
-SOON = 60.0
 
 
 def results(home, *words, **settings):

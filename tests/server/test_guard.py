@@ -7,11 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.server.restarts import Backoff, is_wanted
-
-SOON = 60.0
 
 
 def die_once(mark):

@@ -14,11 +14,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.errors import ObjectLost, ResultTooLarge, TaskFailed, Unpicklable
-
-SOON = 60
 
 
 class Spoilt(Exception):

@@ -5,11 +5,9 @@ import functools
 import threading
 
 import pytest
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
-"""Seconds that something which takes a moment may take on a machine that is busy with other things."""
 
 
 @pytest.fixture
@@ -107,18 +105,3 @@ def _shared_home(request):
 def expendable(_shared_home, request):
     """A cluster of each kind whose threads a test may use up: in this process they are the test's own."""
     return request.getfixturevalue("fresh") if _shared_home is None else _shared_home
-
-
-@pytest.fixture
-def eventually():
-    """Wait until something is true, without asking how long that takes."""
-
-    def wait(claim, seconds=SOON):
-        settled = threading.Event()
-        for _ in range(int(seconds / 0.01)):
-            if claim():
-                return True
-            settled.wait(0.01)
-        return bool(claim())
-
-    return wait

@@ -4,12 +4,11 @@ import asyncio
 import json
 
 import pytest
+from polling import SOON
 from tornado.httpclient import AsyncHTTPClient, HTTPRequest
 from tornado.websocket import websocket_connect
 
 import agentflow as af
-
-SOON = 60.0
 
 
 class Browser:

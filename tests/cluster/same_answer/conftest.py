@@ -3,10 +3,9 @@
 from dataclasses import dataclass
 
 import pytest
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
 
 
 @dataclass

@@ -11,10 +11,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON
 
 import agentflow as af
-
-SOON = 60.0
 
 
 def test_each_call_changes_its_own_copy_of_an_argument(way):

@@ -8,11 +8,11 @@ import warnings
 import numpy as np
 import pandas as pd
 import pytest
+from polling import SOON
 
 import agentflow as af
 from agentflow.execution.copied_generators import CopiedGenerator
 
-SOON = 60.0
 ITEMS = range(5)
 FAILED = (af.TaskFailed, af.UpstreamFailed)
 """With chunks, the task that joins them is the one whose result is read."""

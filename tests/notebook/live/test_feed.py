@@ -7,6 +7,7 @@ import time
 import weakref
 
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.notebook.live import feed as feeds
@@ -14,13 +15,6 @@ from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.live.widget import widget_of
-
-
-def until(condition, seconds=60.0):
-    limit = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < limit, "it never came"
-        time.sleep(0.01)
 
 
 def threads(name):

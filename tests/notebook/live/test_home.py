@@ -2,23 +2,14 @@
 
 import json
 import socket
-import time
 
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tables import TABLES
 from agentflow.notebook.live.tail import Tail
-
-SOON = 60.0
-
-
-def until(condition):
-    limit = time.monotonic() + SOON
-    while not condition():
-        assert time.monotonic() < limit, "it never came"
-        time.sleep(0.01)
 
 
 @pytest.fixture(scope="module")

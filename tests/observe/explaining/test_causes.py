@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.control.commands import DrainWorker
@@ -23,7 +24,6 @@ from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import CAUSES, Finding, Machines
 from agentflow.observe.explaining.cluster_health import diagnose
 
-SOON = 60.0
 SHOWN = set()
 
 
@@ -329,7 +329,7 @@ def test_a_task_in_back_off_says_until_when_and_why(sim):
 
 
 @shows("lock", "lock_asked")
-def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
+def test_a_lock_that_is_held_says_by_whom_and_until_when():
     inside, go_on = threading.Event(), threading.Event()
 
     def work():
@@ -340,7 +340,7 @@ def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
         first = cluster.submit(work, id="first", locks=["etl"])
         assert inside.wait(SOON)
         second = cluster.submit(int, id="second", locks=["etl"])
-        assert eventually(lambda: second.explain("second").cause == "lock")
+        until(lambda: second.explain("second").cause == "lock")
         said = second.explain("second")
         assert "for the lock 'etl', which 'first' of run-1 holds on worker-1. Its lease expires at " in said
         assert (said.holder, said.worker, said.owner, said.token, said.locks) == (
@@ -359,7 +359,7 @@ def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
                 told.append(third.explain("third"))
                 return "lock held by notebook (token" in told[-1]
 
-            assert eventually(asked)
+            until(asked)
             assert told[-1].owner == "notebook"
             asking = [each for each in told if each.cause == "lock_asked"]
             assert all("its worker is acquiring it" in each for each in asking)
@@ -367,9 +367,7 @@ def test_a_lock_that_is_held_says_by_whom_and_until_when(eventually):
         # The worker asks for a quarter of a second before it gives the task back.
         with cluster.lock("etl"):
             fourth = cluster.submit(int, id="fourth", locks=["etl"])
-            assert eventually(
-                lambda: (asking.append(fourth.explain("fourth")), asking[-1].cause == "lock_asked")[1]
-            )
+            until(lambda: (asking.append(fourth.explain("fourth")), asking[-1].cause == "lock_asked")[1])
         assert fourth.wait(SOON).ok
         return [said, asking[-1]]
 
@@ -388,12 +386,12 @@ def test_a_task_that_runs_says_where_and_for_how_long(sim):
 
 
 @shows("shared_core")
-def test_tasks_in_threads_are_told_that_they_share_one_core_and_in_processes_not(eventually):
+def test_tasks_in_threads_are_told_that_they_share_one_core_and_in_processes_not():
     go_on = threading.Event()
     with af.Cluster(masters=1, workers=4) as cluster:
-        assert eventually(lambda: len(cluster.plane().workers) == 4)
+        until(lambda: len(cluster.plane().workers) == 4)
         run = cluster.map(lambda _: go_on.wait(SOON), range(6))
-        assert eventually(lambda: len(cluster.plane().live) == 6)
+        until(lambda: len(cluster.plane().live) == 6)
         said = run.explain(run.tasks[0])
         assert (
             "6 tasks on 4 workers run in threads of this kernel, which share one core for pure Python code"
@@ -481,11 +479,11 @@ def test_certificates_that_expire_soon_are_told_of():
 
 
 @shows("leaked", "timed_out")
-def test_a_thread_that_outlives_its_time_out_is_told_of(eventually):
+def test_a_thread_that_outlives_its_time_out_is_told_of():
     gate = threading.Event()
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(lambda: gate.wait(SOON), id="hold", timeout=1.5).wait(SOON)
-        assert eventually(lambda: "leaked" in run.explain("hold").causes)
+        until(lambda: "leaked" in run.explain("hold").causes)
         said = run.explain("hold")
         assert said.startswith(
             "'hold' failed after 1 attempt: TimedOut: no result within its timeout of 1.5 s."
@@ -502,15 +500,15 @@ def test_a_thread_that_outlives_its_time_out_is_told_of(eventually):
         )
         assert told.leaked == (1,)
         gate.set()
-        assert eventually(lambda: run.explain("hold").causes == ("timed_out",))
+        until(lambda: run.explain("hold").causes == ("timed_out",))
         return [said, told]
 
 
 @shows("waits_for_run")
-def test_a_task_that_waits_for_a_run_says_what_that_comes_down_to(eventually):
+def test_a_task_that_waits_for_a_run_says_what_that_comes_down_to():
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(lambda: cluster.submit(int, group="gpu").result(), id="whole")
-        assert eventually(lambda: "waits_for_run" in run.explain("whole").causes)
+        until(lambda: "waits_for_run" in run.explain("whole").causes)
         said = run.explain("whole")
         assert (
             "Its function is waiting for run-2, and other tasks can use its slot meanwhile. In that run, 'int' has waited"
@@ -523,10 +521,10 @@ def test_a_task_that_waits_for_a_run_says_what_that_comes_down_to(eventually):
 
 
 @shows("slots_kept")
-def test_tasks_that_keep_every_slot_while_they_wait_for_runs_are_named(eventually):
+def test_tasks_that_keep_every_slot_while_they_wait_for_runs_are_named():
     with ThreadPoolExecutor(1) as pool, af.Cluster(masters=1, workers=1, executor=pool) as cluster:
         cluster.submit(lambda: cluster.submit(int).result(), id="whole")
-        assert eventually(lambda: cluster.diagnose().cause == "slots_kept")
+        until(lambda: cluster.diagnose().cause == "slots_kept")
         said = cluster.diagnose()
         assert said.startswith(
             "No task can proceed: every running task holds its slot while waiting for another run"
@@ -822,11 +820,11 @@ def test_an_election_is_said_to_be_under_way_only_while_somebody_stands():
 
 
 @shows("stopped", "slowed", "closed")
-def test_time_that_stands_still_or_is_slowed_is_said(eventually):
+def test_time_that_stands_still_or_is_slowed_is_said():
     go_on = threading.Event()
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(lambda: go_on.wait(SOON), id="hold")
-        assert eventually(lambda: cluster.plane().live)
+        until(lambda: cluster.plane().live)
         cluster.speed = 0
         stopped = run.explain("hold")
         assert "The cluster's clock is stopped, so nothing happens: set cluster.speed above 0." in stopped
@@ -1274,7 +1272,7 @@ def test_a_message_to_nobody_says_so(agents):
 
 
 @shows("mailbox_full", "expired", "undelivered", "dead_letters")
-def test_a_message_that_its_receiver_let_go_says_why(eventually):
+def test_a_message_that_its_receiver_let_go_says_why():
     gate = threading.Event()
     with af.Cluster(masters=1, workers=0) as cluster:
         a, b = cluster.agent("a"), cluster.agent("b", capacity=2)
@@ -1285,8 +1283,8 @@ def test_a_message_that_its_receiver_let_go_says_why(eventually):
             begun.set()
             gate.wait(SOON)
 
-        def until(name, cause):
-            assert eventually(lambda: cluster.diagnose(name).cause == cause), cluster.diagnose(name)
+        def diagnosed(name, cause):
+            until(lambda: cluster.diagnose(name).cause == cause, lambda: cluster.diagnose(name))
             return cluster.diagnose(name)
 
         a.send_to_agent(note("b")).result(SOON)
@@ -1295,18 +1293,18 @@ def test_a_message_that_its_receiver_let_go_says_why(eventually):
         requests = [
             a.send_to_agent(af.AgentMessage("task_request", i, to="b")).result(SOON) for i in range(8)
         ]
-        assert eventually(lambda: any(cluster.diagnose(each).cause == "mailbox_full" for each in requests))
+        until(lambda: any(cluster.diagnose(each).cause == "mailbox_full" for each in requests))
         full = next(said for said in map(cluster.diagnose, requests) if said.cause == "mailbox_full")
         assert "its receiver's mailbox was full. Give it a larger capacity=, or send more slowly." in full
         assert (full.source, full.to) == ("a", "b")
         late = cluster.now + 0.01
-        assert eventually(lambda: cluster.now > late)
+        until(lambda: cluster.now > late)
         gate.set()
-        expired = until(brief, "expired")
+        expired = diagnosed(brief, "expired")
         assert "it expired before a handler started on it." in expired
         assert expired.reason == "expired"
         unknown = a.send_to_agent(af.AgentMessage("heartbeat", to="b")).result(SOON)
-        undelivered = until(unknown, "undelivered")
+        undelivered = diagnosed(unknown, "undelivered")
         assert "its receiver has no handler for it. agent.on(...) registers one." in undelivered
         lately = cluster.diagnose()
         assert "of agent 'b' were not delivered recently (" in lately
@@ -1319,11 +1317,11 @@ def test_a_message_that_its_receiver_let_go_says_why(eventually):
 # --- the explanation itself -------------------------------------------------------------------------------------
 
 
-def test_agents_of_the_kernels_own_bus_are_asked_themselves(eventually):
+def test_agents_of_the_kernels_own_bus_are_asked_themselves():
     with af.AgentCommunication("explaining-a") as a, af.AgentCommunication("explaining-b") as b:
         b.on("notification")(lambda message: None)
         name = a.send_to_agent(note("explaining-b")).result(SOON)
-        assert eventually(lambda: a.explain(name).cause == "handled")
+        until(lambda: a.explain(name).cause == "handled")
         assert a.explain(name).to == "explaining-b"
 
 

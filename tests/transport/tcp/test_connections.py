@@ -11,6 +11,7 @@ import time
 import warnings
 
 import pytest
+from polling import async_until
 
 from agentflow.core.nodes.messages import Pulse
 from agentflow.core.raft.messages import Message, RaftMessageType
@@ -21,12 +22,6 @@ from agentflow.transport.tcp import Credentials, Limits, Links, Reason
 
 def vote(source, to):
     return Message(RaftMessageType.VOTE, to, source, term=2)
-
-
-async def until(claim):
-    async with asyncio.timeout(20):
-        while not claim():
-            await asyncio.sleep(0.001)
 
 
 def links_of(process):
@@ -48,7 +43,7 @@ def test_two_that_call_one_another_end_with_one_connection(net, turns):
             second.links.keep(first.links.me.id)
             assert await a.change() == ("m2", True)
             assert await b.change() == ("m1", True)
-            await until(lambda: len(links_of(a)) == len(links_of(b)) == 1)
+            await async_until(lambda: len(links_of(a)) == len(links_of(b)) == 1)
             (one,), (other,) = links_of(a), links_of(b)
             assert (one.dialled is None) != (other.dialled is None)
             assert a.send("m2", vote("m1", "m2"))
@@ -111,7 +106,7 @@ def test_of_two_processes_with_one_name_the_first_stays_until_it_ends(net, caplo
             second.links.keep("m1")
             # The second could be the first one after a crash, until the first comes back.
             assert [await m1.change() for _ in range(4)] == [("w1", False), ("w1", True)] * 2
-            await until(lambda: m1.links.refused.counts[Reason.NAMESAKE] >= 3)
+            await async_until(lambda: m1.links.refused.counts[Reason.NAMESAKE] >= 3)
             assert m1.changes.empty()
             assert first.send("m1", Pulse(1, ()))
             assert (await m1.hear()).payload == Pulse(1, ())
@@ -157,7 +152,7 @@ def test_a_peer_whose_certificate_expires_is_ended_and_comes_back_with_a_new_one
             assert await m1.change() == ("m2", True)
             assert await m1.change() == ("m2", False)
             assert time.time() >= Credentials(tmp_path / "m2").expires
-            await until(lambda: m1.links.refused.counts[Reason.EXPIRED])
+            await async_until(lambda: m1.links.refused.counts[Reason.EXPIRED])
             assert m1.links.peers() == ()
             issue(certs.folder / "authority", tmp_path / "m2", "m2", "master")
             assert await m1.change() == ("m2", True)
@@ -197,7 +192,7 @@ def test_an_authority_is_replaced_while_all_stay_connected(net, certs, tmp_path)
             issue(old, tmp_path / "m3", "m3", "master")
             m3 = await start("m3", folder=tmp_path / "m3")
             m3.links.keep("m1")
-            await until(lambda: m1.links.refused.counts)
+            await async_until(lambda: m1.links.refused.counts)
             assert set(m1.links.refused.counts) == {Reason.STRANGE_AUTHORITY}
 
     asyncio.run(main())
@@ -269,7 +264,7 @@ def test_a_mistake_of_the_owner_ends_neither_the_tries_nor_the_connection(net, c
             true, start.addresses["m2"] = start.addresses["m2"], ("127.0.0.1", 70_000)
             m1 = await start("m1", listen=False)
             m1.links.keep("m2")
-            await until(lambda: "is invalid" in caplog.text)
+            await async_until(lambda: "is invalid" in caplog.text)
             start.addresses["m2"] = true
             m2.links._connections._changed = None
             assert await m1.change() == ("m2", True)

@@ -1,6 +1,6 @@
 """Judge the linearizability checker by histories whose verdicts others have given.
 
-    python tests/external/porcupine.py DIR
+    python tests/support/porcupine.py DIR
 
 DIR holds histories in the formats of github.com/anishathalye/porcupine (`test_data`) and `expected.csv` with
 the columns file, model (`etcd-register-cas` or `kv`), verdict (or `linearizable`), lines, sha256; the last

@@ -10,11 +10,11 @@ import os
 import signal
 import socket
 import subprocess
-import time
 from pathlib import Path
 
+from polling import SOON, until
+
 PACKAGES = ("kubernetes-server=1.34", "kubernetes-client=1.34", "etcd", "docker-compose", "bubblewrap")
-SOON = 60.0
 
 
 def install(folder):
@@ -106,10 +106,7 @@ class ControlPlane:
 
     def until(self, done):
         """Wait until something is so."""
-        limit = time.monotonic() + SOON
-        while not done():
-            assert time.monotonic() < limit, "see the logs in " + str(self.folder)
-            time.sleep(0.05)
+        until(done, lambda: f"see the logs in {self.folder}")
 
     def close(self):
         """End the programs."""

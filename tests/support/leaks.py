@@ -1,0 +1,103 @@
+"""Detects threads, child processes, listening ports and files that a test leaves behind."""
+
+import gc
+import os
+import socket
+import stat
+import threading
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+import pytest
+
+PATIENCE = 15.0
+"""Seconds that a thread or child may take to exit. It is shorter than the idle timeouts after which some exit anyway."""
+
+COMPILING = 60.0
+"""Seconds that the thread that compiles Graphviz may take, which on a busy machine is longer than `PATIENCE`."""
+
+CACHES = {
+    ".out",
+    ".hypothesis",
+    "__pycache__",
+    ".pytest_cache",
+    ".mypy_cache",
+    ".ruff_cache",
+    ".import_linter_cache",
+}
+
+
+@contextmanager
+def watch(*, patience=PATIENCE):
+    """Fail if the block leaves a resource behind."""
+    before = Resources()
+    yield
+    # This thread starts once per process, and ends by itself.
+    for thread in threading.enumerate():
+        if thread.name == "agentflow-graphviz":
+            thread.join(COMPILING)
+    limit = time.monotonic() + patience
+    while left := Resources().since(before):
+        if time.monotonic() > limit:
+            pytest.fail(f"left behind: {', '.join(left)}")
+        gc.collect()
+        time.sleep(0.02)
+
+
+def children():
+    """Return the ids of all descendant processes. On Linux this avoids psutil, which would scan every process."""
+    if not Path("/proc/self/task").is_dir():
+        return {child.pid for child in psutil.Process().children(recursive=True)}
+    found, parents = set(), ["self"]
+    while parents:
+        for threads in Path(f"/proc/{parents.pop()}/task").glob("*/children"):
+            with suppress(OSError):  # the thread has ended
+                new = threads.read_text().split()
+                found.update(map(int, new))
+                parents += new
+    return found
+
+
+def listening():
+    """Return the addresses that this process listens on, without psutil's scan of every connection."""
+    found = set()
+    for name in os.listdir("/dev/fd"):
+        with suppress(OSError):  # it was that of the listing, or another thread has closed it
+            if stat.S_ISSOCK(os.fstat(int(name)).st_mode):
+                with socket.socket(fileno=os.dup(int(name))) as one:
+                    if one.family != socket.AF_UNIX and one.getsockopt(
+                        socket.SOL_SOCKET, socket.SO_ACCEPTCONN
+                    ):
+                        found.add(one.getsockname())
+    return found
+
+
+class Resources:
+    """Threads, files, children and listening ports at one moment."""
+
+    def __init__(self):
+        # A thread that another language made, as Ray's, counts as alive for ever once it has run Python.
+        self.threads = {
+            thread
+            for thread in threading.enumerate()
+            if thread.is_alive() and not isinstance(thread, threading._DummyThread)
+        }
+        self.files = set(os.listdir())
+        self.children = children()
+        self.ports = listening()
+
+    def since(self, before):
+        found = [f"thread {thread.name}" for thread in self.threads - before.threads]
+        for pid in self.children - before.children:
+            try:
+                name = " ".join(psutil.Process(pid).cmdline()[:4])
+            except psutil.NoSuchProcess:
+                continue
+            # multiprocessing's helpers serve every later process pool and end with the interpreter.
+            if "resource_tracker" not in name and "multiprocessing.forkserver" not in name:
+                found.append(f"child {pid}: {name}")
+        found += [f"port {address}" for address in self.ports - before.ports]
+        found += [f"file {name}" for name in self.files - before.files if name not in CACHES]
+        return found

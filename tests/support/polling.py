@@ -1,0 +1,25 @@
+"""Waiting for a condition that other threads or processes bring about."""
+
+import asyncio
+import time
+
+SOON = 60.0
+"""The timeout, in seconds, for something that normally takes a moment. It is long because the machine may be busy."""
+
+INTERVAL = 0.005
+
+
+def until(condition, explain=None, *, timeout=SOON):
+    """Return the first true result of `condition()`. After the timeout, fail with the message that `explain()` returns."""
+    deadline = time.monotonic() + timeout
+    while not (result := condition()):
+        assert time.monotonic() < deadline, explain() if explain else f"still false after {timeout} s"
+        time.sleep(INTERVAL)
+    return result
+
+
+async def async_until(condition):
+    """Like `until`, without blocking the event loop."""
+    async with asyncio.timeout(SOON):
+        while not condition():
+            await asyncio.sleep(INTERVAL)

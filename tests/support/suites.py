@@ -1,0 +1,120 @@
+"""A pytest plugin that selects a suite of tests and orders it for parallel runs.
+
+`standard` and `extended` are disjoint, and together they are `full`, the default. `quick` is a sample of `standard`.
+"""
+
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, is_hypothesis_test, settings
+
+ROOT = Path(__file__).resolve().parents[2]
+TESTS = ROOT / "tests"
+
+SHARED_BROWSER = "e2e_live"
+"""The folder whose tests share one JupyterLab and one page, which take 10 s of CPU time to start."""
+
+SLOWEST = (
+    SHARED_BROWSER,
+    "test_notebooks.py",
+    "e2e/test_quickstart.py",
+    "locks/test_faults.py",
+    "cluster/test_survival.py",
+    "server/test_survival.py",
+    "cli/test_fuzz.py",
+    "cli/test_commands.py",
+    "agents/test_promises.py",
+)
+"""These run first. At the end of a run, one of them would keep a core busy and leave the others idle."""
+
+EXTENDED = {*SLOWEST}
+"""Files and folders that are slow, or need a program or a package that the `dev` extra does not install."""
+
+PURE = {"check", "core", "labs", "mit_labs", "model_checker", "simulation"}
+"""The packages, and their test folders, that run in virtual time."""
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--suite",
+        choices=["quick", "standard", "extended", "full"],
+        default="full",
+        help="quick: a sample of the pure code's tests; standard: every package; extended: the rest of full",
+    )
+    parser.addoption("--long", action="store_true", help="also run very slow tests, and use new seeds")
+    parser.addoption(
+        "--brief",
+        action="store_true",
+        help="skip property tests and all but the first parameters of pure code",
+    )
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "long: takes many minutes; needs --long")
+    # By default a commit gets the same examples on every run; --long searches for new ones.
+    is_long = config.getoption("--long")
+    settings.register_profile(
+        "agentflow",
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+        derandomize=not is_long,
+        max_examples=1_000 if is_long else 40,
+        print_blob=True,
+    )
+    settings.load_profile("agentflow")
+    # pytest-xdist would start with the files that have the most tests.
+    config.option.loadscopereorder = False
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Skip the files of other suites without importing them: their packages may not be installed."""
+    if collection_path.is_file() and collection_path.is_relative_to(ROOT):
+        # False would also override pytest's own reasons to ignore a file.
+        return config.getoption("--suite") not in suites_of(collection_path.relative_to(ROOT)) or None
+    return None
+
+
+def suites_of(path):
+    """Return the suites that contain a file, given by its path in the checkout."""
+    if {each.as_posix() for each in (path, *path.parents)} & {f"tests/{name}" for name in EXTENDED}:
+        return {"extended", "full"}
+    return {"quick", "standard", "full"} if is_pure(path) else {"standard", "full"}
+
+
+def is_pure(path):
+    return len(path.parts) > 2 and path.parts[1] in PURE
+
+
+def pytest_collection_modifyitems(config, items):
+    ranks = {TESTS / name: rank for rank, name in enumerate(SLOWEST)}
+    items.sort(key=lambda item: ranks.get(item.path, ranks.get(item.path.parent, len(SLOWEST))))
+    if config.getoption("--brief") or config.getoption("--suite") == "quick":
+        items[:] = sample(items)
+    if not config.getoption("--long"):
+        for item in items:
+            if "long" in item.keywords:
+                item.add_marker(pytest.mark.skip(reason="takes many minutes; run with --long"))
+
+
+def sample(items):
+    """Drop the property tests of pure code, and all but the first parameters of its other tests."""
+    kept = {}
+    for item in items:
+        if not is_pure(Path(item.nodeid.partition("::")[0])):
+            kept[item.nodeid] = item
+        elif not is_hypothesis_test(getattr(item, "obj", None)):
+            kept.setdefault(item.nodeid.partition("[")[0], item)
+    return list(kept.values())
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    """Give all tests that share the browser to one worker, as if they were one file."""
+    from xdist.scheduler import LoadFileScheduling
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid):
+            path = super()._split_scope(nodeid)
+            return SHARED_BROWSER if Path(path).parent.name == SHARED_BROWSER else path
+
+    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
