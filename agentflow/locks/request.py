@@ -107,7 +107,7 @@ class LockRequest(msgspec.Struct, frozen=True, kw_only=True):
                     continue
                 if self.fair and will_retry:
                     dialect.leave_queue(conn, self.holder)
-                # Counted from before the statement was sent: the reply may have taken long.
+                # Counted from before the statement was sent, because the reply may have been slow.
                 trusted_until = began + min(info.remaining_s, self.ttl_s) - margin(self.ttl_s)
                 return Grant(info, trusted_until, self.key, self.keep_s)
             return Busy(self._blocking_lease(dialect, conn) if needs_holder else None)
@@ -169,7 +169,7 @@ def lease_clock() -> float:
     """Return seconds on a monotonic clock that, where the system has one, includes time spent suspended."""
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)
-    if sys.platform == "darwin":  # `time.monotonic` stands still during sleep there; this one does not
+    if sys.platform == "darwin":  # unlike this clock, `time.monotonic` stops during sleep there
         return time.clock_gettime(time.CLOCK_MONOTONIC)
     return time.monotonic()
 

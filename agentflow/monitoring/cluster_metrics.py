@@ -1,6 +1,6 @@
-"""The metrics of a whole cluster, whatever its nodes are.
+"""Collects and serves the metrics of a whole cluster, whether its nodes run in this process or in others.
 
-Law: a cluster has one meter, made when its metrics are first read.
+A cluster has one `Meter`, which is created when its metrics are first read.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from agentflow.transport.tcp import Tally
 __all__ = ["MetricsServer", "metrics_of", "serve"]
 
 REST: Final = "other"
-"""The value of `node` for clients, agents and nodes of people's own, and for the locks of a notebook's process."""
+"""The `node` label of clients, agents, custom nodes and the locks of this process."""
 
 _servers: Final[weakref.WeakKeyDictionary[RealtimeBackend, dict[str, MetricsServer]]] = (
     weakref.WeakKeyDictionary()
@@ -32,23 +32,23 @@ _servers: Final[weakref.WeakKeyDictionary[RealtimeBackend, dict[str, MetricsServ
 
 
 class MetricsServer:
-    """Serves the metrics of a cluster until it is closed.
+    """An HTTP server for the metrics of a cluster.
 
     Attributes
     ----------
     url : str
-        What Prometheus reads.
+        The URL for Prometheus to scrape.
     is_closed : bool
-        Whether it serves no more.
+        Whether the server has stopped.
     """
 
     def __init__(self, backend: RealtimeBackend, listen: str | int) -> None:
-        known = weakref.ref(backend)
+        reference = weakref.ref(backend)
 
         async def read() -> str:
-            there = known()
-            assert there is not None, "the server ends with its cluster"
-            return await asyncio.to_thread(metrics_of, there)
+            found = reference()
+            assert found is not None, "the server ends with its cluster"
+            return await asyncio.to_thread(metrics_of, found)
 
         application = Application([("/metrics", MetricsPage, {"read": read})], log_function=lambda _: None)
         self.is_closed = False
@@ -56,7 +56,7 @@ class MetricsServer:
         self.url = f"{self._server.url}/metrics"
 
     def close(self) -> None:
-        """Serve them no more."""
+        """Stop the server."""
         self.is_closed = True
         self._server.close()
 
@@ -65,21 +65,21 @@ class MetricsServer:
 
 
 def serve(backend: RealtimeBackend, listen: str | int) -> MetricsServer:
-    """Serve a cluster's metrics; at a place where they are served already, it is the same server."""
-    servers, place = _servers.setdefault(backend, {}), str(listen)
-    if place not in servers or servers[place].is_closed:
-        servers[place] = server = MetricsServer(backend, listen)
+    """Start serving a cluster's metrics, or return the server that is already running at this address."""
+    servers, address = _servers.setdefault(backend, {}), str(listen)
+    if address not in servers or servers[address].is_closed:
+        servers[address] = server = MetricsServer(backend, listen)
         at_end(backend, server.close)
-    return servers[place]
+    return servers[address]
 
 
 def metrics_of(backend: RealtimeBackend) -> str:
-    """Write the metrics of all nodes of a cluster."""
+    """Return the metrics of all nodes of a cluster, in Prometheus' text format."""
     meter = backend.meter or backend.driver.call(_meter_for, backend)
-    meter.catch_up()  # here, so that the nodes need not wait for it
-    told = backend.process_metrics()
-    readings = [unpack_reading(each) for each in told.values() if each is not None]
-    silent = [node for node, each in told.items() if each is None]
+    meter.catch_up()  # in this thread, so that the event loop is not blocked
+    replies = backend.process_metrics()
+    readings = [unpack_reading(each) for each in replies.values() if each is not None]
+    silent = [node for node, each in replies.items() if each is None]
     roles = _roles(backend)
     down = Reading(tuple(Sample("node_up", (node, roles[node]), 0.0) for node in silent if node in roles))
     return text_of([backend.driver.call(meter.read), *readings, down])
@@ -95,24 +95,24 @@ def _roles(backend: RealtimeBackend) -> dict[NodeId, str]:
 
 def _meter_for(backend: RealtimeBackend) -> Meter:
     meter: Meter | None = backend.meter
-    if meter is not None:  # another thread was first
+    if meter is not None:  # another thread has just created it
         return meter
-    known = weakref.ref(backend)
+    reference = weakref.ref(backend)
 
-    def there() -> RealtimeBackend:
-        found = known()
+    def get_backend() -> RealtimeBackend:
+        found = reference()
         assert found is not None, "a cluster reads its own meter"
         return found
 
     def refused() -> Iterator[Tally]:
-        elsewhere = _roles(there())
-        for node, tallies in there().refusals().items():
-            if node not in elsewhere:
+        processes = _roles(get_backend())
+        for node, tallies in get_backend().refusals().items():
+            if node not in processes:
                 yield from tallies
 
     host, locks = backend.deployment.host, backend.locks.tally
-    has_peers = bool(backend.refusals())  # where all nodes are in one process, nobody connects
+    has_peers = bool(backend.refusals())  # a cluster in one process accepts no connections
     meter = backend.meter = Meter(
-        host, lambda: _roles(there()), REST, locks=locks, refused=refused if has_peers else None
+        host, lambda: _roles(get_backend()), REST, locks=locks, refused=refused if has_peers else None
     )
     return meter

@@ -31,7 +31,7 @@ __all__ = ["Host"]
 _WOKEN = Woken()
 
 STALL_REMEMBERED_SECS = 10.0
-"""For this long a shorter stall does not replace a longer one in `Host.stalled`."""
+"""How long `Host.stalled` keeps a stall before a shorter one may replace it."""
 
 
 class Host:

@@ -101,7 +101,7 @@ class Performer:
             if type(effect) is Note:
                 trace.append(now, source, effect.kind, cause, payload=effect.payload)
                 if effect.kind == "error":
-                    # The machine reports a fatal error of its own.
+                    # The machine reports an error from which it cannot recover.
                     report = effect.payload
                     node.raised = (
                         f"{report['error']}, in {report['line']}" if "line" in report else report["error"]

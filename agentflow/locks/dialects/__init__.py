@@ -80,7 +80,7 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
 
 
 def _sqlite_file(url: str, parsed: str | None) -> str | None:
-    """Return the file of a SQLite URL. SQLAlchemy decodes its `%20` and the like from version 2.1 on, and not before."""
+    """Return the file of a SQLite URL. SQLAlchemy decodes percent escapes only from version 2.1 on."""
     written = url.partition("?")[0].partition(":///")[2]
     if not parsed or not written:
         return parsed

@@ -111,9 +111,9 @@ class Dialect(ABC):
         """Interrupt a driver that is waiting for the server. This is called from another thread."""
         with (
             suppress(Exception),
-            socket.fromfd(self.fileno(raw), socket.AF_INET, socket.SOCK_STREAM) as wire,
+            socket.fromfd(self.fileno(raw), socket.AF_INET, socket.SOCK_STREAM) as sock,
         ):
-            wire.shutdown(socket.SHUT_RDWR)
+            sock.shutdown(socket.SHUT_RDWR)
 
     def fileno(self, raw: Any) -> int:
         """Return the file descriptor of the socket of a driver's connection."""
