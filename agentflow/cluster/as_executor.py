@@ -1,10 +1,10 @@
-"""A cluster as an `Executor` of `concurrent.futures`, for programs that take one.
+"""Adapts a cluster to the `concurrent.futures.Executor` interface.
 
-Law: every future ends, before the program does: cancelled, with what its call returned or raised, or with the reason why
-neither is known.
+Every future completes before the program exits: it is cancelled, gets its call's result or exception, or
+gets the error that explains why neither is known.
 
-A call waits here until the `CallWindow` has room for it; from then on its future is running. A thread submits such calls
-to the cluster, those with equal contexts together as one run.
+A call waits in the executor until the `CallWindow` has room for it, and its future then counts as
+running. A background thread submits such calls, and combines those from equal contexts into one run.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from concurrent.futures import Executor, Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from agentflow._util.forks import Birthplace, free_in_children, in_children
-from agentflow.cluster.call_window import CallWindow, Place
+from agentflow.cluster.call_window import CallWindow, WindowEntry
 from agentflow.cluster.results import ResultReader
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
@@ -44,14 +44,14 @@ __all__ = ["ClusterExecutor"]
 T = TypeVar("T")
 
 IDLE_SECS: Final = 1.0
-"""How long the thread waits for another call before it ends."""
+"""How long the thread waits for another call before it exits."""
 
 POLL_SECS: Final = 0.25
-"""While calls wait, the cluster's slots are counted this often."""
+"""The interval at which the cluster's slots are counted while calls are waiting."""
 
 
 class _Caller(NamedTuple):
-    """What a run takes from the code that submits it; `context` has its place in a task and its span."""
+    """What a run inherits from the code that submits it. `context` holds the enclosing task and span."""
 
     level: int
     span: str
@@ -69,29 +69,31 @@ class _Call(NamedTuple):
 
 class _Running(NamedTuple):
     future: Future[Any]
-    place: Place
+    entry: WindowEntry
 
 
 class _Batch:
-    """Calls that were submitted together."""
+    """Calls that were submitted as one run."""
 
     def __init__(self, run: Run, running: dict[TaskId, _Running]) -> None:
         self.run = run
         self.running = running
-        self.places = [each.place for each in running.values()]
+        self.entries = [each.entry for each in running.values()]
         self.seen = 0
         self.measured = 0
 
 
 class ClusterExecutor(Executor):
-    """Runs calls on a cluster; made by `cluster.as_executor()`.
+    """Runs calls on a cluster; returned by `Cluster.as_executor`.
 
     Parameters
     ----------
-    cluster : Cluster
-        Where they run.
+    runs : RunManager
+        Submits the calls.
     options : dict
-        Settings of every task, as for `Workflow.add`.
+        Options for every task, as for `Workflow.add`.
+    is_autoscaled : callable
+        Returns whether `Cluster.adapt` is in use.
     """
 
     def __init__(self, runs: RunManager, options: dict[str, Any], is_autoscaled: Callable[[], bool]) -> None:
@@ -107,13 +109,13 @@ class ClusterExecutor(Executor):
         self._group = node.group
         self._settings = {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
         self._birthplace = Birthplace("an executor", "call as_executor() of a cluster that was opened there")
-        self._news = free_in_children(threading.Condition())
+        self._condition = free_in_children(threading.Condition())
         self._waiting: deque[_Call] = deque()
-        self._admitted: list[tuple[_Call, Place]] = []
+        self._admitted: list[tuple[_Call, WindowEntry]] = []
         self._changed: list[_Batch] = []
         self._window = CallWindow(slots=1)
-        self._looked_at = 0.0
-        self._look([])
+        self._updated_at = 0.0
+        self._update_window([])
         self._thread: threading.Thread | None = None
         self._is_closed = False
         self._last_caller: _Caller | None = None
@@ -122,7 +124,7 @@ class ClusterExecutor(Executor):
 
     @property
     def _max_workers(self) -> int:
-        """How many calls the cluster runs at once; Dask and others ask an executor for it."""
+        """The number of calls that the cluster runs at once. Dask and other libraries read this attribute."""
         return self._backend.read(self._count_slots)
 
     def _count_slots(self) -> int:
@@ -130,14 +132,15 @@ class ClusterExecutor(Executor):
         return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Run a call on the cluster; its future raises what it raises, and can be cancelled while it waits for a slot.
+        """Schedule a call on the cluster and return its future.
 
-        As with Python's own pools, do not change the arguments until the call has finished.
+        The future can be cancelled while the call waits for a slot. As with the standard executors, do
+        not modify the arguments until the call has finished.
         """
         return self._submit(self._caller(), fn, args, kwargs)
 
     def _caller(self) -> _Caller:
-        """Describe the calling code; equal descriptions in a row are one object."""
+        """Describe the calling context. Consecutive equal descriptions are the same object."""
         spans = spans_here()
         facts = level_here(), spans.traceparent() if spans else "", CallerSettings.capture()
         last = self._last_caller
@@ -152,7 +155,7 @@ class ClusterExecutor(Executor):
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = Future()
-        with self._news:
+        with self._condition:
             if self._is_closed:
                 raise RuntimeError(
                     "cannot schedule new futures after shutdown: the executor was shut down; cluster.as_executor() "
@@ -164,7 +167,7 @@ class ClusterExecutor(Executor):
                 self._thread = thread
             self._waiting.append(_Call(future, fn, args, kwargs, caller))
             if self._admit() or len(self._waiting) == 1:
-                self._news.notify_all()
+                self._condition.notify_all()
         return future
 
     def map(
@@ -175,25 +178,26 @@ class ClusterExecutor(Executor):
         chunksize: int = 1,
         buffersize: int | None = None,
     ) -> Iterator[T]:
-        """Call a function with each item, as the built-in `map` does.
+        """Call a function on each item, like the built-in `map`.
 
         Parameters
         ----------
         fn : callable
-            What to call.
+            The function.
         *iterables : iterable
-            The function gets an item of each.
+            The function gets one item of each.
         timeout : float, optional
             Seconds from now after which the iterator raises `TimeoutError` instead of waiting.
         chunksize : int
-            How many items a task takes.
+            The number of items per task.
         buffersize : int, optional
-            How many tasks are submitted ahead of the result that is read. By default all are submitted at once.
+            The number of tasks that are submitted ahead of the result being read. By default all are
+            submitted at once.
 
         Returns
         -------
         iterator
-            The results in order. When it raises or is closed, the calls that still wait are cancelled.
+            The results in order. If it raises or is closed, the calls that are still waiting are cancelled.
         """
         if chunksize < 1:
             raise ValueError(f"chunksize must be 1 or more, not {chunksize!r}")
@@ -215,17 +219,17 @@ class ClusterExecutor(Executor):
         return results if chunksize == 1 else _flattened(results)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more calls; the cluster goes on.
+        """Stop accepting calls. The cluster keeps running.
 
         Parameters
         ----------
         wait : bool
-            Return only when all calls have finished. The program does not exit before that in any case.
+            Return only when all calls have finished. The program does not exit before then in any case.
         cancel_futures : bool
             Cancel the calls that are not running.
         """
         unwanted: list[Future[Any]] = []
-        with self._news:
+        with self._condition:
             self._is_closed = True
             if cancel_futures:
                 unwanted = [call.future for call in self._waiting]
@@ -238,13 +242,13 @@ class ClusterExecutor(Executor):
             thread.join()
 
     def _wake(self) -> threading.Thread | None:
-        """Have the thread check whether it may end, and return it."""
-        with self._news:
-            self._news.notify_all()
+        """Wake the thread so that it checks whether it can exit, and return it."""
+        with self._condition:
+            self._condition.notify_all()
             return self._thread
 
     def _admit(self) -> bool:
-        """Mark the waiting calls as running for which there is room; return whether any call is to be submitted."""
+        """Move waiting calls into the window while it has room; return whether any call needs to be submitted."""
         waiting, window = self._waiting, self._window
         if waiting and window.is_low:
             while waiting and window.has_room:
@@ -263,29 +267,31 @@ class ClusterExecutor(Executor):
             pass
 
     def _step(self) -> bool:
-        """Wait for something to do, and do it; return whether the thread is still needed."""
-        with self._news:
+        """Wait for work and do it; return whether the thread is still needed."""
+        with self._condition:
             if not (self._admit() or self._changed):
                 idle_secs = 0.0 if self._is_closed or _exiting.is_set() else IDLE_SECS
-                self._news.wait(POLL_SECS if self._waiting else None if self._window.count else idle_secs)
+                self._condition.wait(
+                    POLL_SECS if self._waiting else None if self._window.count else idle_secs
+                )
             admitted, self._admitted = self._admitted, []
             changed, self._changed = self._changed, []
             if not (changed or self._window.count or self._waiting):
                 self._thread = self._last_caller = None
                 return False
-        alike: dict[int, list[tuple[_Call, Place]]] = {}
+        by_caller: dict[int, list[tuple[_Call, WindowEntry]]] = {}
         for each in admitted:
-            alike.setdefault(id(each[0].caller), []).append(each)
-        for calls in alike.values():
-            self._hand_over(calls)
+            by_caller.setdefault(id(each[0].caller), []).append(each)
+        for calls in by_caller.values():
+            self._submit_batch(calls)
         for batch in changed:
             self._deliver(batch)
-        if self._waiting and (changed or time.monotonic() > self._looked_at + POLL_SECS):
-            self._look(changed)
+        if self._waiting and (changed or time.monotonic() > self._updated_at + POLL_SECS):
+            self._update_window(changed)
         return True
 
-    def _look(self, batches: list[_Batch]) -> None:
-        """Tell the window how many slots the cluster has, and how long the latest calls of some batches took."""
+    def _update_window(self, batches: list[_Batch]) -> None:
+        """Update the window with the cluster's slot count and the durations of the latest calls of some batches."""
 
         def read() -> tuple[int, list[list[AttemptRow]]]:
             runs = self._backend.plane().runs
@@ -294,30 +300,30 @@ class ClusterExecutor(Executor):
             ]
 
         slots, attempts = self._backend.read(read)
-        with self._news:
+        with self._condition:
             # `cluster.adapt` adds a worker only while a task waits at the masters.
             self._window.slots = slots + self._is_autoscaled()
             for batch, rows in zip(batches, attempts, strict=True):
                 batch.measured += len(rows)
                 for row in rows:
-                    if row.task < len(batch.places):  # else it belongs to a workflow that a call returned
-                        self._window.note_duration(batch.places[row.task], row.finished - row.started)
-        self._looked_at = time.monotonic()
+                    if row.task < len(batch.entries):  # else it belongs to a workflow that a call returned
+                        self._window.note_duration(batch.entries[row.task], row.finished - row.started)
+        self._updated_at = time.monotonic()
 
-    def _hand_over(self, calls: list[tuple[_Call, Place]]) -> None:
-        """Submit calls of one caller as one run."""
+    def _submit_batch(self, calls: list[tuple[_Call, WindowEntry]]) -> None:
+        """Submit calls from one context as one run."""
         first = calls[0][0]
         flow, running = Workflow(name_of(first.fn)), {}
-        for call, place in calls:
+        for call, entry in calls:
             try:
                 task = flow.add(call.fn, *call.args, kwargs=call.kwargs)
             except Exception as error:
-                self._fail([_Running(call.future, place)], error)
+                self._fail([_Running(call.future, entry)], error)
                 continue
             # Not as options of `add`, which refuses those that the function has a parameter for.
             for setting, value in self._settings.items():
                 setattr(task.node, setting, value)
-            running[task.id] = _Running(call.future, place)
+            running[task.id] = _Running(call.future, entry)
         if not running:
             return
         try:
@@ -326,7 +332,7 @@ class ClusterExecutor(Executor):
             if isinstance(error, Unpicklable | InvalidConfig) and len(running) > 1:
                 for each in calls:  # only one of them may be to blame
                     if not each[0].future.done():
-                        self._hand_over([each])
+                        self._submit_batch([each])
                 return
             if isinstance(error, NoQuorum | Unknown):
                 self._fail_waiting(error)
@@ -335,7 +341,7 @@ class ClusterExecutor(Executor):
         self._follow(_Batch(run, running))
 
     def _submit_run(self, flow: Workflow, settings: CallerSettings) -> Run:
-        """Submit a workflow. Work that has begun waits for a leader as a run does, however long that takes."""
+        """Submit a workflow. Once the masters have accepted any call, retry for as long as there is no leader."""
         key = None
         while True:
             began = time.monotonic()
@@ -346,39 +352,41 @@ class ClusterExecutor(Executor):
                 if not self._window.was_answered:
                     raise
                 key = getattr(error, "key", key)
-                with self._news:
-                    self._news.wait(POLL_SECS)
+                with self._condition:
+                    self._condition.wait(POLL_SECS)
             else:
                 self._window.note_round_trip(time.monotonic() - began)
                 return run
 
     def _follow(self, batch: _Batch) -> None:
-        """Be told when more of the batch has ended."""
+        """Wake the thread when more calls of the batch have finished."""
 
-        def tell(_: object) -> None:
-            with self._news:
+        def wake(_: object) -> None:
+            with self._condition:
                 self._changed.append(batch)
-                self._news.notify_all()
+                self._condition.notify_all()
 
-        progress_of(batch.run).when_changed(batch.seen).add_done_callback(tell)
+        progress_of(batch.run).when_changed(batch.seen).add_done_callback(wake)
 
     def _deliver(self, batch: _Batch) -> None:
-        """Give the futures what has ended since the last time."""
+        """Complete the futures of the calls that have finished since the last delivery."""
         run = progress_of(batch.run)
-        is_over = run.done  # asked first: what ends in between is then told next time
+        is_over = run.done  # read first: tasks that settle in between are delivered next time
         settled = run.settled[batch.seen :]
         batch.seen += len(settled)
         ended = [(at, each) for at in settled if (each := batch.running.pop(run.ids[at], None))]
         self._leave([each for _, each in ended])
         reader = ResultReader(self._runs, run, [at for at, _ in ended])
-        endings = [_ending(each.future, reader, at) for at, each in ended]  # a lost result needs its call
+        completers = [
+            _completer(each.future, reader, at) for at, each in ended
+        ]  # a lost result needs its call
         if run.ok:  # the calls of a run that failed stay, for `run.rerun` and `run.retry`
             flow = run.flow
             self._runs.release_calls(run)
             # A workflow refers to itself, so it would hold the arguments until the next garbage collection.
             vars(flow).update(vars(run.flow))
-        for end in endings:
-            end()
+        for complete in completers:
+            complete()
         if batch.running and not is_over:
             self._follow(batch)
         elif batch.running:
@@ -386,10 +394,13 @@ class ClusterExecutor(Executor):
             self._fail(list(batch.running.values()), lost)
 
     def _leave(self, ended: list[_Running]) -> None:
-        """Take calls out of the window; their futures end afterwards, so that the caller's next call finds room."""
-        with self._news:
+        """Remove calls from the window.
+
+        Their futures complete afterwards, so that the caller's next call finds room.
+        """
+        with self._condition:
             for each in ended:
-                self._window.leave(each.place)
+                self._window.leave(each.entry)
             if not (self._window.count or self._waiting):
                 self._window.reset()
 
@@ -402,15 +413,15 @@ class ClusterExecutor(Executor):
         """Fail all waiting calls at once, instead of letting each wait for masters that do not answer."""
         error = NoQuorum("the call was not started, because no majority of masters answers; submit it again")
         error.__cause__ = cause
-        with self._news:
+        with self._condition:
             waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             if call.future.set_running_or_notify_cancel():
                 call.future.set_exception(error)
 
 
-def _ending(future: Future[Any], reader: ResultReader, at: int) -> Callable[[], None]:
-    """Return a call that ends a future as its task did; an exception of the function's is the future's own."""
+def _completer(future: Future[Any], reader: ResultReader, at: int) -> Callable[[], None]:
+    """Return a function that completes a future with its task's result, or with the exception that the call raised."""
     try:
         return functools.partial(future.set_result, reader.read(at))
     except TaskFailed as error:
@@ -469,7 +480,7 @@ def _finish_at_exit() -> None:
 
 def _finish_all() -> None:
     _exiting.set()
-    # A call or a callback may give more work to another executor.
+    # A call or a callback may submit more work to another executor.
     while threads := [thread for each in list(_executors) if (thread := each._wake()) and thread.is_alive()]:
         for thread in threads:
             thread.join()

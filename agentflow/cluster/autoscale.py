@@ -1,7 +1,6 @@
-"""Workers that come when work waits, and go when there is none.
+"""Adds workers when tasks are waiting, and removes them when they are idle.
 
-Law: it only ever adds a worker where a task waits that the new one could run, and only ever takes one away
-that has been idle for a while, between the two limits it was given.
+A worker is added only if it could run one of the waiting tasks, or to reach the minimum.
 """
 
 from __future__ import annotations
@@ -22,23 +21,21 @@ from agentflow.ids import NodeId
 
 _log = logging.getLogger("agentflow")
 
-LOOK_SECS = 0.1
-"""How often it looks."""
+POLL_SECS = 0.1
+"""The interval between scaling decisions."""
 
 
 class Adaptive:
-    """Keeps the number of a group's workers between two limits; made by `cluster.adapt`.
+    """Keeps the number of workers in a group between two limits; returned by `Cluster.adapt`.
 
-    Parameters
+    Attributes
     ----------
-    cluster : Cluster
-        Whose workers.
     least, most : int
-        The limits.
+        The minimum and maximum number of workers.
     group : str
-        Of which group.
+        The group.
     idle_secs : float
-        How long a worker is idle before it goes.
+        How long a worker must be idle before it is removed.
     """
 
     def __init__(
@@ -51,12 +48,12 @@ class Adaptive:
                 field="most",
             )
         if idle is None or not idle >= 0:
-            raise InvalidConfig(f"idle_secs={idle_secs!r} is no time", field="idle_secs")
+            raise InvalidConfig(f"idle_secs={idle_secs!r} is not a duration", field="idle_secs")
         self.least, self.most, self.group, self.idle_secs = low, high, group, idle
         self._backend, self._membership = backend, membership
         self._idle_since: dict[NodeId, float] = {}
         self._end = threading.Event()
-        self._thread = threading.Thread(target=self._keep, name="agentflow-adapt", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="agentflow-adapt", daemon=True)
         self._thread.start()
 
     def __repr__(self) -> str:
@@ -64,28 +61,28 @@ class Adaptive:
         return f"<Adaptive {self.group!r}: {self.least} to {self.most} workers{ended}>"
 
     def stop(self) -> None:
-        """Adapt no more; the workers that are there stay."""
+        """Stop scaling, and keep the current workers."""
         self._end.set()
         if self._thread is not threading.current_thread():
             self._thread.join()
 
-    def _keep(self) -> None:
-        while not self._end.wait(LOOK_SECS):
-            # A cluster without a leader, or one that is being closed, is looked at again later.
+    def _run(self) -> None:
+        while not self._end.wait(POLL_SECS):
+            # Without a leader, or while the cluster is closing, try again at the next interval.
             with contextlib.suppress(AgentflowError):
                 self._adapt()
 
     def _adapt(self) -> None:
         backend = self._backend
-        mine = [each for each, spec in backend.deployment.worker_specs.items() if spec.group == self.group]
-        waiting, idle = backend.read(lambda: look(backend.plane(), self.group, mine))
-        if len(mine) < self.least or (waiting and len(mine) < self.most):
+        workers = [each for each, spec in backend.deployment.worker_specs.items() if spec.group == self.group]
+        waiting, idle = backend.read(lambda: demand_of(backend.plane(), self.group, workers))
+        if len(workers) < self.least or (waiting and len(workers) < self.most):
             _log.info("%d tasks wait for group %r: one more worker", waiting, self.group)
             self._membership.add_worker(self.group)
             return
         now = time.monotonic()
         self._idle_since = {each: self._idle_since.get(each, now) for each in idle}
-        if waiting or len(mine) <= self.least:
+        if waiting or len(workers) <= self.least:
             return
         for worker, since in self._idle_since.items():
             if now - since >= self.idle_secs:
@@ -93,8 +90,8 @@ class Adaptive:
                 return
 
 
-def look(plane: Plane, group: str, workers: list[NodeId]) -> tuple[int, list[NodeId]]:
-    """How many tasks wait that a plain worker of the group could run, and which of its workers are idle."""
+def demand_of(plane: Plane, group: str, workers: list[NodeId]) -> tuple[int, list[NodeId]]:
+    """Return the number of waiting tasks that a default worker of the group could run, and the group's idle workers."""
     plain = new_worker_state(WorkerSpec(group).registration("plain", 0), 0.0)
     waiting = sum(
         len(lane.tasks)

@@ -1,9 +1,12 @@
-"""How many calls of an executor are on the cluster at once; the others wait in the executor, where they can be cancelled.
+"""Limits how many calls of an executor are on the cluster at once.
 
-Law: every slot can have a call. Beyond that, only calls that are expected to start within a moment are let in.
+The others wait in the executor, where they can be cancelled.
 
-A call occupies one slot, or a fraction of one if the last calls of its function were brief. One call for each slot would
-cost a round trip to the masters for each, which is a hundred times the work of a small call.
+Every slot can have a call. Beyond that, calls are admitted only if they are expected to start soon.
+
+A call occupies one slot, or a fraction of one if recent calls of its function were short. Admitting one
+call per slot would cost a round trip to the masters for each, which is a hundred times the work of a
+small call.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-__all__ = ["CallWindow", "Place"]
+__all__ = ["CallWindow", "WindowEntry"]
 
 AHEAD_SECS: Final = 0.25
 ROUND_TRIPS: Final = 12
@@ -21,8 +24,8 @@ ROUND_TRIPS: Final = 12
 AVERAGED: Final = 32
 """The estimated duration of a call is a moving average over about this many."""
 
-LEAST_SECS: Final = 5e-5
-"""What a call costs beside its function."""
+OVERHEAD_SECS: Final = 5e-5
+"""The overhead of a call, apart from its function."""
 
 
 @dataclass(slots=True)
@@ -32,8 +35,8 @@ class _Function:
     measured: int = 0
 
 
-class Place(NamedTuple):
-    """A call in the window, and the part of a slot that it occupies."""
+class WindowEntry(NamedTuple):
+    """A call in the window, and the fraction of a slot that it occupies."""
 
     function: _Function
     share: float
@@ -53,9 +56,9 @@ class CallWindow:
     --------
     >>> window = CallWindow(slots=1)
     >>> for _ in range(4):
-    ...     place = window.enter("f")
-    ...     window.leave(place)
-    ...     window.note_duration(place, 0.125)
+    ...     entry = window.enter("f")
+    ...     window.leave(entry)
+    ...     window.note_duration(entry, 0.125)
     >>> window.enter("f").share, window.has_room
     (0.5, True)
     """
@@ -74,7 +77,7 @@ class CallWindow:
 
     @property
     def is_low(self) -> bool:
-        """Whether it is time to fill it; brief calls cost less when many are submitted together."""
+        """Whether the window should be refilled. Short calls cost less when many are submitted together."""
         return self.has_room and (self.count < 2 * self.slots or self._load < self.slots / 2)
 
     @property
@@ -82,25 +85,25 @@ class CallWindow:
         """Whether the masters have accepted a submission since the last `reset`."""
         return self._round_trip_secs is not None
 
-    def enter(self, function: Hashable) -> Place:
+    def enter(self, function: Hashable) -> WindowEntry:
         """Add a call of a function."""
         known = self._functions.get(function)
         if known is None:
             known = self._functions[function] = _Function()
         self.count += 1
         self._load += known.share
-        return Place(known, known.share)
+        return WindowEntry(known, known.share)
 
-    def leave(self, place: Place) -> None:
+    def leave(self, entry: WindowEntry) -> None:
         """Remove a call that has ended."""
         self.count -= 1
-        self._load -= place.share
+        self._load -= entry.share
 
-    def note_duration(self, place: Place, secs: float) -> None:
+    def note_duration(self, entry: WindowEntry, secs: float) -> None:
         """Record how long a call ran on its worker."""
-        function = place.function
+        function = entry.function
         function.measured += 1
-        function.secs += (max(secs, LEAST_SECS) - function.secs) / min(function.measured, AVERAGED)
+        function.secs += (max(secs, OVERHEAD_SECS) - function.secs) / min(function.measured, AVERAGED)
         ahead_secs = max(AHEAD_SECS, ROUND_TRIPS * (self._round_trip_secs or 0.0))
         # One or two brief calls say little about the next ones.
         function.share = min(1.0, max(function.secs / ahead_secs, 1 / function.measured**3))

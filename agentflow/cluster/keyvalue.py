@@ -1,4 +1,4 @@
-"""The replicated key-value store, as a client sees it."""
+"""The client of the replicated key-value store."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from agentflow.errors import InvalidConfig
 
 
 class KeyValueClient:
-    """A client of the replicated key-value store; made by `cluster.client(name)`.
+    """A client of the replicated key-value store; returned by `Cluster.client`.
 
-    Writes go through the log and take effect once, however often they had to be sent. Reads do not: the
-    leader makes sure that it still leads (`RaftConfig(lease_reads=True)`: that nobody else can), and answers.
+    Writes go through the Raft log and take effect once, even if they are retried. Reads bypass the log:
+    the leader confirms that it is still the leader, or relies on its lease with
+    `RaftConfig(lease_reads=True)`.
     """
 
     def __init__(self, commands: Commands, name: str) -> None:
@@ -33,24 +34,24 @@ class KeyValueClient:
         Parameters
         ----------
         key : str
-            Its name.
+            The key.
         value : plain data
-            Numbers, strings, lists, dictionaries: what can be kept in a log.
+            Numbers, strings, and lists and dictionaries of these.
         timeout : float, optional
             Seconds to wait for a majority.
         """
         self._commands.send(self.id, KeySet(checked_key(key), plain_value(value)), timeout)
 
     def set_many(self, values: Mapping[str, Any], *, timeout: float | None = None) -> None:
-        """Write many keys, each as `set` does, without waiting for one before the next: ten times as fast and more.
+        """Write many keys without waiting for each in turn, which is at least ten times faster than `set`.
 
-        Other clients may see some of them and not yet others. If one cannot be written, the error's note tells how many
-        were; to call it again writes them all.
+        The writes are not atomic. If one fails, a note on the error says how many succeeded, and calling this again
+        writes them all.
 
         Parameters
         ----------
         values : mapping of str to plain data
-            What each key is to hold.
+            The new value of each key.
         timeout : float, optional
             Seconds to wait for a majority, for each key.
 
@@ -75,7 +76,7 @@ class KeyValueClient:
         self._commands.send_many(self.id, commands, sizes, timeout)
 
     def get_many(self, keys: Iterable[str], *, timeout: float | None = None) -> dict[str, Any]:
-        """Read many keys, each as `get` does, without waiting for one before the next."""
+        """Read many keys without waiting for each in turn."""
         if isinstance(keys, str) or not isinstance(keys, Iterable):
             raise InvalidConfig(f"keys must be several keys, such as a list, not {keys!r}", field="keys")
         names = [checked_key(key) for key in keys]
@@ -85,12 +86,15 @@ class KeyValueClient:
         return {name: plain_value(value) for name, value in zip(names, answers, strict=True)}
 
     def get(self, key: str, *, timeout: float | None = None) -> Any:
-        """Read a key: never older than any write that was acknowledged before; None if it was never written."""
-        # A value of the caller's own: what the masters hold must not change under them.
+        """Return the value of a key, or None if it was never written.
+
+        The read reflects every write acknowledged before it.
+        """
+        # A copy, so that the caller cannot change the masters' state.
         return plain_value(self._commands.send(self.id, KeyGet(checked_key(key)), timeout))
 
     def cas(self, key: str, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
-        """Write a key if it holds `expected`; say whether it did."""
+        """Write a key if its value is `expected`, and return whether it was written."""
         return bool(
             self._commands.send(
                 self.id, KeyCas(checked_key(key), plain_value(expected), plain_value(value)), timeout
@@ -99,16 +103,16 @@ class KeyValueClient:
 
 
 def checked_key(key: Any) -> str:
-    """Refuse a key that is not a string."""
+    """Validate a key."""
     if not isinstance(key, str):
         raise InvalidConfig(f"a key must be a string, not {key!r}", field="key")
-    if not key.isascii():  # half a character cannot be written
+    if not key.isascii():  # a lone surrogate cannot be encoded
         check_readable(KeySet(key, None))
     return key
 
 
 def plain_value(value: Any) -> Any:
-    """Copy a value, and refuse what cannot be kept in a log, before anything is sent."""
+    """Return a copy of a value; raise `InvalidConfig` if it cannot be stored in the log."""
     return _copy_and_size(value)[0]
 
 

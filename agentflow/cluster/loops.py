@@ -1,4 +1,4 @@
-"""Event loops and the people who meet them: one bridge, and one switch that is theirs to turn."""
+"""Helpers for using asyncio from a notebook."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ __all__ = ["allow_nested_loops", "run_sync"]
 
 
 def allow_nested_loops() -> None:
-    """Let your own code call `asyncio.run` in a cell, where a loop runs already.
+    """Allow your own code to call `asyncio.run` in a notebook cell, where a loop is already running.
 
-    agentflow never needs this and never does it behind your back: it cannot be undone, and it replaces
+    agentflow does not need this and never does it implicitly, because it cannot be undone and replaces
     asyncio's fast tasks by slower ones in the whole process.
 
     Examples
     --------
-    `af.allow_nested_loops()` and then `asyncio.run(main())` in a notebook cell.
+    Call `af.allow_nested_loops()`, and then `asyncio.run(main())` in a cell.
     """
     import nest_asyncio2
 

@@ -1,6 +1,7 @@
-"""What other tools and textbooks call the methods of a `Cluster`, a `Simulation` and a `Run`, and the arguments.
+"""The names that other libraries use for the methods and arguments of `Cluster`, `Simulation` and `Run`.
 
-Law: whatever is named here is there.
+An `AttributeError` or `TypeError` for such a name suggests the replacement. A test checks that every
+suggestion exists.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The priority queue for programs with threads and event loops.
+"""A priority queue for programs with threads and event loops.
 
-Law: no task is lost between the queue and a caller. A waiter is only told that there is a task, and takes it itself:
-if it is cancelled at any moment, the task is still in the queue, and the next waiter is told.
+No task is lost between the queue and a caller. A waiter is only woken, and takes the task itself. If it
+is cancelled at any point, the task is still in the queue and the next waiter is woken.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 def locked(method: Callable[Concatenate[TaskQueue, P], R]) -> Callable[Concatenate[PriorityTaskQueue, P], R]:
-    """Make a method hold the queue's lock."""
+    """Wrap a method so that it holds the queue's lock."""
 
     @functools.wraps(method)
     def call(self: PriorityTaskQueue, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -39,22 +39,22 @@ def locked(method: Callable[Concatenate[TaskQueue, P], R]) -> Callable[Concatena
 
 
 class QueueWaiter:
-    """A call of `dequeue_blocking` that waits, and its event loop."""
+    """A blocked call of `dequeue_blocking`, and its event loop."""
 
-    __slots__ = ("event", "loop", "told")
+    __slots__ = ("event", "is_woken", "loop")
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.event = asyncio.Event()
-        self.told = False
+        self.is_woken = False
 
-    def tell(self) -> bool:
-        """Say that there may be a task; False if its loop was closed while it waited."""
+    def wake(self) -> bool:
+        """Wake the waiter; return False if its loop has been closed."""
         try:
             self.loop.call_soon_threadsafe(self.event.set)
         except RuntimeError:
             return False
-        self.told = True
+        self.is_woken = True
         return True
 
 
@@ -81,25 +81,25 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
         self._waiters: deque[QueueWaiter] = deque()
 
     async def dequeue_blocking(self, timeout: float | None = None) -> TaskNode:  # noqa: ASYNC109
-        """Take the task with the highest score; wait for one if the queue is empty.
+        """Remove and return the task with the highest score, waiting for one if the queue is empty.
 
-        The caller that has waited longest is served first. Cancelling the call loses no task.
+        Waiters are served in order of arrival. Cancelling the call does not lose a task.
 
         Parameters
         ----------
         timeout : float, optional
-            Seconds to wait at most.
+            The maximum number of seconds to wait.
 
         Raises
         ------
         TimedOut
-            If no task came in time.
+            If no task arrives in time.
         """
-        patience = seconds(timeout)
-        if timeout is not None and (patience is None or not patience >= 0):
+        span = seconds(timeout)
+        if timeout is not None and (span is None or not span >= 0):
             raise InvalidConfig(f"timeout={timeout!r}: must be a number of seconds ≥ 0", field="timeout")
         loop = asyncio.get_running_loop()
-        limit = math.inf if patience is None else loop.time() + patience
+        limit = math.inf if span is None else loop.time() + span
         waiter: QueueWaiter | None = None
         try:
             while True:
@@ -111,11 +111,11 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
                             return task
                         if waiter is not None:
                             waiter.event.clear()
-                            waiter.told = False
+                            waiter.is_woken = False
                     if waiter is None:
                         waiter = QueueWaiter()
                         self._waiters.append(waiter)
-                        self._tell_next()
+                        self._wake_next()
                     pause = min(limit - loop.time(), self.due() - self._clock())
                 if limit <= loop.time():
                     raise TimedOut(f"no task came within {timeout:g} s; the queue is as it was")
@@ -124,17 +124,17 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
             if waiter is not None:
                 with self._lock, suppress(ValueError):
                     self._waiters.remove(waiter)
-                self._tell_next()
+                self._wake_next()
 
-    def _tell_next(self) -> None:
-        """Tell the first waiter that was not told yet, if there is a task to take."""
+    def _wake_next(self) -> None:
+        """Wake the first waiter that has not been woken, if a task is available."""
         with self._lock:
             if not self._waiters or self.peek() is None:
                 return
             for waiter in tuple(self._waiters):
-                if waiter.told:
+                if waiter.is_woken:
                     continue
-                if waiter.tell():
+                if waiter.wake():
                     return
                 self._waiters.remove(waiter)
 
@@ -144,15 +144,15 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
         with self._lock:
             super().enqueue(task, now=now)
             if self._waiters:
-                self._tell_next()
+                self._wake_next()
 
     def retry(self, task: TaskNode, error: Any = None, *, now: float | None = None) -> float | None:  # noqa: D102
         with self._lock:
             due = super().retry(task, error, now=now)
-            # Whoever waits until the next task is due must look at the clock again.
+            # The waiters must recompute their timeouts, because the retried task may be due earlier.
             for waiter in self._waiters:
-                if not waiter.told:
-                    waiter.tell()
+                if not waiter.is_woken:
+                    waiter.wake()
             return due
 
     dequeue = locked(TaskQueue.dequeue)
@@ -172,7 +172,7 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
     def __getstate__(self) -> dict[str, Any]:
         with self._lock:
             state = self.__dict__.copy()
-        # The lock and the waiters belong to this process; a copy begins with neither.
+        # The lock and the waiters belong to this process, so a copy starts without them.
         del state["_lock"], state["_waiters"]
         return state
 
@@ -181,7 +181,7 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
 
 
 async def _wait(event: asyncio.Event, seconds: float) -> None:
-    """Wait for an event, or for so long."""
+    """Wait for an event, for at most `seconds`."""
     if math.isinf(seconds):
         await event.wait()
         return

@@ -1,7 +1,7 @@
-"""One Raft node in your own hands: start it, stop it, ask it for its vote, propose to it.
+"""`RaftNode`, a single Raft node that the user starts, stops and sends requests to.
 
-`RaftNode` is the machine of `agentflow.core.raft` on agentflow's loop, with a network and a disk. A cluster
-uses the same machine without this wrapper.
+It runs the state machine of `agentflow.core.raft` on agentflow's loop, with a network and a disk. A
+cluster uses the same state machine without this wrapper.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from agentflow.transport.network import Network
 
 
 class Proposer:
-    """For a client that keeps many commands open: those of one moment go to the node together.
+    """Batches the proposals that a client makes in one turn of the loop.
 
-    It is used on agentflow's loop alone. What becomes of a command is told to its callback there: `Committed`,
-    or the error that `RaftNode.propose` would raise. Nothing limits the time that takes.
+    Use it only on agentflow's loop. Each command's callback is called there with `Committed`, or with the
+    error that `RaftNode.propose` would raise. There is no timeout.
 
     Parameters
     ----------
     node : RaftNode
-        A node that runs.
+        A running node.
     """
 
     def __init__(self, node: RaftNode) -> None:
@@ -68,18 +68,18 @@ class Proposer:
         data, callbacks = tuple(self._data), self._callbacks
         self._data, self._callbacks = [], []
 
-        def told(outcome: Any, final: bool) -> None:
+        def on_reply(outcome: Any, final: bool) -> None:
             outcomes = outcome if isinstance(outcome, tuple) else [outcome] * len(callbacks)
             for callback, each in zip(callbacks, outcomes, strict=True):
                 callback(each)
 
-        self._driver.ask(self._node, Proposal(data), told)
+        self._driver.ask(self._node, Proposal(data), on_reply)
 
 
-class _Bus:
-    """A host for all nodes on one `Network`; it ends with the last of them."""
+class _SharedHost:
+    """The host shared by all nodes on one `Network`. It is closed with the last of them."""
 
-    _of: ClassVar[weakref.WeakKeyDictionary[Network, _Bus]] = weakref.WeakKeyDictionary()
+    _of: ClassVar[weakref.WeakKeyDictionary[Network, _SharedHost]] = weakref.WeakKeyDictionary()
     _lock = free_in_children(threading.Lock())
     default = Network()
 
@@ -91,13 +91,13 @@ class _Bus:
         self.users = 0
 
     @classmethod
-    def acquire(cls, network: Network) -> _Bus:
+    def acquire(cls, network: Network) -> _SharedHost:
         with cls._lock:
-            bus = cls._of.get(network)
-            if bus is None:
-                bus = cls._of[network] = cls(network)
-            bus.users += 1
-            return bus
+            shared = cls._of.get(network)
+            if shared is None:
+                shared = cls._of[network] = cls(network)
+            shared.users += 1
+            return shared
 
     def release(self, network: Network) -> None:
         with self._lock:
@@ -108,23 +108,23 @@ class _Bus:
         self.driver.close()
 
 
-# In a forked child the nodes are the parent's; those that are started here get a host of their own.
-in_children(_Bus._of.clear)
+# In a forked child the existing nodes belong to the parent, so new nodes get a new host.
+in_children(_SharedHost._of.clear)
 
 
 class RaftNode(Viewable):
-    """One member of a Raft cluster, started and stopped by hand; `id` is its name.
+    """One member of a Raft cluster, started and stopped manually; `id` is its name.
 
     Parameters
     ----------
     node_id : str
-        Its name; one of `config.peers`, or added to them.
+        The node's name. It is added to `config.peers` if it is not among them.
     config : RaftConfig
-        Settings; by default elections within 5 s.
+        The Raft settings; by default elections happen within 5 s.
     network : Network, optional
-        The wires; nodes on the same one hear each other. By default the kernel's own.
+        Nodes on the same network can reach each other. By default they share one per process.
     storage : Disk, optional
-        What it keeps term, vote and log on; by default memory that outlives `stop`.
+        Stores the term, the vote and the log; by default in memory, where they survive `stop`.
     apply : callable, optional
         Called with each committed command's bytes, in order, on agentflow's loop.
 
@@ -165,43 +165,43 @@ class RaftNode(Viewable):
                 f"storage={storage!r} is not a disk; give for example agentflow.storage.SqliteDisk(path, {node_id!r})",
                 field="storage",
             )
-        if (whose := getattr(storage, "node_id", node_id)) != node_id:
+        if (owner := getattr(storage, "node_id", node_id)) != node_id:
             raise InvalidConfig(
-                f"{storage!r} holds the votes and the log of {whose}, so {node_id} cannot use it; give it a disk of its own",
+                f"{storage!r} holds the votes and the log of {owner}, so {node_id} cannot use it; give it a disk of its own",
                 field="storage",
             )
         self.id = node_id
         self.config = config if config is not None else RaftConfig()
-        self.network = network if network is not None else _Bus.default
+        self.network = network if network is not None else _SharedHost.default
         self.storage = storage if storage is not None else MemoryDisk(node_id)
         self._apply = apply
-        self._bus: _Bus | None = None
+        self._shared: _SharedHost | None = None
 
     async def start(self) -> None:
-        """Come to life from what its disk holds; it is there when this returns.
+        """Start the node from the contents of its disk, and return once it is running.
 
         Raises
         ------
         Refused
-            If a node of this name is on the network already.
+            If a node of this name is already on the network.
         StorageFailed
-            If the disk cannot be read, or what it holds cannot be trusted: the node stays down.
+            If the disk cannot be read or is corrupt. The node stays down.
         """
-        if self._bus is not None:
+        if self._shared is not None:
             raise Refused(f"{self.id} is running; stop it before it is started again")
-        bus = await asyncio.to_thread(_Bus.acquire, self.network)
+        shared = await asyncio.to_thread(_SharedHost.acquire, self.network)
         try:
-            bus.driver.call(bus.host.add, self.id, self._make, self.storage)
+            shared.driver.call(shared.host.add, self.id, self._make, self.storage)
         except BaseException:
-            bus.release(self.network)
+            shared.release(self.network)
             raise
-        self._bus = bus
+        self._shared = shared
         try:
-            await self._ask(Hello(), patient=True)
+            await self._ask(Hello(), no_timeout=True)
         except BaseException as error:
             await self.stop()
             if isinstance(error, PeerDown):
-                await asyncio.to_thread(self.storage.load)  # says why
+                await asyncio.to_thread(self.storage.load)  # raises the reason
             raise
 
     def _make(self, node_id: NodeId, stored: Stored | None, incarnation: int, now: float) -> Member:
@@ -209,30 +209,30 @@ class RaftNode(Viewable):
         return Member(raft, self._apply)
 
     async def stop(self) -> None:
-        """Go down; the disk is kept. A second time does nothing."""
-        bus, self._bus = self._bus, None
-        if bus is not None and bus.driver.birthplace.is_here:
-            bus.driver.call(bus.host.remove, self.id)
-            await asyncio.to_thread(bus.release, self.network)
+        """Stop the node and keep its disk. Stopping twice does nothing."""
+        shared, self._shared = self._shared, None
+        if shared is not None and shared.driver.birthplace.is_here:
+            shared.driver.call(shared.host.remove, self.id)
+            await asyncio.to_thread(shared.release, self.network)
 
     async def start_election(self) -> None:
-        """Stand for election now, as if the time-out had come."""
+        """Start an election now, as if the election timeout had expired."""
         await self._ask(Nudge(Campaign()))
 
     async def send_heartbeats(self) -> None:
-        """Have the leader tell its followers at once that it is alive.
+        """Send heartbeats to the followers now.
 
         Raises
         ------
         NotLeader
-            If it does not lead.
+            If this node is not the leader.
         """
         if not self.is_leader():
             raise NotLeader(
                 f"{self.id} does not lead, so it has no heartbeats to send", leader=self.get_leader()
             )
-        bus = self._running()
-        bus.driver.call(self._beat)
+        shared = self._running()
+        shared.driver.call(self._beat)
 
     def _beat(self) -> None:
         member = self._member()
@@ -240,41 +240,41 @@ class RaftNode(Viewable):
         self._running().host.post(self.id, Woken())
 
     async def handle_vote_request(self, request: VoteRequest) -> VoteResponse:
-        """Answer a candidate as Raft's rules say: at most one vote a term, to a log at least as good."""
+        """Answer a candidate: at most one vote per term, and only for a log at least as up to date."""
         answer: VoteResponse = await self._ask(Vote(request))
         return answer
 
     def is_leader(self) -> bool:
-        """Whether it leads, as far as it knows."""
+        """Return whether this node believes that it is the leader."""
         return bool(self._read(lambda member: member.raft.is_leader))
 
     def get_leader(self) -> NodeId | None:
-        """Whom it follows."""
+        """Return the leader that this node knows of, or None."""
         leader: NodeId | None = self._read(lambda member: member.raft.leader)
         return leader
 
     def status(self) -> RaftStatus:
-        """What it shows of itself."""
+        """Return the node's role, term and log positions."""
         status: RaftStatus = self._read(lambda member: member.raft.status())
         return status
 
     async def propose(self, command: bytes | str, forward: bool = False) -> Committed:
-        """Have a command committed.
+        """Append a command to the log and wait until it is committed.
 
         Parameters
         ----------
         command : bytes or str
-            What to append; text is encoded as UTF-8.
+            The command; text is encoded as UTF-8.
         forward : bool
-            Pass it to the leader if this node is not it.
+            If this node is not the leader, pass the command to the leader.
 
         Raises
         ------
         NotLeader
-            If this node does not lead and is not to forward; or if the command lost its place to another's.
+            If this node is not the leader and `forward` is false, or if another leader overwrote the entry.
         TimedOut
-            If a majority did not answer within `replication_timeout_ms`, or the node's disk failed: it may
-            have taken effect.
+            If a majority did not answer within `replication_timeout_ms`, or the node's disk failed. The
+            command may still have taken effect.
         """
         data = command.encode() if isinstance(command, str) else command
         if not isinstance(data, bytes) or not data:
@@ -292,10 +292,10 @@ class RaftNode(Viewable):
 
     # --- on the loop --------------------------------------------------------------------------------------
 
-    def _running(self) -> _Bus:
-        if self._bus is None:
+    def _running(self) -> _SharedHost:
+        if self._shared is None:
             raise Closed(f"{self.id} is not running; await node.start() first")
-        return self._bus
+        return self._shared
 
     def _member(self) -> Member:
         machine = self._running().host.machine(self.id)
@@ -304,19 +304,19 @@ class RaftNode(Viewable):
         assert isinstance(machine, Member)
         return machine
 
-    def _read(self, look: Callable[[Member], Any]) -> Any:
-        return self._running().driver.call(lambda: look(self._member()))
+    def _read(self, read: Callable[[Member], Any]) -> Any:
+        return self._running().driver.call(lambda: read(self._member()))
 
-    async def _ask(self, request: Any, at: NodeId | None = None, *, patient: bool = False) -> Any:
-        bus = self._running()
+    async def _ask(self, request: Any, at: NodeId | None = None, *, no_timeout: bool = False) -> Any:
+        shared = self._running()
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
 
-        def take(result: Any, final: bool) -> None:
+        def on_reply(result: Any, final: bool) -> None:
             if future.set_running_or_notify_cancel():
                 future.set_result(result)
 
-        bus.driver.ask(at or self.id, request, take)
-        limit = None if patient else self.config.replication_timeout_ms / 1000
+        shared.driver.ask(at or self.id, request, on_reply)
+        limit = None if no_timeout else self.config.replication_timeout_ms / 1000
         try:
             result = await asyncio.wait_for(asyncio.wrap_future(future), limit)
         except TimeoutError:
@@ -328,9 +328,9 @@ class RaftNode(Viewable):
         return result
 
     def __repr__(self) -> str:
-        if self._bus is None:
+        if self._shared is None:
             return f"<RaftNode {self.id} stopped>"
-        if not self._bus.driver.birthplace.is_here:
+        if not self._shared.driver.birthplace.is_here:
             return f"<RaftNode {self.id} of this process's parent>"
         try:
             status, failure = self._read(lambda member: (member.raft.status(), member.raft.failure))

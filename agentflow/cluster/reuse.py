@@ -1,6 +1,6 @@
-"""What a submission takes over from an earlier run: `submit(flow, reuse=run)`.
+"""Decides which results of an earlier run `submit(flow, reuse=run)` can take over.
 
-Law: a value is taken over only if its task would make it again; in doubt the task runs.
+A value is reused only if its task would certainly compute it again. In doubt, the task runs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 __all__ = ["reusable"]
 
 NAMES_BYTES: Final = 1 << 20
-"""Larger values are not searched for the files that they name."""
+"""Larger values are not searched for references to files."""
 
 
 def reusable(
@@ -57,11 +57,11 @@ def reusable(
         except (
             ObjectLost,
             Unpicklable,
-        ):  # it is made again when a task needs it, or only workers can read it
+        ):  # it is recomputed when needed, or only workers can unpickle it
             return True
 
-    there = _up_to_date(run, flow, same, has_its_files)
-    found = {task: made[task] for task in there if task in made}
+    current = _up_to_date(run, flow, same, has_its_files)
+    found = {task: made[task] for task in current if task in made}
     if found and (kind := _other_settings(table.settings, CallerSettings.capture())):
         warn_of_doubts(dict.fromkeys(found, f"the earlier run had other settings ({kind})"))
         return {}
@@ -70,7 +70,7 @@ def reusable(
 
 
 def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
-    """Name a kind of library settings that is not known to be the same, if there is one."""
+    """Return a kind of library settings that may differ between two submissions; empty if current is none."""
     for kind in sorted({*was.values, *now.values}):
         before, after = (mark_of(each.values.get(kind)) for each in (was, now))
         if not before or before != after:
@@ -79,36 +79,37 @@ def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
 
 
 def _sizes_of(backend: Backend, run_id: RunId) -> dict[AttemptId, int]:
-    """How large the values are that the attempts of a run made."""
+    """Return the size of the value of each attempt of a run."""
 
-    def look() -> dict[AttemptId, int]:
+    def read() -> dict[AttemptId, int]:
         run = backend.plane().runs.get(run_id)
         return {} if run is None else {row.attempt: row.bytes for row in run.history}
 
-    return backend.read(look)
+    return backend.read(read)
 
 
 def _up_to_date(
     run: RunProgress, flow: Workflow, tasks: Iterable[TaskId], has_its_files: Callable[[TaskId], bool]
 ) -> Iterator[TaskId]:
-    """Yield those of a run's tasks for which nothing else would come of the tasks before them this time.
+    """Yield those unchanged tasks whose dependencies would also have the same outcomes this time.
 
-    Only a task with a trigger rule of its own, such as `when="all_done"`, may have run without the values of some, which a
-    retry or this submission makes. For others it does not matter which attempt made a value: one that was let go is made
-    again for whoever needs it. `tasks` has those first that others wait for.
+    A task with its own trigger rule, such as `when="all_done"`, may have run without the values of some
+    dependencies, which a retry or this submission then produced. For other tasks it does not matter which
+    attempt produced an input, because a released value is recomputed when it is needed. `tasks` is in
+    topological order.
     """
-    alike: set[TaskId] = set()
-    position, state, maker = run.position, run.states, run.attempts
+    up_to_date: set[TaskId] = set()
+    position, state, attempts = run.position, run.states, run.attempts
     for task in tasks:
         at, needs = position[task], flow.tasks[task]
         before = needs.dependencies
-        if state[at] not in (StateCode.COMPLETED, StateCode.SKIPPED) or not alike.issuperset(before):
+        if state[at] not in (StateCode.COMPLETED, StateCode.SKIPPED) or not up_to_date.issuperset(before):
             continue
-        if at in run.errors:  # it had nothing to do, and may have now
+        if at in run.errors:  # it skipped itself, and may not this time
             continue
         is_tolerant = needs.when is not TriggerRule.ALL_SUCCESS and state[at] == StateCode.COMPLETED
-        if is_tolerant and any(maker[position[each]] > maker[at] for each in before):
+        if is_tolerant and any(attempts[position[each]] > attempts[at] for each in before):
             continue
         if has_its_files(task):
-            alike.add(task)
+            up_to_date.add(task)
             yield task

@@ -1,7 +1,8 @@
-"""Work that is submitted again and again, at times of the clock on the wall.
+"""Submits work periodically, by the wall clock.
 
-Law: a time of a schedule has one run, however many programs keep the schedule, and however often they are started again:
-its idempotency key is made of the schedule's name and that time, and the masters decide whether it starts; see `ticks`.
+Each due time has exactly one run, no matter how many programs keep the schedule or how often they
+restart. Its idempotency key consists of the schedule's name and the time, and the masters decide whether
+it starts; see `agentflow.core.control.ticks`.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ __all__ = ["Schedule", "next_time", "replace_schedules"]
 
 _log = logging.getLogger("agentflow")
 
-LOOK_SECS: Final = 20.0
-"""The clock is looked at again so often: somebody may set it, or the machine may have slept."""
+POLL_SECS: Final = 20.0
+"""The longest sleep between readings of the clock, which may be changed or jump after a suspend."""
 
-AGAIN_SECS: Final = 2.0
-"""How long to wait where no majority of masters could be reached."""
+RETRY_SECS: Final = 2.0
+"""The delay before retrying when no majority of masters is reachable."""
 
 
 def next_time(after: float, every: float | None, cron: Cron | None, zone: dt.tzinfo | None = None) -> float:
-    """Return when a schedule is next due, in seconds since 1970, as is the time after which.
+    """Return the first due time after `after`. Both are Unix times.
 
     Examples
     --------
@@ -57,12 +58,12 @@ def next_time(after: float, every: float | None, cron: Cron | None, zone: dt.tzi
 
 
 class Schedule:
-    """Submits work whenever it is due; made by `cluster.schedule`.
+    """Submits work whenever it is due; returned by `Cluster.schedule`.
 
     Attributes
     ----------
     name : str
-        What tells it from the cluster's other schedules.
+        Identifies it among the cluster's schedules.
     last : Run or None
         The run that it submitted last.
     """
@@ -89,7 +90,7 @@ class Schedule:
             )
         self.name = name or default_name(work)
         self._digest = "" if name else work_digest(work)
-        """Lets the masters notice other work under this name; empty if the caller chose the name."""
+        """Lets the masters detect different work under this name; empty if the caller chose the name."""
         self._cell = current_cell()
         self.last: Run | None = None
         self._runs, self._work = runs, work
@@ -97,18 +98,18 @@ class Schedule:
         self._every, self._cron = span, None if cron is None else Cron(cron)
         self._zone = None if timezone is None else _zone(timezone)
         self._seen = time.time()
-        """What the clock said last."""
+        """The last reading of the clock."""
         self._due = self._after(self._seen)
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._keep, name="agentflow-schedule", daemon=True)
 
     def start(self) -> None:
-        """Submit from now on."""
+        """Start submitting."""
         self._thread.start()
 
     @property
     def next(self) -> dt.datetime:
-        """When it is next due."""
+        """The next due time."""
         return dt.datetime.fromtimestamp(self._due, self._zone or dt.UTC).astimezone(self._zone)
 
     def wait(self) -> None:
@@ -116,17 +117,17 @@ class Schedule:
         self._thread.join()
 
     def stop(self) -> None:
-        """Submit no more; a run that is under way goes on."""
+        """Stop submitting. An unfinished run continues."""
         self.end()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
 
     def end(self) -> None:
-        """Stop without waiting for a submission that may be on its way to the masters."""
+        """Stop without waiting for a submission that is in progress."""
         self._end.set()
 
     def is_successor_of(self, other: Schedule) -> bool:
-        """Whether the caller surely means this schedule to take the place of another one."""
+        """Return whether this schedule is clearly meant to replace another."""
         if not self._digest:
             return self.name == other.name
         if self._cell and other._cell and self._cell[0] == other._cell[0] and self._cell != other._cell:
@@ -139,14 +140,14 @@ class Schedule:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether it submits no more."""
+        """Whether the schedule has stopped."""
         return self._end.is_set()
 
     def _when(self) -> str:
         return f"every {self._every:g} s" if self._cron is None else self._cron.line
 
     def _latest(self, now: float) -> float:
-        """Return the last of the times from `_due` to `now`: after a sleep, one run stands for all that were missed."""
+        """Return the last due time from `_due` to `now`: after a suspend, one run covers all missed times."""
         span = 1.0
         while (due := self._after(max(now - span, self._due))) > now:
             if now - span <= self._due:
@@ -161,9 +162,9 @@ class Schedule:
 
     def _keep(self) -> None:
         pause = 0.0
-        while not self._end.wait(max(pause, min(LOOK_SECS, self._due - time.time()))):
+        while not self._end.wait(max(pause, min(POLL_SECS, self._due - time.time()))):
             pause, before, self._seen = 0.0, self._seen, time.time()
-            if self._seen < before - LOOK_SECS:  # somebody has set it back, perhaps by years
+            if self._seen < before - POLL_SECS:  # the clock was set back, perhaps by years
                 self._due = self._after(self._seen)
             if self._seen < self._due:
                 continue
@@ -179,14 +180,17 @@ class Schedule:
                 if self._end.is_set():
                     return
                 _log.warning("schedule %r: %s; it is submitted again under the same key", self.name, error)
-                pause = AGAIN_SECS
+                pause = RETRY_SECS
                 continue
             except Exception:
                 _log.exception("schedule %r could not submit its work", self.name)
             self._due = self._after(max(self._due, time.time()))
 
     def submit(self, due: float) -> Run | None:
-        """Submit the run of a time, unless the one before it is still under way; asked again, it is the same run."""
+        """Submit the run for a due time, unless the previous run is unfinished.
+
+        Calling it again returns the same run.
+        """
         backend = self._runs.backend
         backend.check_open()
         moment = dt.datetime.fromtimestamp(due, dt.UTC).isoformat(timespec="milliseconds")
@@ -239,7 +243,7 @@ def replace_schedules(schedules: list[Schedule], new: Schedule) -> list[Schedule
 
 
 class _LocalZone(dt.tzinfo):
-    """The machine's time zone, with its changes of the clocks; `astimezone()` gives only the offset of one moment."""
+    """The machine's time zone, including daylight saving time; `astimezone()` has only the offset at one moment."""
 
     def utcoffset(self, moment: dt.datetime | None) -> dt.timedelta | None:
         return None if moment is None else moment.replace(tzinfo=None).astimezone().utcoffset()

@@ -1,6 +1,6 @@
-"""The default name of a schedule, and whether two schedules have the same work.
+"""Derives the default name of a schedule, and compares the work of two schedules.
 
-Law: a name depends only on code and immutable values, so it is the same in every program and each time a cell runs.
+A name depends only on code and immutable values, so it is the same in every program and each time a cell runs.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def plain_name(work: Work) -> str:
 
 
 def default_name(work: Work) -> str:
-    """Return the name of the work, with a digest for a lambda or partial, whose names say too little.
+    """Return the name of the work, with a digest for a lambda or partial, whose names are not distinctive.
 
     Examples
     --------
@@ -51,15 +51,15 @@ def default_name(work: Work) -> str:
 
 
 def digest_of(work: Work) -> str:
-    """Return a short digest of the code and immutable arguments; of other objects only the type counts."""
+    """Return a short digest of the code and immutable arguments. Other objects contribute only their type."""
     parts = [each if type(each) is str else type(each).__name__ for each in _parts(work, {}, (tuple,))]
     return hashlib.sha256(ascii(parts).encode()).hexdigest()[:8]
 
 
 def work_digest(work: Work) -> str:
-    """Return `digest_of`, extended by the source of the program's own modules that the work is in or names.
+    """Return `digest_of`, extended by the source of the user's modules that the work is defined in or refers to.
 
-    Two projects can have equal calls of `utils.report` and mean different work.
+    Two projects can make identical calls of `utils.report` and mean different work.
     """
     seen: dict[int, Any] = {}
     used = list(_parts(work, seen, (tuple,)))
@@ -80,13 +80,13 @@ def work_digest(work: Work) -> str:
 
 
 def is_same_work(old: Work, new: Work) -> bool:
-    """Whether both surely run the same code with the same arguments."""
+    """Return whether both certainly run the same code with the same arguments."""
     pairs = zip_longest(*(_parts(each, {}, (tuple, list, dict)) for each in (old, new)))
     return all(one is other or (type(one) is type(other) is str and one == other) for one, other in pairs)
 
 
 def _parts(value: Any, seen: dict[int, Any], containers: tuple[type, ...]) -> Iterator[Any]:
-    """Yield strings that describe a value, and the objects in it that are not looked into."""
+    """Yield strings that describe a value, and the opaque objects in it."""
     if isinstance(value, _SHOWN_BY_REPR):
         yield repr(value)
     elif isinstance(value, ModuleType):
@@ -104,7 +104,7 @@ def _parts(value: Any, seen: dict[int, Any], containers: tuple[type, ...]) -> It
 
 
 def _contents(value: Any, containers: tuple[type, ...]) -> list[Any] | None:
-    """Return what a value consists of; None if it is not looked into."""
+    """Return the parts of a value, or None if it is opaque."""
     if type(value) in containers:
         return list(value.items() if type(value) is dict else value)
     if isinstance(value, FunctionType):

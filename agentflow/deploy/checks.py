@@ -1,4 +1,4 @@
-"""What a person may ask of a cluster, checked before anything starts."""
+"""Validates the arguments of a cluster before anything is started."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from agentflow.transport.network import Network
 
 
 class EvenMasters(UserWarning):
-    """An even number of masters: it works, and tolerates no more failures than one master less."""
+    """The number of masters is even. That works, but tolerates no more failures than one master fewer."""
 
 
 def checked_masters(masters: Any, *, may_be_none: bool = False) -> int:
-    """Refuse a number of masters that cannot work; warn of one that is even.
+    """Validate the number of masters, and warn if it is even.
 
-    A cluster of agents and of nodes of the user's own needs none.
+    With `may_be_none`, zero is allowed: agents and custom nodes need no masters.
 
     Examples
     --------
@@ -60,13 +60,13 @@ def checked_masters(masters: Any, *, may_be_none: bool = False) -> int:
 
 
 def check_led(masters: int, workers: list[WorkerSpec]) -> None:
-    """Refuse workers without masters."""
+    """Raise if there are workers but no masters."""
     if workers and not masters:
-        raise InvalidConfig("workers need masters to tell them what to do; give masters=", field="masters")
+        raise InvalidConfig("workers need masters to assign tasks to them; give masters=", field="masters")
 
 
 def checked_seed(seed: Any) -> int:
-    """Refuse a seed that is not a whole number."""
+    """Validate a seed."""
     found = whole(seed)
     if found is None:
         raise InvalidConfig(f"seed must be a whole number, not {seed!r}", field="seed")
@@ -74,7 +74,7 @@ def checked_seed(seed: Any) -> int:
 
 
 def checked_bytes(field: str, value: Any) -> int | None:
-    """Refuse what is no number of bytes; None is no limit."""
+    """Validate a number of bytes; None means no limit."""
     size = whole(value)
     if value is not None and (size is None or size < 0):
         raise InvalidConfig(
@@ -84,7 +84,7 @@ def checked_bytes(field: str, value: Any) -> int | None:
 
 
 def checked_speed(speed: Any) -> float:
-    """Refuse what time cannot pass at."""
+    """Validate a speed in cluster seconds per real second."""
     rate = number(speed)
     if rate is None or not 0.0 <= rate < math.inf:
         raise InvalidConfig(
@@ -94,7 +94,7 @@ def checked_speed(speed: Any) -> float:
 
 
 def checked_timeout(timeout: Any) -> float | None:
-    """Refuse what is no time to wait for; None is as long as it takes."""
+    """Validate a timeout in seconds; None means no limit."""
     if timeout is None:
         return None
     limit = seconds(timeout)
@@ -104,7 +104,7 @@ def checked_timeout(timeout: Any) -> float | None:
 
 
 def check_readable(command: LoggedCommand | RegisterWorker) -> None:
-    """Refuse, before anything is sent, what no master could keep in its log and read again."""
+    """Raise if a command could not be written to the masters' log and read back."""
     op = command if isinstance(command, RegisterWorker) else ClientOp("client", 1, 1, command)
     try:
         check_writable(Batch(0.0, (op,)))
@@ -117,7 +117,7 @@ def check_readable(command: LoggedCommand | RegisterWorker) -> None:
 
 
 def checked_type(field: str, value: Any, kind: type, example: str) -> None:
-    """Refuse a setting that is something else."""
+    """Raise unless a setting is None or of the given type."""
     if value is not None and not isinstance(value, kind):
         raise InvalidConfig(
             f"{field} must be a {kind.__name__} such as {example}, not {value!r}", field=field
@@ -125,7 +125,7 @@ def checked_type(field: str, value: Any, kind: type, example: str) -> None:
 
 
 def check_parts(*, config: Any, health: Any, network: Any, name: Any) -> None:
-    """Refuse settings of a cluster that are something else than their annotations say."""
+    """Check the types of a cluster's `config`, `health`, `network` and `name`."""
     checked_type("config", config, RaftConfig, "RaftConfig.fast()")
     checked_type("health", health, HealthCheckConfig, "HealthCheckConfig()")
     checked_type("network", network, Network, "Network()")
@@ -136,11 +136,11 @@ def check_parts(*, config: Any, health: Any, network: Any, name: Any) -> None:
 def worker_specs(
     workers: Any, *, max_tasks: int = MAX_TASKS, executor: Any = None, engines: bool = False
 ) -> list[WorkerSpec]:
-    """Turn `workers=4` or `workers={"default": 4, "gpu": 1}` into one specification a worker.
+    """Turn `workers=4` or `workers={"default": 4, "gpu": 1}` into one specification per worker.
 
-    Where there may be `engines`, a group may name an executor of its own: it is one worker, of as many tasks at
-    once as the executor says it has places. If the cluster's `executor` is "processes", numbers that were left at
-    their defaults are chosen so that there is one process for each core.
+    With `engines`, a group may name an executor. It then has one worker, with as many slots as the
+    executor reports. If the cluster's `executor` is "processes", numbers that were left at their defaults
+    are chosen so that there is one process per core.
 
     Examples
     --------
@@ -188,18 +188,18 @@ def _is_engine(value: Any) -> bool:
 
 
 def slots_of(executor: Any) -> int:
-    """How many calls an executor runs at once, as far as it says."""
+    """Return the number of calls that an executor runs at once, or the default if it does not say."""
     if isinstance(executor, str) and executor == "processes":
         return core_count()
-    places = getattr(executor, "_max_workers", None)
+    slots = getattr(executor, "_max_workers", None)
     client: Any = executor if hasattr(executor, "nthreads") else getattr(executor, "_client", None)
-    if places is None and callable(getattr(client, "nthreads", None)):
-        places = sum(client.nthreads().values())  # Dask's threads, of all its workers
-    return places if isinstance(places, int) and places > 0 else int(MAX_TASKS)
+    if slots is None and callable(getattr(client, "nthreads", None)):
+        slots = sum(client.nthreads().values())  # Dask's threads, of all its workers
+    return slots if isinstance(slots, int) and slots > 0 else int(MAX_TASKS)
 
 
 def checked_spec(spec: WorkerSpec) -> WorkerSpec:
-    """Refuse a worker that could not register."""
+    """Raise if a worker with this specification could not register."""
     try:
         registration = spec.registration("worker", 0)
     except (TypeError, ValueError) as error:

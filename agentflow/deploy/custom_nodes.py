@@ -1,6 +1,7 @@
-"""The nodes of the user's own classes on one host, whichever clock moves them.
+"""Custom nodes: instances of the user's own classes with callbacks.
 
-Law: a node knows those to whom it can send, and no others.
+A node's peers are exactly the nodes that it can send to. If a class is redefined under the same name, as
+happens in a notebook, a node uses the new definition from its next start.
 """
 
 from __future__ import annotations
@@ -45,20 +46,20 @@ ONLY_IN_THIS_PROCESS: Final = (
 
 
 class CustomNodes:
-    """Classes with callbacks as nodes of a host.
+    """The custom nodes on one host.
 
     Attributes
     ----------
     factories : dict
-        What makes each node.
+        The factory of each node.
     topology : str or mapping
-        Who can send to whom.
+        Which nodes can send to which.
     common : dict
-        By class, what all its nodes have in common.
+        For each class, the state that its instances share.
     observer : callable or None
-        Called with each node after it was made, and after each of its events.
+        Called with a node's state machine after it is created and after each of its events.
     guard : CallbackGuard
-        Stops callbacks that do not return.
+        Interrupts callbacks that do not return.
     """
 
     def __init__(self, host: Host, seed: int) -> None:
@@ -73,9 +74,9 @@ class CustomNodes:
         self.guard = CallbackGuard(is_live=True)
 
     def add(self, node_id: NodeId, make: NodeFactory, *, start: bool = True) -> None:
-        """Add a node, and have the others know it.
+        """Add a node, and update the peers of the others.
 
-        Those that are to know each other when they start are added with `start=False`, and then started.
+        Nodes that must know each other when they start are added with `start=False` and started afterwards.
         """
         if node_id in self._host.nodes:
             raise InvalidConfig(f"node {node_id!r} exists already; choose another name", field="node_id")
@@ -96,18 +97,18 @@ class CustomNodes:
             self._host.restart(node_id)
 
     def peers(self, node_id: NodeId) -> tuple[NodeId, ...]:
-        """Name those to whom a node can send, itself perhaps among them."""
+        """Return the nodes that a node can send to, which may include itself."""
         if self.topology == "complete":
             return tuple(self.factories)
         if len(self._links) != len(self.factories):
             self._links = neighbours(self.topology, tuple(self.factories))
             network = self._host.network
-            assert isinstance(network, Network), "the wires of nodes in one process"
+            assert isinstance(network, Network), "custom nodes run in one process"
             network.lay(self._links)
         return self._links[node_id]
 
     def fix_draws(self, node_id: NodeId, fractions: Iterable[float]) -> None:
-        """Queue the next draws of a node's `ctx.random`; they outlast its crashes."""
+        """Queue the next results of a node's `ctx.random`. The queue survives crashes."""
         machine = self._host.machine(node_id)
         queue = self._draws.setdefault(node_id, deque())
         queue.extend(fractions)
@@ -122,22 +123,24 @@ class CustomNodes:
         factory = callbacks(
             self.factories[node_id], self.peers(node_id), self._seed, self.guard, self._context
         )
-        self._look_after(self.factories[node_id])
+        self._watch_shared_state(self.factories[node_id])
         machine = factory(node_id, stored, incarnation, now)
-        self._look_after(type(machine.node))  # where a function makes the nodes, from the first of them on
+        self._watch_shared_state(
+            type(machine.node)
+        )  # if the factory is a function, the class is known only now
         if self.observer is not None:
             machine.observer = self.observer
             self.observer(machine)
         return machine
 
-    def _look_after(self, make: NodeFactory) -> None:
-        """Take note of what the nodes of a class have in common, before one of them changes it."""
+    def _watch_shared_state(self, make: NodeFactory) -> None:
+        """Record the state that the instances of a class share, before any of them changes it."""
         if isinstance(make, type) and make not in self.common:
             self.common[make] = SharedState(make, has_globals=False)
 
 
 def check_factory(make: Any, where: str, field: str) -> None:
-    """Refuse what makes no nodes; `where` are words to begin with."""
+    """Raise unless `make` is callable; the message starts with `where`."""
     if not callable(make):
         kind = type(make).__name__
         if isinstance(make, tuple | list):
@@ -147,13 +150,13 @@ def check_factory(make: Any, where: str, field: str) -> None:
             )
         raise InvalidConfig(
             f"{where}{make!r} makes no nodes; give the class itself, {kind}, or a function without arguments that "
-            f"makes one: each life of a node is a new {kind}",
+            f"makes one: each start of a node creates a new {kind}",
             field=field,
         )
 
 
 def checked_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, NodeFactory]:
-    """Return the nodes by name, and refuse what makes none; `named_nodes` says what may be given.
+    """Validate the `nodes` argument and return the factories by name; `named_nodes` lists the accepted forms.
 
     Examples
     --------
@@ -172,7 +175,7 @@ def checked_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, N
 
 
 def as_defined_now(make: NodeFactory) -> NodeFactory:
-    """Return the class or function that its module has under the same name now; if there is none, `make` itself.
+    """Return the current definition of a class or function in its module, or `make` itself if there is none.
 
     Examples
     --------
@@ -185,7 +188,7 @@ def as_defined_now(make: NodeFactory) -> NodeFactory:
         inner = as_defined_now(make.func)
         return make if inner is make.func else functools.partial(inner, *make.args, **make.keywords)
     if isinstance(make, types.MethodType):
-        return make  # by its name one finds the function, which lacks the object
+        return make  # a lookup by name would find the unbound function
     named = _name_of(make)
     found: Any = sys.modules.get(str(named[0]))
     for part in str(named[1]).split("."):

@@ -1,7 +1,4 @@
-"""The nodes of a cluster, whichever clock moves them: what `Cluster` and `Simulation` have in common.
-
-Law: nothing here waits. It adds nodes to a host and reads what they hold; the drivers move time.
-"""
+"""The masters, workers, clients and custom nodes of a cluster, in real or virtual time."""
 
 from __future__ import annotations
 
@@ -23,24 +20,24 @@ from agentflow.runtime.trace import Trace
 from agentflow.storage.memory import MemoryDisk
 
 EPOCHS_PER_LIFE = 1 << 20
-"""A worker told to start over within one life counts on from its incarnation times this."""
+"""A worker's epochs start at its incarnation times this, which leaves room for registering again without a restart."""
 
 
 class Deployment(MasterNodes):
-    """Masters, workers, clients and nodes of the user's own classes on one host.
+    """Masters, workers, clients and custom nodes on one host. No method waits.
 
     Parameters
     ----------
     host, raft, health, masters, seed, compact_after, disk, patience
-        As of `MasterNodes`; by default a master's disk is in memory and outlives a kill.
+        As for `MasterNodes`. By default a master's disk is in memory and survives a crash.
     executor : optional
-        What runs the tasks of workers that name no executor of their own.
+        The executor of the workers that have none of their own.
     """
 
     starts_nodes: ClassVar[bool] = True
-    """Whether nodes are started from here; on several machines people do it."""
+    """Whether nodes can be started from here. On several machines, operators start them."""
     holds_nodes: ClassVar[bool] = True
-    """Whether masters and workers are in this process, and stand still when it does."""
+    """Whether the masters and workers run in this process, and so pause when it does."""
 
     def __init__(
         self,
@@ -75,14 +72,14 @@ class Deployment(MasterNodes):
 
     @property
     def trace(self) -> Trace:
-        """What happened at all nodes."""
+        """The events of all nodes."""
         return self.host.trace
 
     # --- masters that come and go ---------------------------------------------------------------------------
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
-        """The masters that vote, by the newest configuration in force at any that is up; in order of their making."""
+        """The voting masters in order of creation, according to the newest configuration among those that are up."""
         up = [machine for node_id in self.master_ids if (machine := self.master(node_id)) is not None]
         if not up:
             return tuple(each for each in self.master_ids if each not in self.changes.joining)
@@ -90,29 +87,29 @@ class Deployment(MasterNodes):
         return tuple(each for each in self.master_ids if each in voters)
 
     def outsiders(self) -> list[NodeId]:
-        """Name the masters that are up, do not vote, and are not on their way in or out as far as this process knows."""
+        """Return the masters that are up but neither vote nor, as far as this process knows, are joining or leaving."""
         conf, changes = self.membership(), self.changes
         known = self.master_ids if conf is None else (*conf.voters, *changes.joining, *changes.leaving)
         return [each for each in self.master_ids if each not in known and self.is_up(each)]
 
     def add_master(self) -> NodeId:
-        """Start a master and have it join; or give one that is joining and that nobody waits for any more."""
+        """Start a master and make it join; or return one that is still joining after its caller gave up."""
         node_id = self.changes.abandoned() or self.start_master()
         self.changes.join(node_id)
         return node_id
 
     def remove_master(self, node_id: NodeId) -> None:
-        """Have a master leave the others, and take it off the host when it has."""
+        """Make a master leave the configuration, and stop it afterwards."""
         self.changes.leave(node_id)
 
     def stop_waiting(self, node_id: NodeId) -> None:
-        """Nobody waits any more for a master to come or go; it does so when it can."""
+        """Record that no caller is waiting any longer for a master to join or leave."""
         self.changes.stop_waiting(node_id)
 
     # --- workers and clients --------------------------------------------------------------------------------
 
     def add_worker(self, spec: WorkerSpec) -> NodeId:
-        """Start a worker; give its id."""
+        """Start a worker and return its id."""
         self.check_starts_workers()
         self.check_led("a worker would get no tasks")
         self._workers_made += 1
@@ -128,29 +125,29 @@ class Deployment(MasterNodes):
         return Worker(registration, self.master_ids, self.health.heartbeat_interval_secs, now)
 
     def executor_of(self, spec: WorkerSpec) -> Any:
-        """Return what runs the tasks of a worker."""
+        """Return the executor of a worker."""
         return self.executor if spec.executor is None else spec.executor
 
     def process_count(self) -> int:
-        """Count the slots of all workers whose tasks run in processes of our own."""
+        """Return the total slots of the workers that use `executor="processes"`."""
         specs = list(self.worker_specs.values())
         return sum(spec.max_tasks for spec in specs if self.executor_of(spec) == "processes")
 
     def remove_worker(self, worker_id: NodeId) -> None:
-        """Take a worker off the host."""
+        """Remove a worker from the host."""
         self.worker_specs.pop(worker_id, None)  # another client of the same processes may have been faster
         self.host.remove(worker_id)
 
     @property
     def client_ids(self) -> Collection[NodeId]:
-        """Who was made a client."""
+        """The ids of the clients."""
         return self._clients.keys()
 
     def add_client(self, client_id: NodeId) -> None:
-        """Start a client, unless one of that name is there."""
+        """Start a client, unless one of that name exists."""
         if client_id in self._clients:
             return
-        self.check_led("a client would have nobody to ask")
+        self.check_led("a client could send no commands")
         if client_id in self.host.nodes:
             raise InvalidConfig(
                 f"{client_id!r} is already the name of a node; give the client another one", field="name"
@@ -159,18 +156,19 @@ class Deployment(MasterNodes):
         self.host.add(client_id, self._make_client)
 
     def _make_client(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Client:
-        # Several masters are asked before a caller's patience ends: the first may be cut off.
+        # Short enough to try several masters within a command's timeout, because the first may be
+        # unreachable.
         retry = max(0.05, min(self.raft.election_timeout_ms, self.raft.replication_timeout_ms / 3) / 1000)
         return Client(node_id, self.master_ids, retry, first=(incarnation << 32) + 1)
 
     def remake(self, node_id: NodeId, make: NodeFactory) -> None:
-        """Have the next life of a node of the user's own made by something else."""
+        """Replace the factory of a custom node, from its next start on."""
         self.custom.factories[node_id] = make
 
-    def check_led(self, therefore: str) -> None:
-        """Refuse what needs masters where there are none."""
+    def check_led(self, consequence: str) -> None:
+        """Raise `Refused`, naming a consequence, if the cluster has no masters."""
         if not self.master_ids:
-            raise Refused(f"there are no masters, so {therefore}; make the cluster with masters=3")
+            raise Refused(f"there are no masters, so {consequence}; make the cluster with masters=3")
 
     def check_starts_workers(self) -> None:
         """Raise `Refused` if workers cannot be started from here."""
@@ -181,7 +179,7 @@ class Deployment(MasterNodes):
             )
 
     def check_node(self, node_id: NodeId) -> NodeId:
-        """Refuse an id that names no node of the host."""
+        """Return an id unchanged, or raise `NoSuchNode`."""
         if node_id not in self.host.nodes:
             known = ", ".join(self.host.nodes)
             raise NoSuchNode(f"there is no node {node_id!r}; there are: {known}", node=node_id)

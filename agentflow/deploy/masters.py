@@ -1,7 +1,4 @@
-"""The masters of a cluster: starting and stopping them, and reading what they hold.
-
-Law: nothing here waits. It adds nodes to a host and reads what they hold; the drivers move time.
-"""
+"""Starts and stops the masters of a cluster, and reads their state."""
 
 from __future__ import annotations
 
@@ -26,26 +23,26 @@ from agentflow.runtime.ports import load
 
 
 class MasterNodes:
-    """The masters on one host.
+    """The masters on one host. No method waits.
 
     Parameters
     ----------
     host : Host
-        Where they live.
+        The host.
     raft : RaftConfig
-        Their settings; `peers` is filled in.
+        Their Raft settings; `peers` is filled in.
     health : HealthCheckConfig
-        How often workers beat, and when silence means death.
+        The workers' heartbeat interval and timeouts.
     masters : int
-        How many there are at first.
+        The initial number of masters.
     seed : int
-        Fixes every election time-out.
+        Seeds the election timeouts.
     compact_after : int, optional
-        Applied entries after which a master saves its tables and drops the log before them.
+        The number of applied entries after which a master takes a snapshot and truncates its log.
     disk : callable
-        Makes a master's disk.
+        Creates a master's disk.
     patience : float
-        As of `MasterConfig`.
+        As for `MasterConfig`.
     """
 
     def __init__(
@@ -63,7 +60,7 @@ class MasterNodes:
         self.host = host
         self.seed = seed
         self.master_ids = master_names(masters)
-        """Every master on the host, members or not."""
+        """All masters on the host, whether or not they are members."""
         self._masters_made = masters
         self._disk = disk
         self.raft = dataclasses.replace(raft, peers=self.master_ids)
@@ -79,11 +76,11 @@ class MasterNodes:
         return Master(node_id, config, stored=stored or Stored(), seed=seed, now=now)
 
     def _raft_config(self, node_id: NodeId) -> RaftConfig:
-        # Whoever was added learns from the log that it is a member; until then it is none.
+        # A master that was added later is not a member until the log says so.
         return self.raft if node_id in self.raft.peers else dataclasses.replace(self.raft, join=True)
 
     def raft_of(self, node_id: NodeId) -> RaftMachine | None:
-        """A master's Raft, or what it will be after a restart, as far as that can be known now."""
+        """Return a master's Raft state machine, or the one that it would restart with, if that can be known."""
         machine = self.master(node_id)
         if machine is not None and machine.raft.failure is None:
             return machine.raft
@@ -95,22 +92,22 @@ class MasterNodes:
         return RaftMachine(node_id, self._raft_config(node_id), stored=stored, applied=applied)
 
     def start_master(self) -> NodeId:
-        """Start a master that is not a member yet; give its id."""
+        """Start a master that is not a member yet, and return its id."""
         self._masters_made += 1
         while (node_id := f"master-{self._masters_made}") in self.host.nodes:
             self._masters_made += 1
-        # Known to all before it votes: it may lead from then on.
+        # Announced before it votes, because from then on it may become the leader.
         self._know((*self.master_ids, node_id))
         self.host.add(node_id, self._make_master, self._disk(node_id))
         return node_id
 
     def stop_master(self, node_id: NodeId) -> None:
-        """Take a master that has left the members off the host."""
+        """Remove a master that has left the configuration from the host."""
         self._know(tuple(each for each in self.master_ids if each != node_id))
         self.host.remove(node_id)
 
     def _know(self, masters: tuple[NodeId, ...]) -> None:
-        """Tell workers and clients who the masters are."""
+        """Set the list of masters, here and in all workers and clients."""
         self.master_ids = masters
         for node_id in self.host.nodes:
             machine = self.host.machine(node_id)
@@ -118,11 +115,11 @@ class MasterNodes:
                 machine.masters = masters
 
     def ask_master(self, node_id: NodeId, request: ConfigChange | Transfer) -> None:
-        """Ask a master to change the membership, or to let another lead; what comes of it is seen there."""
+        """Ask a master to change the configuration or transfer leadership, without waiting for the result."""
         self.host.ask(node_id, request, ignore_reply)
 
     def membership(self) -> ConfState | None:
-        """Who the members are, as the leader has it in force; None without one."""
+        """Return the leader's active configuration, or None if there is no leader."""
         leader = self.leader()
         machine = None if leader is None else self.master(leader)
         return None if machine is None else machine.raft.conf
@@ -130,30 +127,30 @@ class MasterNodes:
     # --- reading ------------------------------------------------------------------------------------------------
 
     def is_up(self, node_id: NodeId) -> bool:
-        """Whether a master runs and its disk is well."""
+        """Return whether a master is running and its disk has not failed."""
         machine = self.master(node_id)
         return machine is not None and self.host.state(node_id) == "up" and machine.raft.failure is None
 
     def master(self, node_id: NodeId) -> Master | None:
-        """The master's machine; None while it is down."""
+        """Return a master's state machine, or None while it is down."""
         machine = self.host.machine(node_id)
         assert machine is None or isinstance(machine, Master)
         return machine
 
     def leader(self) -> NodeId | None:
-        """The master that leads the highest term of those up, once it serves; None without one."""
+        """Return the serving leader with the highest term, or None if there is none."""
         state = self.host.state
         leading = [
             machine
             for node_id in self.master_ids
             if (machine := self.master(node_id)) is not None
             and machine.is_serving
-            and state(node_id) == "up"  # one that is paused leads nobody
+            and state(node_id) == "up"  # a paused leader does not count
         ]
         return max(leading, key=lambda machine: machine.raft.term).id if leading else None
 
     def plane(self) -> Plane:
-        """The control plane to read from: the leader's, else the one that has applied most."""
+        """Return the leader's tables, or else those of the master that has applied the most entries."""
         leader = self.leader()
         if leader is not None and (machine := self.master(leader)) is not None:
             return machine.plane
@@ -163,7 +160,7 @@ class MasterNodes:
         return max(up, key=lambda machine: machine.raft.applied).plane if up else Plane()
 
     def transfer(self, to: NodeId) -> None:
-        """Ask whoever leads to hand leadership on."""
+        """Ask the leader to transfer its leadership."""
         leader = self.leader()
         if leader is None:
             raise Refused("there is no leader, so there is no leadership to transfer")
@@ -171,7 +168,7 @@ class MasterNodes:
 
 
 def master_names(count: int) -> tuple[NodeId, ...]:
-    """Name the founding masters."""
+    """Return the names of the initial masters."""
     return tuple(f"master-{i + 1}" for i in range(count))
 
 
@@ -181,7 +178,7 @@ def master_config(
     compact_after: int | None = None,
     patience: float = 0.0,
 ) -> MasterConfig:
-    """Give the settings of masters that watch workers by these limits."""
+    """Return the masters' settings for the given health check timeouts."""
     return MasterConfig(
         raft=raft,
         offline_after=health.offline_after_secs,
@@ -193,4 +190,4 @@ def master_config(
 
 
 def ignore_reply(answer: object, final: bool) -> None:
-    """Nobody waits for this answer: what came of it is seen in who leads."""
+    """Discard a reply; for requests whose effect is observed in the node's state."""

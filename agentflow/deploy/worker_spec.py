@@ -1,4 +1,4 @@
-"""What a worker offers: its places, its resources and what `requires=` may ask for."""
+"""The slots, resources and attributes of a worker."""
 
 from __future__ import annotations
 
@@ -13,36 +13,36 @@ from agentflow.ids import NodeId
 
 
 class Default(int):
-    """A number that nobody chose, so that it can be fitted to the machine."""
+    """An integer that is a default and not the user's choice, so it may be adjusted to the machine."""
 
 
 MAX_TASKS: Final = Default(4)
-"""How many tasks a worker runs at once, unless it is told otherwise."""
+"""The default number of tasks that a worker runs at once."""
 
 WORKERS: Final = Default(4)
-"""How many workers a cluster has, unless it is told otherwise."""
+"""The default number of workers."""
 
 
 @dataclasses.dataclass(frozen=True)
 class WorkerSpec:
-    """What a worker offers.
+    """The capacity of a worker.
 
     Parameters
     ----------
     group : str
-        The group it belongs to.
+        Its group.
     max_tasks : int
-        Attempts it runs at once.
+        The number of attempts that it runs at once.
     cpu_cores : float
-        Cores it counts its load against.
+        The number of cores against which its load is measured.
     gpu_count : int
-        GPUs it offers, as the resource `gpu`.
+        The number of GPUs that it offers as the resource `gpu`.
     resources : mapping
-        Further resources, by name.
+        Other resources, by name.
     attributes : mapping
-        What `requires=` may ask for.
+        The values that are matched against a task's `requires=`.
     executor : optional
-        What runs its tasks, if not what runs those of the cluster.
+        The executor for its tasks; by default the cluster's.
     """
 
     group: str = "default"
@@ -58,8 +58,8 @@ class WorkerSpec:
             raise InvalidConfig(
                 f"a worker's group must be a non-empty string, not {self.group!r}", field="group"
             )
-        places, cores, gpus = whole(self.max_tasks), number(self.cpu_cores), whole(self.gpu_count)
-        if places is None or places < 1:
+        slots, cores, gpus = whole(self.max_tasks), number(self.cpu_cores), whole(self.gpu_count)
+        if slots is None or slots < 1:
             raise InvalidConfig(
                 f"max_tasks must be a whole number ≥ 1, not {self.max_tasks!r}", field="max_tasks"
             )
@@ -71,7 +71,7 @@ class WorkerSpec:
             raise InvalidConfig(
                 f"gpu_count must be a whole number ≥ 0, not {self.gpu_count!r}", field="gpu_count"
             )
-        for field, value in (("max_tasks", places), ("cpu_cores", cores), ("gpu_count", gpus)):
+        for field, value in (("max_tasks", slots), ("cpu_cores", cores), ("gpu_count", gpus)):
             object.__setattr__(self, field, value)
         for name, amount in self.resources.items():
             found = number(amount)
@@ -79,7 +79,7 @@ class WorkerSpec:
                 raise InvalidConfig(f"resource {name!r} must be ≥ 0, not {amount!r}", field="resources")
 
     def registration(self, worker_id: NodeId, epoch: int, executor: Any = None) -> RegisterWorker:
-        """The command by which a worker of this kind registers; `executor` is the cluster's."""
+        """Return the command with which such a worker registers. `executor` is the cluster's."""
         executor = executor if self.executor is None else self.executor
         resources = dict(self.resources)
         if self.gpu_count:

@@ -1,7 +1,9 @@
-"""What was done to a simulation from outside, and when: with the seed, this is the whole run.
+"""The journal of the actions that were applied to a simulation from outside.
 
-Law: everything that changes a simulated world and is not a consequence of what is in it goes through a noted
-method. So a world that is made anew and treated alike is the same, event for event.
+Together with the seed, it determines the run.
+
+Every change to a world that does not follow from the world's own state goes through a `noted` method. So
+a new world that gets the same actions produces the same events.
 """
 
 from __future__ import annotations
@@ -22,9 +24,9 @@ R = TypeVar("R")
 
 
 class Act(msgspec.Struct):
-    """One thing done from outside, after `step` things had happened, when it was `now`.
+    """One outside action, applied after `step` events at time `now`.
 
-    A `step` of -1 says that only the time counts: it is done after everything that falls on `now`.
+    A `step` of -1 means that only the time counts: the action follows all events at `now`.
     """
 
     step: int
@@ -36,20 +38,20 @@ class Act(msgspec.Struct):
 
     def __repr__(self) -> str:
         if self.name == "restore":
-            return f"<t={self.now:.4f} s: wires like {self.args[0]}>"
+            return f"<t={self.now:.4f} s: network like {self.args[0]}>"
         call = call_of(self.name, *self.args, **self.kwargs).removeprefix("sim.")
         return f"<t={self.now:.4f} s: {call}>"
 
 
 class Journal:
-    """The acts of one simulation.
+    """The actions of one simulation.
 
     Attributes
     ----------
     acts : list of Act
-        In order.
+        The actions in order.
     quiet : int
-        Above 0 while the world is at work by itself: what it does then is a consequence, and not noted.
+        Positive while the world is running. Its own actions follow from its state, and are not recorded.
     """
 
     def __init__(self, acts: list[Act] | None = None) -> None:
@@ -61,23 +63,23 @@ class Journal:
         self._wires: Network | None = None
 
     def begin(self, driver: VirtualDriver) -> None:
-        """Note from now on what is done to the world that this driver moves."""
+        """Start recording the actions on the world of this driver."""
         self._driver = driver
         self._version = -1
         self.quiet = 0
         self.seen()
 
     def note(self, target: str, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        """Note an act that is about to be done."""
+        """Record an action that is about to be applied."""
         driver = self._driver
         assert driver is not None, "begin() comes first"
         self.look()
-        # Callbacks are the caller's own business; a world that is made anew has other callers.
+        # Callbacks belong to the original caller, so a replay must not call them.
         plain = {key: value for key, value in kwargs.items() if key != "callback"}
         self.acts.append(Act(driver.steps, driver.now, target, name, args, plain))
 
     def look(self, *, told: bool = True) -> None:
-        """Note what was changed at the wires directly; `told` says that nobody has said so yet."""
+        """Record direct changes to the network object. With `told`, also add them to the script."""
         driver = self._driver
         if driver is None or driver.host.network.version == self._version:
             return
@@ -87,35 +89,36 @@ class Journal:
         assert before is not None, "known since this world's beginning"
         assert after is not None
         lines = wires_lines(before, after)
-        if not lines:  # they were set to what they are
+        if not lines:  # the settings were assigned their current values
             return
         self.acts.append(Act(driver.steps, driver.now, "network", "restore", (after,), {}))
         if told and self.on_wires is not None:
             self.on_wires(lines)
 
     def seen(self) -> None:
-        """Take the wires as they are for known."""
+        """Accept the network's current state without recording it."""
         if self._driver is None:
             return
         network = self._driver.host.network
-        assert isinstance(network, Network), "a simulation's wires"
+        assert isinstance(network, Network), "a simulation has a simulated network"
         if network.version != self._version:
             self._version, self._wires = network.version, network.copy()
 
     def withdraw(self, count: int) -> None:
-        """Forget all acts but the first `count`: the others were refused."""
+        """Keep only the first `count` actions, because the others were refused."""
         del self.acts[count:]
 
 
 def noted(
     target: str,
 ) -> Callable[[Callable[Concatenate[Any, P], R]], Callable[Concatenate[Any, P], R]]:
-    """Make a method note itself in its object's `journal`, unless it is called by the world itself.
+    """Make a method record its calls in its object's `journal`, except those made by the world itself.
 
     Parameters
     ----------
     target : str
-        Where the object is found in a world: `host`, `driver`, `deployment`, `requests`, or `world` for itself.
+        The object's attribute name in a world: `host`, `driver`, `deployment` or `requests`; or `world`
+        for the world itself.
     """
 
     def decorate(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:

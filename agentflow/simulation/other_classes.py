@@ -1,7 +1,7 @@
-"""The same run with other classes: the same seed, and the same done to it at the same times.
+"""Replays a run with other classes for the custom nodes, using the same seed and the same manual actions.
 
-Law: as long as the runs are alike, what is done falls between the same two events as before; from then on, it is done
-at the same instant.
+As long as the two runs agree, each action is placed between the same two events as before. After they
+diverge, it is placed at the same virtual time.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from agentflow.simulation.script import call_of
 from agentflow.simulation.world import World
 
 SHOWN = 5
-"""As many acts that were left out are named in a warning."""
+"""The number of skipped actions that a warning lists."""
 
 
 def warn_of_left_out(skipped: Sequence[str]) -> None:
-    """Name what could not be done again, if there is any."""
+    """Warn about the actions that could not be repeated, if there are any."""
     if skipped:
         more = len(skipped) - SHOWN
         shown = "; ".join(skipped[:SHOWN]) + (f"; and {more} more" if more > 0 else "")
@@ -37,7 +37,7 @@ def warn_of_left_out(skipped: Sequence[str]) -> None:
 
 
 class ClassChoice:
-    """Which class each node gets in the place of its own."""
+    """Chooses the replacement class of each node."""
 
     def __init__(
         self,
@@ -61,30 +61,30 @@ class ClassChoice:
                         f"there is no {what} {name!r} in this run; there are: {some}", field="nodes"
                     )
                 check_factory(make, f"{name!r}: ", "nodes")
-        self.renewed: dict[str, None] = {}
-        """The classes that were defined again since the run was made."""
+        self.redefined: dict[str, None] = {}
+        """The classes that have been redefined since the original run."""
 
     def __call__(self, node_id: NodeId, make: NodeFactory) -> NodeFactory:
         """Return the factory that replaces `make` for a node."""
         if (chosen := self.nodes.get(node_id) or self.classes.get(_name_of(make))) is not None:
             return chosen
         if (defined := as_defined_now(make)) is not make:
-            self.renewed[_name_of(make)] = None
+            self.redefined[_name_of(make)] = None
         return defined
 
     def script_line(self) -> str:
-        """Write the call that chooses so."""
-        note = f"  # {', '.join(self.renewed)} was defined again before this" if self.renewed else ""
+        """Return the call of `again` that makes this choice."""
+        note = f"  # {', '.join(self.redefined)} was defined again before this" if self.redefined else ""
         line = call_of("again", *([self.nodes] if self.nodes else []), **self.classes)
         return f"sim = {line}{note}"
 
 
 def _name_of(make: Any) -> str:
-    return str(getattr(getattr(make, "func", make), "__name__", make))  # of a partial, that of its class
+    return str(getattr(getattr(make, "func", make), "__name__", make))  # a partial is named by its class
 
 
 class ActPlayer:
-    """Does in one world what was done in another, as far as it fits."""
+    """Repeats the actions of one world in another, skipping those that no longer apply."""
 
     def __init__(self, world: World, before: Sequence[Record], choose: ClassChoice) -> None:
         self._world = world
@@ -96,14 +96,14 @@ class ActPlayer:
         self.skipped: list[str] = []
 
     def play(self, acts: Iterable[Act], *, time: float, step: int) -> None:
-        """Do all acts, and go on to the end of the run."""
+        """Repeat all actions, and continue to the end of the original run."""
         for act in acts:
             self._go(act.now, act.step)
             self._do(act)
         self._go(time, step)
 
     def is_same(self) -> bool:
-        """Whether nothing has differed so far."""
+        """Return whether the traces have been identical so far."""
         if self._is_same:
             fresh = self._world.trace.since(self._compared)
             end = self._compared + len(fresh)
@@ -123,36 +123,38 @@ class ActPlayer:
         if act.name in ("add_node", "remake"):
             args = (args[0], self._choose(*args))
         elif act.name in ("deliver", "drop", "duplicate"):
-            number, why = self._place_of(args[0])
+            number, why = self._counterpart(args[0])
             args = (number,)
         here = msgspec.structs.replace(act, step=world.driver.steps, now=world.driver.now, args=args)
         target = world if act.target == "world" else getattr(world, act.target)
         world.acted += 1
         try:
             getattr(target, act.name)(*args, **act.kwargs)
-        except Refused as error:  # what was refused the first time is in no journal
+        except Refused as error:  # an action that was refused originally is not in the journal
             world.acted -= 1
             self.skipped.append(f"{act!r}: {why or error}")
             return
         except Exception:
-            pass  # it raised the first time too, or is a node's own mistake, which the trace has
+            pass  # it raised originally too, or it is an error in a node, which the trace records
         self.done.append(here)
 
-    def _place_of(self, number: int) -> tuple[int, str]:
-        """Return the number of the message that takes the place of one, and what to say if it is not under way.
+    def _counterpart(self, number: int) -> tuple[int, str]:
+        """Return the number of the message that corresponds to an original, and a reason for skipping it.
 
-        As many messages of its type went the same way before it.
+        The corresponding message has the same position among those of its type on its link.
         """
         sent = [record for record in self._before if record.kind == "send"]
-        meant = next(record for record in sent if record.message == number)
-        way = (meant.source, meant.destination, meant.type)
-        earlier = sum(record.message < number for record in sent if _way_of(record) == way)
+        original = next(record for record in sent if record.message == number)
+        route = (original.source, original.destination, original.type)
+        earlier = sum(record.message < number for record in sent if _route(record) == route)
         ours = [
-            record.message for record in self._world.trace if record.kind == "send" and _way_of(record) == way
+            record.message
+            for record in self._world.trace
+            if record.kind == "send" and _route(record) == route
         ]
-        why = f"no such {meant.type} from {meant.source} to {meant.destination} is under way"
+        why = f"no such {original.type} from {original.source} to {original.destination} is under route"
         return ours[earlier] if earlier < len(ours) else -1, why
 
 
-def _way_of(sent: Record) -> tuple[NodeId, NodeId, str]:
+def _route(sent: Record) -> tuple[NodeId, NodeId, str]:
     return sent.source, sent.destination, sent.type

@@ -128,7 +128,7 @@ def test_limits_that_cannot_be_are_refused(live, limits):
 
 
 def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh):
-    from agentflow.cluster.autoscale import look
+    from agentflow.cluster.autoscale import demand_of
 
     until(lambda: "worker-1" in fresh.plane().workers)
 
@@ -136,21 +136,21 @@ def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh):
     flow.add(abs, -1, group="gpu", id="a")
     flow.add(abs, -1, resources={"gpu": 1}, id="b")
     run = fresh.submit(flow)
-    assert fresh.read(lambda: look(fresh.plane(), "default", ["worker-1"])) == (0, ["worker-1"])
+    assert fresh.read(lambda: demand_of(fresh.plane(), "default", ["worker-1"])) == (0, ["worker-1"])
     run.cancel()
 
 
 def test_a_worker_comes_for_cores_and_none_for_a_lock_that_is_taken(fresh):
-    from agentflow.cluster.autoscale import look
+    from agentflow.cluster.autoscale import demand_of
 
     with af.Cluster(masters=1, workers=0) as cluster:
         run = cluster.submit(abs, -1, resources={"cpu": 1})
-        assert cluster.read(lambda: look(cluster.plane(), "default", [])) == (1, [])
+        assert cluster.read(lambda: demand_of(cluster.plane(), "default", [])) == (1, [])
         run.cancel()
 
     gate = threading.Event()
     run = fresh.map(lambda _: gate.wait(SOON), range(3), locks="one")
     # Until a worker has registered and taken one of them, all three wait.
-    until(lambda: fresh.read(lambda: look(fresh.plane(), "default", [])) == (0, []))
+    until(lambda: fresh.read(lambda: demand_of(fresh.plane(), "default", [])) == (0, []))
     gate.set()
     run.wait(SOON)

@@ -361,7 +361,7 @@ def test_a_node_that_is_down_can_be_looked_at():
     async def scenario():
         node = af.RaftNode("a", af.RaftConfig(peers=("a",)), network=af.Network())
         await node.start()
-        node._bus.driver.call(lambda: node._bus.host.crash("a"))
+        node._shared.driver.call(lambda: node._shared.host.crash("a"))
         assert repr(node) == "<RaftNode a down>"
         with pytest.raises(af.Closed, match="is down"):
             node.status()
