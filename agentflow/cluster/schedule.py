@@ -100,6 +100,7 @@ class Schedule:
         self._seen = time.time()
         """The last reading of the clock."""
         self._due = self._after(self._seen)
+        self._failure: Closed | None = None
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._keep, name="agentflow-schedule", daemon=True)
 
@@ -113,8 +114,16 @@ class Schedule:
         return dt.datetime.fromtimestamp(self._due, self._zone or dt.UTC).astimezone(self._zone)
 
     def wait(self) -> None:
-        """Block until it is stopped or the cluster is closed: the last line of a program that only keeps schedules."""
+        """Block until the schedule is stopped or the cluster is closed. A program that only keeps schedules ends with this.
+
+        Raises
+        ------
+        Closed
+            If the schedule stopped because its cluster is gone, for example because the home was deleted.
+        """
         self._thread.join()
+        if self._failure is not None:
+            raise self._failure
 
     def stop(self) -> None:
         """Stop submitting. An unfinished run continues."""
@@ -174,6 +183,7 @@ class Schedule:
             except Closed as error:
                 if not self._end.is_set():
                     _log.warning("schedule %r has stopped: %s", self.name, error)
+                    self._failure = error
                     self.end()
                 return
             except (NoQuorum, NotLeader, Unknown) as error:

@@ -240,6 +240,7 @@ def test_a_schedule_whose_home_is_gone_stops_and_says_why(monkeypatch, caplog):
     monkeypatch.setattr(schedule.Schedule, "submit", refuse)
     with af.Cluster(masters=1, workers=1) as cluster:
         kept = cluster.schedule(int, every=0.01)
-        kept.wait()
+        with pytest.raises(af.Closed, match="etl was deleted"):
+            kept.wait()
         assert kept.is_stopped
     assert "schedule 'int' has stopped: etl was deleted" in caplog.text
