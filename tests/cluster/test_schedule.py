@@ -101,7 +101,7 @@ def test_a_time_has_one_run_however_many_programs_keep_the_schedule(anywhere, ga
 def test_a_clock_that_is_set_back_does_not_silence_a_schedule(live, monkeypatch):
     now, looks = dt.datetime(2031, 1, 1, tzinfo=dt.UTC).timestamp(), iter([False, True])
     monkeypatch.setattr(schedule, "time", SimpleNamespace(time=lambda: now))
-    made = schedule.Schedule(live, int, every=600.0, cron=None, name="often", timezone=None)
+    made = schedule.Schedule(live._runs, int, every=600.0, cron=None, name="often", timezone=None)
     now = dt.datetime(2026, 12, 24, 12, 5, tzinfo=dt.UTC).timestamp()
     monkeypatch.setattr(made, "_end", SimpleNamespace(wait=lambda _: next(looks)))
     made._keep()
@@ -128,7 +128,7 @@ def test_a_schedule_without_a_time_is_refused(live, when, why):
 def test_after_a_sleep_only_the_last_missed_time_has_a_run(fresh, monkeypatch, when):
     now, looks = at("2026-12-24T22:05"), iter([False, False, True])
     monkeypatch.setattr(schedule, "time", SimpleNamespace(time=lambda: now))
-    made = schedule.Schedule(fresh, int, name="often", timezone="UTC", **when)
+    made = schedule.Schedule(fresh._runs, int, name="often", timezone="UTC", **when)
     now = at("2026-12-27T08:25")
     monkeypatch.setattr(made, "_end", SimpleNamespace(wait=lambda _: next(looks)))
     made._keep()
@@ -137,8 +137,8 @@ def test_after_a_sleep_only_the_last_missed_time_has_a_run(fresh, monkeypatch, w
 
 
 def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_another(fresh, gate, caplog):
-    mine = schedule.Schedule(fresh, int, every=60, cron=None, name="shared", timezone=None)
-    yours = schedule.Schedule(fresh, gate.passed, every=60, cron=None, name="shared", timezone=None)
+    mine = schedule.Schedule(fresh._runs, int, every=60, cron=None, name="shared", timezone=None)
+    yours = schedule.Schedule(fresh._runs, gate.passed, every=60, cron=None, name="shared", timezone=None)
     mine.submit(60.0).wait(SOON)
     second = yours.submit(120.0)
     assert mine.submit(180.0) is None
@@ -156,7 +156,7 @@ def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_anothe
 
 def test_other_work_of_another_program_under_a_default_name_is_reported(fresh, caplog):
     mine, yours = (
-        schedule.Schedule(fresh, job_for(table), every=60, cron=None, name=None, timezone=None)
+        schedule.Schedule(fresh._runs, job_for(table), every=60, cron=None, name=None, timezone=None)
         for table in "ab"
     )
     assert mine.submit(60.0).result(timeout=SOON) == "a"
