@@ -495,7 +495,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         Raises
         ------
         Closed
-            If the nodes are processes and this connection to them is closed.
+            If the nodes are processes, and this connection to them is closed or their disks were wiped or restored since
+            it was opened. Nothing was stopped.
         """
         self._backend.check_can_shut_down()
         self._close(shut_down=True)

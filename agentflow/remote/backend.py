@@ -445,6 +445,9 @@ class RemoteBackend(RealtimeBackend):
             self.check_open()
         elif self.closed:
             raise Closed(f"{self.called} is closed; {self.reopening}.shutdown() ends it")
+        # After a wipe or a restore, the processes belong to a cluster that this client never opened.
+        if not (self.is_forked or self.site.why_gone()) and (why := self.read(self.why_superseded)):
+            raise Closed(why)
 
     def _stop(self, *, shut_down: bool) -> str:
         warning = self.site.shut_down() if shut_down else ""

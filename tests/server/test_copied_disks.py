@@ -52,6 +52,23 @@ def home_with_a_copy(tmp_path, masters):
     return home
 
 
+def test_a_client_of_a_wiped_history_cannot_shut_down_the_new_cluster(tmp_path):
+    home = tmp_path / "home"
+    with af.Cluster(masters=1, workers=0, home=home) as old:
+        old.submit(abs, -1)
+        assert old.wait(None, lambda: old.read(lambda: are_all_noted(old)), SOON)
+        af.Cluster(home=home).shutdown()
+        shutil.rmtree(home / "disks")
+        new = af.Cluster(home=home)
+        try:
+            assert old.wait(None, lambda: "wiped or restored" in old.diagnose(), SOON)
+            with pytest.raises(af.Closed, match="wiped or restored"):
+                old.shutdown()
+            new.client("c").set("x", 1)
+        finally:
+            new.shutdown()
+
+
 @pytest.mark.long
 def test_one_copy_can_be_put_back_twice_and_the_disks_deleted(tmp_path):
     home = home_with_a_copy(tmp_path, 1)
