@@ -127,7 +127,7 @@ class LocalBackend(RealtimeBackend):
             calls,
             self._make_runner,
             cluster_locks,
-            tell=lambda worker, wait: self.ask(worker, wait, ignore_reply),
+            notify=lambda worker, wait: self.ask(worker, wait, ignore_reply),
         )
         birthplace = Birthplace(
             display_name(name), "make a cluster of this process's own with af.Cluster(...)"

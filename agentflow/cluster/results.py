@@ -25,7 +25,7 @@ from agentflow.errors import (
     Unknown,
     UpstreamFailed,
 )
-from agentflow.execution.failures import Raised, own_error
+from agentflow.execution.failures import Raised, error_from_report
 from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task, lending
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.diagnosis import diagnose_run
@@ -240,7 +240,7 @@ class ResultReader:
             traceback=report.traceback,
         )
         if raised is None:
-            error.__cause__ = own_error(report)
+            error.__cause__ = error_from_report(report)
         else:
             error.__cause__ = raised.error
             error.__traceback__ = raised.trace

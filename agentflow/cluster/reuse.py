@@ -16,8 +16,8 @@ from agentflow.deploy.backend import Backend
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
-from agentflow.execution.files import is_as_it_was
-from agentflow.execution.fingerprint import mark_of
+from agentflow.execution.files import files_are_unchanged
+from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.unchanged import CodeMarks, unchanged, warn_of_doubts
 from agentflow.ids import AttemptId, RunId, TaskId
 
@@ -53,7 +53,7 @@ def reusable(
         if attempt < 0 or sizes.get(attempt, 0) > NAMES_BYTES:
             return True
         try:
-            return is_as_it_was(objects.kept(("value", attempt)).value)
+            return files_are_unchanged(objects.kept(("value", attempt)).value)
         except (
             ObjectLost,
             Unpicklable,
@@ -72,7 +72,7 @@ def reusable(
 def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     """Return a kind of library settings that may differ between two submissions; empty if current is none."""
     for kind in sorted({*was.values, *now.values}):
-        before, after = (mark_of(each.values.get(kind)) for each in (was, now))
+        before, after = (code_digest(each.values.get(kind)) for each in (was, now))
         if not before or before != after:
             return kind
     return ""

@@ -35,7 +35,7 @@ from agentflow.execution.failures import Raised
 from agentflow.execution.locks import NO_LOCKS, ClusterLocks
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
-from agentflow.execution.unchanged import CodeMarks, is_other, marks_of
+from agentflow.execution.unchanged import CodeMarks, differing_part, marks_of
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 
 __all__ = ["RunManager"]
@@ -206,7 +206,7 @@ class RunManager:
         before: CallTable = self.backend.calls.objects.get(("payload", known.key))
         for task, at in table.position.items():
             old, new = before.calls[before.position[task]], table.calls[at]
-            if old is not None and new is not None and old is not new and (what := is_other(old, new)):
+            if old is not None and new is not None and old is not new and (what := differing_part(old, new)):
                 raise InvalidConfig(
                     f"the idempotency key {known.key!r} belongs to {known.id} ({known.flow.name!r}), where {task!r} has "
                     f"{'another function' if what == 'function' else 'other arguments'}; give other work another key",
@@ -293,7 +293,7 @@ class RunManager:
         self._check_can_run_again(run)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
         try:
-            call = backend.calls.here(order)
+            call = backend.calls.local_call(order)
         except InputsLost as error:
             lost = [run.ids[task] for task in error.tasks]
             raise ObjectLost(

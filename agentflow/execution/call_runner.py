@@ -159,8 +159,8 @@ class CallRunner:
     def perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         """Execute an order on the calling thread, and return its result. `given` is cleared.
 
-        A result that is assembled from other results is returned as a `StoredValue`; `here` returns a private
-        copy instead.
+        A result that is assembled from other results is returned as a `StoredValue`; `local_call` returns a
+        private copy instead.
         """
         kind, table = order.kind, self.table(order)
         if kind is not CALL and kind not in CALLS:
@@ -192,9 +192,9 @@ class CallRunner:
         assert fn is not None, "only the user's functions are sent to executors"
         return functools.partial(fn, *args, **kwargs)
 
-    def here(self, order: Order) -> Callable[[], Any]:
+    def local_call(self, order: Order) -> Callable[[], Any]:
         """Return a function that executes an order and returns a result that the caller may modify."""
-        if self.is_users(order):
+        if self.is_user_call(order):
             return functools.partial(self.table(order).settings.call, self.call_of(order))
 
         def perform() -> Any:
@@ -203,16 +203,16 @@ class CallRunner:
 
         return perform
 
-    def is_users(self, order: Order) -> bool:
+    def is_user_call(self, order: Order) -> bool:
         """Return whether an order calls one of the user's functions."""
         return order.kind in CALLS and self.table(order).calls[order.call] is not None
 
     def sleeps(self, order: Order) -> float | None:
         """Return the duration in seconds if an order's call does nothing but sleep, otherwise None."""
-        if not self.is_kept(order) or not self.is_users(order):
+        if not self.has_calls(order) or not self.is_user_call(order):
             return None
         call = self.table(order).calls[order.call]
-        assert call is not None, "checked by is_users"
+        assert call is not None, "checked by is_user_call"
         if call.fn is not time.sleep:
             return None
         try:
@@ -224,7 +224,7 @@ class CallRunner:
             return None  # the call must run, so that it raises its error
         return float(seconds)
 
-    def is_kept(self, order: Order) -> bool:
+    def has_calls(self, order: Order) -> bool:
         """Return whether the calls of an order's run are still in the store."""
         return ("payload", order.payload) in self.objects
 

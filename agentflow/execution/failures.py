@@ -15,7 +15,7 @@ from agentflow.core.nodes.messages import sendable
 from agentflow.errors import AgentflowError
 from agentflow.executors.exceptions import message_of, pack_exception, unpack_exception
 
-__all__ = ["Raised", "own_error", "report_of", "shorten", "without_frames"]
+__all__ = ["Raised", "error_from_report", "report_of", "shorten", "without_frames"]
 
 MAX_ERROR_CHARS: Final = 20_000
 """The number of characters that are kept of an exception's message and of its traceback."""
@@ -31,7 +31,7 @@ def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
     return ErrorReport(name, sendable(shorten(message_of(error))), sendable(shorten(text)), retry)
 
 
-def own_error(report: ErrorReport) -> AgentflowError | None:
+def error_from_report(report: ErrorReport) -> AgentflowError | None:
     """Rebuild an error that agentflow itself reported, such as a timeout.
 
     Return None if the task's code raised it.

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Self, TypeAlias
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["File", "Stamp", "files_in", "is_as_it_was", "stamp_of"]
+__all__ = ["File", "Stamp", "files_are_unchanged", "files_in", "stamp_of"]
 
 Stamp: TypeAlias = tuple[int, int] | tuple[int, int, str] | None
 """A file's size and modification time in nanoseconds, plus the base folder for a relative `File`; None if it
@@ -124,7 +124,7 @@ def stamp_of(path: str) -> Stamp:
     return stamp if origin is None else (*stamp, origin.folder)
 
 
-def is_as_it_was(value: Any) -> bool:
+def files_are_unchanged(value: Any) -> bool:
     """Return whether all the files in a result are unchanged since the task returned them."""
     return all(stamp_of(each) == each.stamp for each in files_in(value))
 

@@ -29,7 +29,7 @@ from agentflow.execution.files import File
 from agentflow.execution.value_hash import ArgumentHash, Budget, is_code
 from agentflow.execution.value_parts import Incomparable, TooLarge, library_of
 
-__all__ = ["Fingerprint", "Fingerprinter", "Mark", "mark_of"]
+__all__ = ["Fingerprint", "Fingerprinter", "Mark", "code_digest"]
 
 CODE_BYTES: Final = 256 << 10
 """The most data that a submission without `reuse=` hashes for one function."""
@@ -68,7 +68,7 @@ correspond to the result of `_find_code`.
 """
 
 
-def mark_of(code: Any) -> bytes:
+def code_digest(code: Any) -> bytes:
     """Return the digest of a function or class and everything that it reaches, or empty bytes if it is incomparable."""
     return Fingerprinter().code_mark(code)[1]
 

@@ -79,9 +79,9 @@ class RunnerLauncher:
         `make(worker_id)` returns a runner, and whether to close it when the incarnation ends.
     locks : ClusterLocks, optional
         Provides the locks that tasks declare.
-    tell : callable, optional
-        `tell(worker_id, wait)` notifies a worker that an attempt is waiting for a run. Without it, slots are
-        not lent.
+    notify : callable, optional
+        `notify(worker_id, wait)` notifies a worker that an attempt is waiting for a run. Without it, slots
+        are not lent.
     guests : Guests, optional
         Helper processes, which are offered every order first.
     """
@@ -91,10 +91,10 @@ class RunnerLauncher:
         calls: CallRunner,
         make: Callable[[NodeId], tuple[Runner, bool]],
         locks: ClusterLocks | None = None,
-        tell: Callable[[NodeId, Wait], None] | None = None,
+        notify: Callable[[NodeId, Wait], None] | None = None,
         guests: Guests | None = None,
     ) -> None:
-        self._notify = tell
+        self._notify = notify
         self._guests = guests
         self._calls = calls
         self._make = make
@@ -216,9 +216,9 @@ class RunnerLauncher:
     def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
         ended = functools.partial(self._ended, done)
-        tell = None if self._notify is None else functools.partial(self._notify, node_id)
+        notify = None if self._notify is None else functools.partial(self._notify, node_id)
         worker_runner = WorkerRunner(
-            *self._make(node_id), self._calls, worker=node_id, done=ended, locks=self.locks, notify=tell
+            *self._make(node_id), self._calls, worker=node_id, done=ended, locks=self.locks, notify=notify
         )
         self._workers[node_id] = (incarnation, worker_runner)
         return worker_runner

@@ -23,7 +23,7 @@ from uuid import uuid4
 from agentflow._util.forks import free_in_children
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
-from agentflow.execution.fingerprint import mark_of
+from agentflow.execution.fingerprint import code_digest
 from agentflow.executors.pickling import is_found_by_name
 from agentflow.objects.copying import register_shared
 
@@ -129,7 +129,7 @@ class OncePerProcess(Generic[P, T]):
         with _lock:
             if not self._mark:
                 # An incomparable function counts as a new version each time it is defined.
-                known = mark_of(self.__wrapped__)
+                known = code_digest(self.__wrapped__)
                 mark = known or uuid4().bytes
                 self._name = _cache_key(self.__wrapped__, mark)
                 if not known and mark.hex() in self._name:

@@ -60,7 +60,7 @@ _MARK = "_agentflow_slot"
 _slot: ContextVar[Slot | None] = ContextVar("agentflow_slot", default=None)
 
 
-def _here() -> Slot | None:
+def _current_slot() -> Slot | None:
     """Return the slot of the current task, or of the task that started this thread."""
     slot = _slot.get()
     if slot is None and (mark := getattr(threading.current_thread(), _MARK, None)) is not None:
@@ -80,7 +80,7 @@ def follow_threads() -> None:
 
     @functools.wraps(start)
     def marked_start(self: threading.Thread) -> None:
-        slot = _here()
+        slot = _current_slot()
         if slot is not None:
             # A weak reference, because a pool's thread may outlive the cluster.
             setattr(self, _MARK, (weakref.ref(slot[0]), slot[1]))
@@ -97,25 +97,25 @@ def set_slot(lender: Lender, order: Order) -> None:
 
 def is_in_task() -> bool:
     """Return whether the caller is inside a task that can lend its slot."""
-    return _here() is not None
+    return _current_slot() is not None
 
 
 def order_here(calls: object) -> Order | None:
     """Return the current task's order if the task belongs to this cluster, otherwise None."""
-    slot = _here()
+    slot = _current_slot()
     return None if slot is None or not slot[0].is_of(calls) else slot[1]
 
 
 def level_here() -> int:
     """Return the nesting level for a run that is submitted from here: 0 outside tasks."""
-    slot = _here()
+    slot = _current_slot()
     return 0 if slot is None else slot[1].level + 1
 
 
 @contextmanager
 def lending(calls: object, run: RunId) -> Iterator[None]:
     """Lend the current task's slot for the duration of a block that waits for `run`. Outside a task, do nothing."""
-    slot = _here()
+    slot = _current_slot()
     if slot is None:
         yield
         return

@@ -76,7 +76,7 @@ class _Progress(Protocol):
 
 
 def submit(name: str, begin: Callable[[str], _Run], progress_of: Callable[[_Run], _Progress]) -> _Run:
-    """Submit a run by `begin(traceparent)`, in a span that ends with the run, or when its cluster is closed here."""
+    """Submit a run by calling `begin(traceparent)`, in a span that ends when the run does or its cluster closes."""
     span = _tracer().start_span(f"run {name}")
     try:
         handle = begin(traceparent(span))
@@ -90,8 +90,8 @@ def submit(name: str, begin: Callable[[str], _Run], progress_of: Callable[[_Run]
         counts = {state.lower(): count for state, count in run.counts.items() if count}
         span.set_attributes({f"agentflow.tasks.{state}": count for state, count in counts.items()})
         if not run.ok:
-            told = ", ".join(f"{count} {state}" for state, count in counts.items())
-            span.set_status(Status(StatusCode.ERROR, told))
+            summary = ", ".join(f"{count} {state}" for state, count in counts.items())
+            span.set_status(Status(StatusCode.ERROR, summary))
         span.end()
 
     run.when_done().add_done_callback(ended)

@@ -19,7 +19,7 @@ from agentflow.execution.code_reading import reading_of
 from agentflow.execution.fingerprint import Fingerprinter, Mark
 from agentflow.ids import TaskId
 
-__all__ = ["CodeMarks", "ComputedAgain", "is_other", "marks_of", "unchanged", "warn_of_doubts"]
+__all__ = ["CodeMarks", "ComputedAgain", "differing_part", "marks_of", "unchanged", "warn_of_doubts"]
 
 FORMAT: Final = 2
 """The version of stored marks.
@@ -126,7 +126,7 @@ def _mark_at(marks: CodeMarks, task: TaskId) -> Mark:
     return marks["others"].get(task, marks["usual"])
 
 
-def is_other(old: Call, new: Call) -> str:
+def differing_part(old: Call, new: Call) -> str:
     """Return which part of a call certainly differs: "function", "arguments", or an empty string.
 
     Here, calls count as equal when in doubt. Only a function's own code is compared, since the objects that

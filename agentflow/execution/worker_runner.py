@@ -173,7 +173,7 @@ class WorkerRunner:
         A traced attempt cannot, since its span is created here.
         """
         first = orders[0]
-        return (len(orders) > 1 or self._calls.is_users(first)) and not self._calls.traceparent(first)
+        return (len(orders) > 1 or self._calls.is_user_call(first)) and not self._calls.traceparent(first)
 
     def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
         assert isinstance(self.runner, ProcessRunner), "only a ProcessRunner has a shipper"
@@ -221,7 +221,7 @@ class WorkerRunner:
         self._abandoned.discard(key)
 
     def _call_of(self, order: Order, held: Mapping[str, BlockingLock]) -> Call:
-        if self._is_here or not self._calls.is_users(order):
+        if self._is_here or not self._calls.is_user_call(order):
             call: Call = functools.partial(self._perform, order)
             return InTask(CurrentTask(order, self._worker, held), call) if held else call
         call = self._calls.call_of(order, pickled=getattr(self.runner, "pickles", False))
@@ -362,7 +362,11 @@ class WorkerRunner:
         return True
 
     def _runner_of(self, order: Order) -> Runner:
-        if self._is_here or (order.batch or order.attempt) in self._batches or self._calls.is_users(order):
+        if (
+            self._is_here
+            or (order.batch or order.attempt) in self._batches
+            or self._calls.is_user_call(order)
+        ):
             return self.runner
         if self._helper is None:
             name = f"{getattr(self.runner, 'name', 'runner')}/here"

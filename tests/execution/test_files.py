@@ -9,7 +9,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.files import is_as_it_was
+from agentflow.execution.files import files_are_unchanged
 
 
 def count(source, folder):
@@ -146,7 +146,7 @@ def test_a_relative_file_becomes_absolute_only_in_another_folder(tmp_path, monke
     monkeypatch.chdir("other")
     elsewhere = pickle.loads(pickle.dumps(file))
     assert elsewhere == af.File(file) == str(tmp_path / "x.csv")
-    assert is_as_it_was(file)
+    assert files_are_unchanged(file)
     monkeypatch.chdir(tmp_path)
     assert pickle.loads(pickle.dumps(elsewhere)) == "x.csv"
 

@@ -16,7 +16,7 @@ import pandas as pd
 import pytest
 
 import agentflow as af
-from agentflow.execution.fingerprint import mark_of
+from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.unchanged import marks_of, unchanged
 
 HELPERS = """
@@ -86,19 +86,19 @@ def notebook():
 def test_an_edit_of_what_code_refers_to_is_seen(notebook, what):
     source, edit = TASKS[what]
     task = notebook(source).task
-    before = mark_of(task)
+    before = code_digest(task)
     assert before
-    assert mark_of(task) == before
+    assert code_digest(task) == before
     notebook("def other(price): return 7\nunused = 5")
-    assert mark_of(task) == before, "what it does not refer to does not matter"
+    assert code_digest(task) == before, "what it does not refer to does not matter"
     notebook(edit)
-    assert mark_of(task) != before
+    assert code_digest(task) != before
 
 
 def test_a_cell_that_is_run_again_as_it_was_changes_nothing(notebook):
     source = "def task(x): return shop.total(tax(x)) + rate\n"
-    before = mark_of(notebook(source).task)
-    assert mark_of(notebook("\n\n" + HELPERS + source).task) == before
+    before = code_digest(notebook(source).task)
+    assert code_digest(notebook("\n\n" + HELPERS + source).task) == before
 
 
 def test_closures_count_and_what_is_only_written_does_not(notebook):
@@ -109,31 +109,31 @@ def test_closures_count_and_what_is_only_written_does_not(notebook):
 
         return task
 
-    assert mark_of(make(2, [])) == mark_of(make(2, [1, 2])) != mark_of(make(3, []))
+    assert code_digest(make(2, [])) == code_digest(make(2, [1, 2])) != code_digest(make(3, []))
 
     counted = notebook(
         "counts = {'n': 0}\ncalls = 0\ndef task(x):\n global calls\n calls += 1; counts['n'] += 1"
     ).task
-    before = mark_of(counted)
+    before = code_digest(counted)
     counted(1)
-    assert mark_of(counted) == before
+    assert code_digest(counted) == before
     reading = notebook("def task(x):\n log.append(x)\n return len(log)").task
-    before = mark_of(reading)
+    before = code_digest(reading)
     reading(1)
-    assert mark_of(reading) != before
+    assert code_digest(reading) != before
 
 
 def test_a_package_that_only_tasks_import_counts_by_its_version(notebook, monkeypatch):
     source = "def task(x):\n from hypothesis import given\n import no_such_module_here"
-    assert not mark_of(notebook(source).task), "nobody knows what it is"
+    assert not code_digest(notebook(source).task), "nobody knows what it is"
     source = "def task(x):\n import hypothesis.extra\n return hypothesis.given(x)"
     with monkeypatch.context() as patch:
         for name in [name for name in sys.modules if name.partition(".")[0] == "hypothesis"]:
             patch.delitem(sys.modules, name)
-        before = mark_of(notebook(source).task)
+        before = code_digest(notebook(source).task)
         assert "hypothesis" not in sys.modules
     importlib.import_module("hypothesis.extra")
-    assert before == mark_of(notebook(source).task) != b""
+    assert before == code_digest(notebook(source).task) != b""
 
 
 def test_a_module_that_was_edited_and_reloaded_counts_by_what_is_used_of_it(tmp_path, monkeypatch):
@@ -150,12 +150,12 @@ def test_a_module_that_was_edited_and_reloaded_counts_by_what_is_used_of_it(tmp_
 
         return tax(x)
 
-    before = [mark_of(task), mark_of(importing), mark_of(mine.tax)]
+    before = [code_digest(task), code_digest(importing), code_digest(mine.tax)]
     assert all(before)
     path.write_text("def tax(price):\n    return price * 300\n")
     importlib.invalidate_caches()
     importlib.reload(mine)
-    after = [mark_of(task), mark_of(importing), mark_of(mine.tax)]
+    after = [code_digest(task), code_digest(importing), code_digest(mine.tax)]
     del sys.modules["mine_to_edit"]
     assert not set(before) & set(after)
 
@@ -176,13 +176,13 @@ def test_classes_of_every_kind_have_a_mark():
             log.info("here")
         return Point(2), Colour.RED
 
-    assert mark_of(task) == mark_of(task) != b""
+    assert code_digest(task) == code_digest(task) != b""
 
 
 def test_what_is_installed_counts_by_its_name():
     for fn in (sum, np.sum, pd.DataFrame.sum, "x".join, np.add, functools.partial(np.sum, axis=0)):
-        assert mark_of(fn) == mark_of(fn) != b""
-    assert mark_of(np.sum) != mark_of(np.prod)
+        assert code_digest(fn) == code_digest(fn) != b""
+    assert code_digest(np.sum) != code_digest(np.prod)
 
 
 @pytest.mark.parametrize(
@@ -196,13 +196,13 @@ def test_what_is_installed_counts_by_its_name():
 )
 def test_large_or_strange_data_costs_no_time_and_counts_as_changed(data):
     began = time.process_time()
-    assert mark_of(lambda: data[0]) == b""
+    assert code_digest(lambda: data[0]) == b""
     assert time.process_time() - began < 0.5
 
 
 def test_code_that_may_read_anything_has_no_mark():
-    assert mark_of(lambda name: eval(name)) == b""
-    assert mark_of(lambda name: globals()[name]) == b""
+    assert code_digest(lambda name: eval(name)) == b""
+    assert code_digest(lambda name: globals()[name]) == b""
 
 
 # --- workflows ----------------------------------------------------------------------------------------------------------
@@ -250,9 +250,9 @@ def test_what_copying_or_reading_leaves_behind_is_no_change():
     class Shop:
         share = 2
 
-    before = mark_of(Shop)
+    before = code_digest(Shop)
     copy.deepcopy(Shop())
-    assert mark_of(Shop) == before
+    assert code_digest(Shop) == before
 
 
 def test_a_large_argument_is_compared_as_a_whole():
