@@ -55,7 +55,7 @@ class ClusterPlots:
     Examples
     --------
     >>> from agentflow import Simulation
-    >>> Simulation(masters=3, seed=7).run_for(2).plot.elections()
+    >>> Simulation(masters=3, seed=7).run_for(5).plot.elections()
     <Picture elections of Simulation>
     """
 

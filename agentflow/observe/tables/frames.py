@@ -177,7 +177,7 @@ class ClusterFrames(Frames, Advising):
         Examples
         --------
         >>> from agentflow import Simulation
-        >>> sorted(Simulation(masters=3, seed=7).run_for(2).frames.nodes()["role"])
+        >>> sorted(Simulation(masters=3, seed=7).run_for(5).frames.nodes()["role"])
         ['follower', 'follower', 'leader']
         """
         return self._frame(schemas.NODES, lambda: node_rows(self._source))
@@ -196,7 +196,7 @@ class ClusterFrames(Frames, Advising):
         Examples
         --------
         >>> from agentflow import Simulation
-        >>> list(Simulation(masters=3, seed=7).run_for(2).frames.elections()["outcome"])
+        >>> list(Simulation(masters=3, seed=7).run_for(5).frames.elections()["outcome"])
         ['won']
         """
         return self._frame(schemas.ELECTIONS, lambda: elections_of(self._source.records()))
