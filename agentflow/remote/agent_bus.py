@@ -133,7 +133,7 @@ class ProcessBus(LiveBus):
             self._registry.leave()
         self.call(self._others.close)
 
-    def changed(self, peer: Peer, is_here: bool) -> None:
+    def on_peer_change(self, peer: Peer, is_here: bool) -> None:
         """Handle a peer that has connected or disconnected."""
         process = peer.id
         if peer.role is not Role.CLIENT:
@@ -269,7 +269,7 @@ class ProcessBus(LiveBus):
             sent = msgspec.structs.replace(sent, destination=f"{process}/{sent.destination}")
         return self._links.send(sent)
 
-    def hear(self, sent: Record) -> None:
+    def receive(self, sent: Record) -> None:
         """Handle a message from another process."""
         payload = sent.payload
         if payload.__class__ is AgentMessage:

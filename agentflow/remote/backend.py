@@ -28,8 +28,7 @@ from agentflow.remote.followed_history import FollowedHistory
 from agentflow.remote.home import Home
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
-from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
-from agentflow.remote.process_host import ProcessHost
+from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
 from agentflow.remote.resources import is_out_of_files
 from agentflow.remote.shared_faults import SharedFaults
 from agentflow.remote.submission_checks import WorkerVersions, check_sizes
@@ -188,7 +187,7 @@ class RemoteBackend(RealtimeBackend):
                 serve=bus.serve,
                 changed=self._on_peer_changed,
                 hear_roster=lambda master, roster: self.site.on_roster(master, roster),
-                hear_standing=lambda peer, standing: self.history.hear(peer, standing),
+                hear_standing=lambda peer, standing: self.history.on_standing(peer, standing),
                 address_of=lambda node: self.site.address_of(node) or bus.address_of(node),
                 limits=Limits(retry_s=RETRY_SECS),
                 turns=driver,
@@ -211,7 +210,7 @@ class RemoteBackend(RealtimeBackend):
 
     def _on_message(self, sent: Record) -> None:
         if not self.history.refuses(sent.source):
-            self._bus.hear(sent)
+            self._bus.receive(sent)
 
     def _on_peer_changed(self, peer: Peer, is_connected: bool) -> None:
         standings = self.history.standings
@@ -220,7 +219,7 @@ class RemoteBackend(RealtimeBackend):
         elif peer.role is Role.MASTER:
             # A master must learn which history this client has seen before it gets any command.
             self.links.send_standing(peer.id, standings.position)
-        self._bus.changed(peer, is_connected)
+        self._bus.on_peer_change(peer, is_connected)
 
     def _local_name(self, node_id: NodeId) -> NodeId:
         return node_id.removeprefix(f"{self.process}/")

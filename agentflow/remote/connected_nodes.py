@@ -20,9 +20,8 @@ from agentflow.ids import NodeId, in_order
 from agentflow.remote.members import Members
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
-from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
+from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
 from agentflow.remote.operations import SetMasters, Shutdown
-from agentflow.remote.process_host import ProcessHost
 from agentflow.remote.values import ADDRESS
 from agentflow.runtime.ports import Disk
 from agentflow.transport.tcp import Address, Links, Roster
@@ -90,7 +89,7 @@ class ConnectedNodes(RemoteNodes):
 
     def follow_masters(self, roster: Roster, leaving: Collection[NodeId]) -> None:
         """Update the set of masters from a roster. Those in `leaving` are kept, so that this client can stop them."""
-        for gone in self._members.hear(roster).difference(leaving):
+        for gone in self._members.update(roster).difference(leaving):
             self.masters.pop(gone, None)
             self._forget(gone)
         for name in self._members.names:
@@ -205,7 +204,6 @@ class ConnectedDeployment(ProcessDeployment):
     """
 
     starts_nodes = False
-    _nodes: ConnectedNodes
 
     def __init__(
         self,
@@ -216,7 +214,8 @@ class ConnectedDeployment(ProcessDeployment):
         raft: RaftConfig,
         health: HealthCheckConfig,
     ) -> None:
-        super().__init__(host, nodes, merged, raft=raft, health=health)
+        super().__init__(host, merged, raft=raft, health=health)
+        self._nodes = nodes
         self.master_ids = tuple(nodes.masters)
 
     def follow(self) -> None:

@@ -37,7 +37,7 @@ class FollowedHistory:
         self._forget, self._forget_all = forget, forget_all
         self._superseded = ""
 
-    def hear(self, peer: Peer, standing: Standing) -> None:
+    def on_standing(self, peer: Peer, standing: Standing) -> None:
         """Record a master's standing."""
         if peer.role is Role.MASTER:
             before = self.standings.newest

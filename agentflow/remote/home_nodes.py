@@ -34,8 +34,7 @@ from agentflow.remote.home_settings import settings_of, spec_of
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.node_lock import Signal
-from agentflow.remote.nodes import ProcessDeployment, RemoteNodes
-from agentflow.remote.process_host import ProcessHost
+from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
 from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.ports import Disk
 from agentflow.storage.sqlite import SqliteDisk
@@ -310,18 +309,16 @@ class HomeDeployment(ProcessDeployment):
         The home's processes.
     """
 
-    _nodes: HomeNodes
-
     def __init__(self, host: ProcessHost, nodes: HomeNodes, merged: MergedTrace) -> None:
         settings = nodes.settings
         super().__init__(
             host,
-            nodes,
             merged,
             raft=RaftConfig(**settings.raft),
             health=HealthCheckConfig(**settings.health),
             seed=settings.seed,
         )
+        self._nodes = nodes
         self._adopt(settings)
 
     def follow(self) -> None:

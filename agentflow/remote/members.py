@@ -21,9 +21,9 @@ class Members:
     Examples
     --------
     >>> members = Members()
-    >>> members.hear(Roster(7, {"m1": None, "m2": None})), members.hear(Roster(9, {"m2": None, "m3": None}))
+    >>> members.update(Roster(7, {"m1": None, "m2": None})), members.update(Roster(9, {"m2": None, "m3": None}))
     (set(), {'m1'})
-    >>> members.hear(Roster(8, {"m1": None})), members.merged_with(["m4", "m2"])
+    >>> members.update(Roster(8, {"m1": None})), members.merged_with(["m4", "m2"])
     (set(), ('m4', 'm2', 'm3'))
     """
 
@@ -31,7 +31,7 @@ class Members:
         self.names: tuple[NodeId, ...] = ()
         self._index = 0
 
-    def hear(self, roster: Roster) -> set[NodeId]:
+    def update(self, roster: Roster) -> set[NodeId]:
         """Apply a roster, unless a newer one is known; return the masters that have left."""
         if roster.index < self._index:
             return set()

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from agentflow.core.control.plane import Plane
+from agentflow.core.machine import Machine
 from agentflow.core.nodes.client import Client
 from agentflow.core.raft import ConfigChange, RaftConfig, Transfer
 from agentflow.core.scheduling import HealthCheckConfig
@@ -28,11 +29,12 @@ from agentflow.remote.operations import (
     SetMasters,
     Shutdown,
 )
-from agentflow.remote.process_host import ProcessHost
+from agentflow.runtime.host import Host
+from agentflow.runtime.ports import Disk, Factory
 from agentflow.runtime.trace import Trace
 from agentflow.transport.tcp import Links
 
-__all__ = ["ProcessDeployment", "RemoteNodes"]
+__all__ = ["ProcessDeployment", "ProcessHost", "RemoteNodes"]
 
 OPERATION_SECS: Final = 2.0
 """The timeout of a request to a node."""
@@ -67,6 +69,38 @@ class RemoteNodes(ABC):
     @abstractmethod
     def state(self, node_id: NodeId) -> str:
         """Return `up`, `paused`, `starting` or `down`."""
+
+    @abstractmethod
+    def machine(self, node_id: NodeId) -> Machine | None:
+        """Return the node's mirror, or None while it is down."""
+
+    @abstractmethod
+    def life(self, node_id: NodeId) -> int:
+        """Return how many times the node has been started."""
+
+    @abstractmethod
+    def disk(self, node_id: NodeId) -> Disk | None:
+        """Return the disk of a node that is down, or None if it is not accessible."""
+
+    @abstractmethod
+    def start(self, node_id: NodeId) -> None:
+        """Start the node's process without waiting for it."""
+
+    @abstractmethod
+    def kill(self, node_id: NodeId) -> None:
+        """Kill the node's process."""
+
+    @abstractmethod
+    def pause(self, node_id: NodeId) -> None:
+        """Suspend the node's process."""
+
+    @abstractmethod
+    def resume(self, node_id: NodeId) -> None:
+        """Resume the node's process."""
+
+    @abstractmethod
+    def remove(self, node_id: NodeId) -> None:
+        """Stop the node's process and remove the node from the cluster."""
 
     def reports(self) -> dict[NodeId, NodeReport]:
         """Return the last report of each node that has sent one."""
@@ -139,15 +173,127 @@ class RemoteNodes(ABC):
         """Wait for the launcher processes that this client started, if any."""
 
 
+class ProcessHost(Host):
+    """The host of a client process. It runs clients and agents itself, and delegates other nodes to `processes`."""
+
+    processes: RemoteNodes
+    """Must be set before the host is used."""
+
+    def _is_process(self, node_id: NodeId) -> bool:
+        return node_id not in self.hosted and node_id in self.processes.ids
+
+    @property
+    def nodes(self) -> tuple[NodeId, ...]:
+        """The ids of all nodes, alive or not."""
+        return (*self.processes.ids, *super().nodes)
+
+    def machine(self, node_id: NodeId) -> Machine | None:
+        """Return the node's state machine or its mirror, or None while it is down."""
+        return self.processes.machine(node_id) if self._is_process(node_id) else super().machine(node_id)
+
+    def incarnation(self, node_id: NodeId) -> int:
+        """Return how many times the node has been started."""
+        return self.processes.life(node_id) if self._is_process(node_id) else super().incarnation(node_id)
+
+    def state(self, node_id: NodeId) -> str:
+        """Return `up`, `paused`, `starting` or `down`."""
+        return self.processes.state(node_id) if self._is_process(node_id) else super().state(node_id)
+
+    def raised(self, node_id: NodeId) -> str:
+        """Return the error that crashed a local node. Errors of other processes are in their logs."""
+        return "" if self._is_process(node_id) else super().raised(node_id)
+
+    def rate(self, node_id: NodeId) -> float:
+        """Return how fast the node's clock runs."""
+        return 1.0 if self._is_process(node_id) else super().rate(node_id)
+
+    def disk(self, node_id: NodeId) -> Disk | None:
+        """Return the node's disk, if it is accessible."""
+        return self.processes.disk(node_id) if self._is_process(node_id) else super().disk(node_id)
+
+    def add(self, node_id: NodeId, factory: Factory, disk: Disk | None = None, start: bool = True) -> None:
+        """Add a node to this process."""
+        if self._is_process(node_id):
+            raise Refused(f"{node_id!r} is a node of another process already; give this one another name")
+        super().add(node_id, factory, disk, start)
+
+    def remove(self, node_id: NodeId) -> None:
+        """Stop and remove a node, unless another client has already done so."""
+        if self._is_process(node_id):
+            self._record(node_id, "remove")
+            self.processes.remove(node_id)
+        elif node_id in self.hosted:
+            super().remove(node_id)
+
+    def crash(self, node_id: NodeId, reason: str = "") -> None:
+        """Kill a node. State that is not durable is lost."""
+        if self._is_process(node_id):
+            if self.state(node_id) != "down":
+                self.processes.kill(node_id)
+                self._record(node_id, "crash", reason)
+        else:
+            super().crash(node_id, reason)
+
+    def restart(self, node_id: NodeId) -> None:
+        """Start a node from its disk, killing it first if it is up."""
+        if self._is_process(node_id):
+            self.crash(node_id, "restart")
+            self._record(node_id, "restart")
+            self.processes.start(node_id)
+        else:
+            super().restart(node_id)
+
+    def pause(self, node_id: NodeId) -> None:
+        """Suspend a node."""
+        if self._is_process(node_id):
+            if self.state(node_id) in ("up", "starting"):
+                self.processes.pause(node_id)
+                self._record(node_id, "pause")
+        else:
+            super().pause(node_id)
+
+    def resume(self, node_id: NodeId) -> None:
+        """Resume a paused node."""
+        if self._is_process(node_id):
+            if self.state(node_id) == "paused":
+                self.processes.resume(node_id)
+                self._record(node_id, "resume")
+        else:
+            super().resume(node_id)
+
+    def skew(self, node_id: NodeId, *, offset: float | None = None, rate: float | None = None) -> None:
+        """Skew the clock of a local node. Other processes use the system clock."""
+        if self._is_process(node_id):
+            raise Refused(
+                f"{node_id} is a process, and its clock is the machine's; a Simulation has clocks to set"
+            )
+        super().skew(node_id, offset=offset, rate=rate)
+
+    def ask(
+        self,
+        node_id: NodeId,
+        request: Any,
+        callback: Callable[[Any, bool], None],
+        token: int | None = None,
+    ) -> int:
+        """Send a request to a node. See `Host.ask`."""
+        if not self._is_process(node_id):
+            return super().ask(node_id, request, callback, token)
+        self.processes.ask(node_id, request, callback)
+        return self.requests.token() if token is None else token
+
+    def _record(self, node_id: NodeId, kind: str, reason: str = "") -> None:
+        """Add a fault to the trace on behalf of the process, which cannot record it itself."""
+        self.trace.append(self.driver.now, node_id, kind, type=reason)
+
+
 class ProcessDeployment(Deployment):
     """A deployment whose masters and workers are other processes, and whose clients are in this one.
 
     Parameters
     ----------
     host : ProcessHost
-        This process's host.
-    nodes : RemoteNodes
-        The masters and workers.
+        This process's host, which has the masters and workers as `processes`.
     merged : MergedTrace
         The trace of all processes.
     raft, health, seed
@@ -160,7 +306,6 @@ class ProcessDeployment(Deployment):
     def __init__(
         self,
         host: ProcessHost,
-        nodes: RemoteNodes,
         merged: MergedTrace,
         *,
         raft: RaftConfig,
@@ -168,7 +313,6 @@ class ProcessDeployment(Deployment):
         seed: int = 0,
     ) -> None:
         super().__init__(host, raft=raft, health=health, masters=0, seed=seed)
-        self._nodes = nodes
         self._merged = merged
         self.raft = raft
         self.config = master_config(raft, health)
@@ -180,12 +324,12 @@ class ProcessDeployment(Deployment):
 
     def plane(self) -> Plane:
         """Return the replica of the control plane, or an empty plane if no master is reachable."""
-        is_there = any(self.master(node_id) is not None for node_id in self.master_ids)
-        return self._nodes.plane if is_there else Plane()
+        is_reachable = any(self.master(node_id) is not None for node_id in self.master_ids)
+        return self.host.processes.plane if is_reachable else Plane()
 
     def _know(self, masters: tuple[NodeId, ...]) -> None:
         self.set_local_masters(masters)
-        self._nodes.broadcast(SetMasters(masters))
+        self.host.processes.broadcast(SetMasters(masters))
 
     def set_local_masters(self, masters: tuple[NodeId, ...]) -> None:
         """Update the list of masters in this process's clients."""

@@ -52,18 +52,18 @@ class RelayedBus(ProcessBus):
     def connect(self, links: ClientLinks, merged: MergedTrace) -> None:
         """Use these connections to the masters."""
         assert isinstance(links, Links)
-        self._relay = RelayedLinks(links, super().changed, self.serve)
+        self._relay = RelayedLinks(links, super().on_peer_change, self.serve)
         super().connect(self._relay, merged)
 
-    def changed(self, peer: Peer, is_here: bool) -> None:
+    def on_peer_change(self, peer: Peer, is_here: bool) -> None:
         """Handle a master that has connected or disconnected."""
         if peer.role is Role.MASTER:
             self._relay.master_changed(peer.id, is_here)
 
-    def hear(self, sent: Record) -> None:
+    def receive(self, sent: Record) -> None:
         """Handle a message that arrived from a master."""
         if not self._relay.handle(sent):
-            super().hear(sent)
+            super().receive(sent)
 
     def reserve(self, name: NodeId) -> None:
         """Claim a name for a new agent; raise `InvalidConfig` if another process has it."""

@@ -297,7 +297,7 @@ class NodeProcess(ABC):
 
     def apply_roster(self, roster: Roster) -> None:
         """Update the set of masters from a roster."""
-        left = self.members.hear(roster)
+        left = self.members.update(roster)
         # While replaying an old log, a master sees members leave that have since rejoined.
         for name in left - self._configured:
             self.addresses.pop(name, None)
