@@ -1,8 +1,7 @@
 """Backs up a cluster of processes, restores a backup, and recovers a cluster from a surviving disk.
 
-Values are copied as bytes and never unpickled. A restored or recovered cluster starts a new incarnation
-of its history,
-and never reuses a run id.
+Values are copied as bytes and never unpickled. A restored or recovered cluster starts a new incarnation of
+its history, and never reuses a run id.
 
 `archive`      the backup file: its members, its checksum, and which values belong to a run
 `tables`       reads the masters' tables, from running processes or from their disks

@@ -1,10 +1,8 @@
 """Builds the initial state of a new incarnation from the tables of an earlier time.
 
 Invariant: no run id or fencing token that was issued after that time is issued again. Those numbers are
-unknown, so each
-counter jumps to the value that it would have after advancing at its top speed since 1970. This also
-separates two restores
-of the same backup.
+unknown, so each counter jumps to the value that it would have after advancing at its top speed since 1970.
+This also separates two restores of the same backup.
 """
 
 from __future__ import annotations

@@ -121,9 +121,8 @@ def read_index(
 ) -> tuple[Index, tuple[NodeId, ...]] | None:
     """Return an index that covers everything committed before the reports, and the masters that confirm it.
 
-    A leader that has applied an entry of its own term knows of every earlier commit, unless a later
-    leader has been elected.
-    In that case no majority follows it (Raft thesis, section 6.4), and the result is None.
+    A leader that has applied an entry of its own term knows of every earlier commit, unless a later leader
+    has been elected. In that case no majority follows it (Raft thesis, section 6.4), and the result is None.
     """
     for leader in leaders:
         group = tuple(each.id for each in reports if (each.term, each.leader) == (leader.term, leader.id))

@@ -1,14 +1,11 @@
 """Takes a backup of the masters' tables and of the values that they refer to.
 
-A backup contains every run that was acknowledged before it started and not released before it ended, with
-all the values
-that the cluster has for that run.
+A backup contains every run that was acknowledged before it started and not released before it ended, with all
+the values that the cluster has for that run.
 
-Clients delete values without involving the masters, so a value can disappear between reading the tables
-and copying it.
-The tables are therefore read again afterwards. If they show such a loss, they replace the older tables,
-and only the new
-values are copied.
+Clients delete values without involving the masters, so a value can disappear between reading the tables and
+copying it. The tables are therefore read again afterwards. If they show such a loss, they replace the older
+tables, and only the new values are copied.
 """
 
 from __future__ import annotations

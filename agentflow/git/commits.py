@@ -1,14 +1,11 @@
 """Runs the `git` program to read the files of one commit into memory.
 
 No code from the repository runs, and nothing stays on disk. Files are read from git's objects exactly as
-committed:
-there are no filters, hooks, submodules or work tree, and symbolic links are skipped.
+committed: there are no filters, hooks, submodules or work tree, and symbolic links are skipped.
 
-Every call is limited in time and size, and is killed together with its subprocesses. It never prompts for
-a password, and
-uses only the protocols in `addresses`. The user's git configuration applies, so keys, proxies and
-credential helpers
-work as they do in a terminal.
+Every call is limited in time and size, and is killed together with its subprocesses. It never prompts for a
+password, and uses only the protocols in `addresses`. The user's git configuration applies, so keys, proxies
+and credential helpers work as they do in a terminal.
 """
 
 from __future__ import annotations

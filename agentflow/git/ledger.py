@@ -1,12 +1,10 @@
 """The git service's state machine: which push starts which run, and which statuses the forge has yet to receive.
 
-Invariants: a commit runs once per workflow, however often a webhook or a poll reports it, and the last
-status sent for a
-commit is the outcome of its run. The ledger does no I/O, and time is an argument.
+Invariants: a commit runs once per workflow, however often a webhook or a poll reports it, and the last status
+sent for a commit is the outcome of its run. The ledger does no I/O, and time is an argument.
 
-Store `changes` before performing the effects that `due` returns. A ledger built from the stored records
-then continues
-where this one stopped.
+Store `changes` before performing the effects that `due` returns. A ledger built from the stored records then
+continues where this one stopped.
 """
 
 from __future__ import annotations

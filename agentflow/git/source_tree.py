@@ -1,12 +1,10 @@
 """Makes the files of a commit importable, in this process and in those of workers.
 
-Each tree is a separate package, named `git_` plus a hash, so the modules of two commits never mix.
-Imports in its code
-search the tree first. Nothing is written to disk.
+Each tree is a separate package, named `git_` plus a hash, so the modules of two commits never mix. Imports in
+its code search the tree first. Nothing is written to disk.
 
-A pickle of a function or class from such a module includes its tree, so any process with agentflow can
-load it. Stored
-pickles refer to `tree_of`, `_found` and `_function_of` by name.
+A pickle of a function or class from such a module includes its tree, so any process with agentflow can load
+it. Stored pickles refer to `tree_of`, `_found` and `_function_of` by name.
 """
 
 from __future__ import annotations

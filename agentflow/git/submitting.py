@@ -4,8 +4,7 @@ The repository's code thus runs without the service's secrets in its environment
 the service.
 
 The service fetches the commit and passes its files along, so the subprocess never contacts the forge.
-Anything that the
-code prints goes to the service's log.
+Anything that the code prints goes to the service's log.
 """
 
 from __future__ import annotations

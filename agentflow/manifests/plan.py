@@ -159,9 +159,8 @@ def worker_command(plan: Plan, name: str, domain: str = "") -> list[str]:
 def founders_in(manifest: str) -> list[str]:
     """Return the initial masters that an existing manifest names.
 
-    When the manifest is regenerated with more masters, these must stay the same, or the new ones would
-    vote without having
-    been admitted.
+    When the manifest is regenerated with more masters, these must stay the same, or the new ones would vote
+    without having been admitted.
     """
     found = re.search(r"--founders=([\w,-]+)", manifest)
     return found[1].split(",") if found else []

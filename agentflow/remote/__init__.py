@@ -5,19 +5,16 @@ Both use a `RemoteBackend`, with a `HomeSite` or a `ConnectedSite` for what diff
 `agentflow.server`. They are read and controlled like the nodes of any other cluster, through a `ProcessHost`: crashing a
 node kills its process, and reading a node returns a local mirror of its state.
 
-1. `home` is the folder that lists the nodes and their addresses; `home_settings` and `home_repair` create
-   and repair its
-   settings. `HomeNodes` starts and stops its processes. `ConnectedNodes` tracks nodes on other machines.
+1. `home` is the folder that lists the nodes and their addresses; `home_settings` and `home_repair` create and
+   repair its settings. `HomeNodes` starts and stops its processes. `ConnectedNodes` tracks nodes on other
+   machines.
 2. The nodes' messages travel over `agentflow.transport.tcp`, and so do a client's requests, which are defined in
    `operations`. `members` tracks the set of masters, and `shared_faults` synchronizes injected network faults.
 3. Before each read, `Mirrors.refresh` sends a `StatusRequest` to every node and applies its `NodeReport`.
-   `MasterMirror`
-   holds a master's state, `PlaneReplica` applies the masters' log to a local control plane, and
-   `MergedTrace` combines
-   the events of all processes.
+   `MasterMirror` holds a master's state, `PlaneReplica` applies the masters' log to a local control plane,
+   and `MergedTrace` combines the events of all processes.
 4. Functions, arguments and results are files that all processes can reach; `values` locates them.
    `submission_checks` enforces size limits and compares library versions before work is sent.
-5. Agents run in client processes, and `agent_bus` connects them: directly at a home, where
-   `agent_registry` records their
-   names, and through the masters on several machines (`relayed_bus`).
+5. Agents run in client processes, and `agent_bus` connects them: directly at a home, where `agent_registry`
+   records their names, and through the masters on several machines (`relayed_bus`).
 """

@@ -1,14 +1,11 @@
 """Connects the agents of all client processes that are attached to one cluster.
 
 An agent of another process exists for as long as that process is connected and announces it. Messages and
-announcements
-between two processes share one connection, so they arrive in order.
+announcements between two processes share one connection, so they arrive in order.
 
-At a home, processes with agents listen on loopback and connect to each other directly. No master is
-involved, so agents
-keep working while the masters are down, paused or partitioned. Messages that a process cannot read in
-time are buffered
-by their senders. On several machines, `relayed_bus` routes through the masters instead.
+At a home, processes with agents listen on loopback and connect to each other directly. No master is involved,
+so agents keep working while the masters are down, paused or partitioned. Messages that a process cannot read
+in time are buffered by their senders. On several machines, `relayed_bus` routes through the masters instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Records which processes of a home have agents, their addresses, and the agents' names.
 
-Invariant: a name belongs to at most one running process. Each process holds a lock on its own file, so
-the file of a
-killed process is ignored.
+Invariant: a name belongs to at most one running process. Each process holds a lock on its own file, so the
+file of a killed process is ignored.
 """
 
 from __future__ import annotations

@@ -18,15 +18,12 @@ HEALTH: Final = HealthCheckConfig(
 def raft_config(election_timeout_ms: float = 1000, **settings: Any) -> RaftConfig:
     """Return the Raft settings for masters that run as processes.
 
-    Election timeouts are spread so that two elections, including the time for messages and disk writes,
-    fit into twice
-    `election_timeout_ms` even if the first one fails.
+    Election timeouts are spread so that two elections, including the time for messages and disk writes, fit
+    into twice `election_timeout_ms` even if the first one fails.
 
     The commit index is sent with the next append if one follows soon. A client that waits for each write
-    sends the next
-    within milliseconds, and a separate notice would cost two more messages per member and write. Masters
-    on one machine
-    also use `thrifty`.
+    sends the next within milliseconds, and a separate notice would cost two more messages per member and
+    write. Masters on one machine also use `thrifty`.
     """
     return RaftConfig.fast(
         election_timeout_ms=election_timeout_ms,

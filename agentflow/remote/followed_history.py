@@ -1,8 +1,7 @@
 """Binds a client to one history of the cluster, and ignores masters that belong to another.
 
-A history begins when a cluster is created, wiped or restored. Run ids are unique only within a history,
-so a client is
-closed when the masters switch to another one.
+A history begins when a cluster is created, wiped or restored. Run ids are unique only within a history, so a
+client is closed when the masters switch to another one.
 """
 
 from __future__ import annotations

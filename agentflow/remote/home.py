@@ -1,8 +1,7 @@
 """The folder of a cluster whose nodes are local processes: its settings, its nodes and their files.
 
-Only a node's lock file determines whether it is alive; see `node_lock`. Files are replaced atomically and
-are readable
-by their owner only.
+Only a node's lock file determines whether it is alive; see `node_lock`. Files are replaced atomically and are
+readable by their owner only.
 """
 
 from __future__ import annotations

@@ -112,9 +112,8 @@ def _rebuilt(home: Home, wanted: HomeSettings) -> HomeSettings:
 def certify(home: Home, cluster: str, name: str, role: Role) -> None:
     """Issue a certificate to a node or client of a home, unless it has a valid one.
 
-    If the certificate authority is damaged too, it is replaced together with every certificate. Running
-    nodes use the new
-    files for their next connection.
+    If the certificate authority is damaged too, it is replaced together with every certificate. Running nodes
+    use the new files for their next connection.
     """
     authority, wanted = home.certificate_of("authority"), Identity(cluster, role, name)
     with home.writing():

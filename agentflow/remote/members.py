@@ -1,8 +1,7 @@
 """Tracks the set of masters from the rosters that they send.
 
-The roster with the highest index wins, regardless of its sender and the order of arrival. A master counts
-as having
-left only if it was a member before: one that is waiting to be admitted is not in any roster yet.
+The roster with the highest index wins, regardless of its sender and the order of arrival. A master counts as
+having left only if it was a member before: one that is waiting to be admitted is not in any roster yet.
 """
 
 from __future__ import annotations

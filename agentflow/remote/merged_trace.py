@@ -1,12 +1,10 @@
 """Merges the traces of several processes into one.
 
-Invariant: every event appears once, and after its cause. Events are appended in time order, up to the
-instant that all
-responsive processes have reported.
+Invariant: every event appears once, and after its cause. Events are appended in time order, up to the instant
+that all responsive processes have reported.
 
-Events are ordered by this process's clock and shown with the control plane's time. Records stay packed
-until the trace
-is read, because most of them never are.
+Events are ordered by this process's clock and shown with the control plane's time. Records stay packed until
+the trace is read, because most of them never are.
 """
 
 from __future__ import annotations

@@ -3,9 +3,8 @@
 A mirror has the same interface as the node's state machine, so views and explanations work unchanged. After
 `Mirrors.refresh` returns, the mirror of every node that replied is at least as recent as the call.
 
-A client does not download the masters' tables on each read. Like a follower, it applies the committed log
-to its own
-replica of the control plane.
+A client does not download the masters' tables on each read. Like a follower, it applies the committed log to
+its own replica of the control plane.
 """
 
 from __future__ import annotations
@@ -295,9 +294,8 @@ class Mirrors:
     def _advance_replica(self) -> list[NodeId]:
         """Bring the replica up to the master that has applied the most.
 
-        If that master's log starts too late, return the masters that could send a snapshot. Followers
-        come first, because a
-        master does nothing else while it takes one.
+        If that master's log starts too late, return the masters that could send a snapshot. Followers come
+        first, because a master does nothing else while it takes one.
         """
         there = [each.mirror for each in self._views.values() if each.mirror is not None and not each.is_late]
         if not there:

@@ -4,8 +4,8 @@ Invariant: at most one process runs as a given node, and a process that reuses a
 mistaken for it.
 
 On POSIX, a node is alive while it holds the lock, and other processes test that with a shared lock. On
-Windows such a
-test would itself look like a holder, so the file identifies the process by its pid and creation time instead.
+Windows such a test would itself look like a holder, so the file identifies the process by its pid and
+creation time instead.
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
 """The requests that a client sends to a node's process, and their replies.
 
 They use the same connections as the nodes' messages, but are handled by the process and not by its state
-machine. The
-transport accepts them only from clients of the cluster, and each request gets one reply. Tags and the
-order of fields
-are the wire format: add fields at the end, with a default.
+machine. The transport accepts them only from clients of the cluster, and each request gets one reply. Tags
+and the order of fields are the wire format: add fields at the end, with a default.
 """
 
 from __future__ import annotations
@@ -110,10 +108,8 @@ class MasterReport(msgspec.Struct, frozen=True, array_like=True):
     """A master's state.
 
     `last` is the last index of its log. If `follows` is true, `entries` continue the client's copy of the
-    log; otherwise
-    they start after `raft.base`. `image` is a snapshot of the control plane at index `image_at`. It is
-    sent only if the
-    log has been compacted past the client's replica.
+    log; otherwise they start after `raft.base`. `image` is a snapshot of the control plane at index
+    `image_at`. It is sent only if the log has been compacted past the client's replica.
     """
 
     raft: RaftReport

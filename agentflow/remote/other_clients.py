@@ -1,8 +1,7 @@
 """Requests to the other client processes that have agents, including those for their trace records.
 
-A process that misses a timeout is marked as late and skipped until it replies again, so it delays a
-caller only once.
-Trace records are fetched only when the trace is read, so busy agents cost nothing extra otherwise.
+A process that misses a timeout is marked as late and skipped until it replies again, so it delays a caller
+only once. Trace records are fetched only when the trace is read, so busy agents cost nothing extra otherwise.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
 """Encodes trace records, so that a node's process can send them to clients.
 
-A payload whose class is defined in `agentflow.core` or `agentflow.check` decodes to an equal object.
-Payloads of other
-classes decode to their `repr`: the decoder instantiates no other classes.
+A payload whose class is defined in `agentflow.core` or `agentflow.check` decodes to an equal object. Payloads
+of other classes decode to their `repr`: the decoder instantiates no other classes.
 
-Snapshots and long log entries are sent without their data. A master's trace mentions each entry up to
-four times, and
-its mirror already has the whole log.
+Snapshots and long log entries are sent without their data. A master's trace mentions each entry up to four
+times, and its mirror already has the whole log.
 """
 
 from __future__ import annotations

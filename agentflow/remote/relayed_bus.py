@@ -1,9 +1,8 @@
 """Connects the agents of clients on several machines, which may be unable to reach each other, through the masters.
 
-A client is reachable while some master is connected to both ends. All messages to one client go through
-the same master,
-and so arrive in order, for as long as that master stays connected. `agentflow.server.agent_relay` is the
-masters' side.
+A client is reachable while some master is connected to both ends. All messages to one client go through the
+same master, and so arrive in order, for as long as that master stays connected.
+`agentflow.server.agent_relay` is the masters' side.
 
 Before using a name, a process asks all others whether they have it. If two ask at once, the lower process
 id wins.

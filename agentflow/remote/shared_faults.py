@@ -1,8 +1,7 @@
 """Synchronizes injected network faults across the processes of a cluster.
 
-Each process drops or delays its own outgoing messages. The faults with the latest version apply
-everywhere, whichever
-client set them. A node that missed a change is updated as soon as a client sees its older version.
+Each process drops or delays its own outgoing messages. The faults with the latest version apply everywhere,
+whichever client set them. A node that missed a change is updated as soon as a client sees its older version.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Checks that a client makes before it sends work to other processes: size limits and version differences.
 
 Commands and the masters' tables must fit into transport frames. The client enforces that before sending
-anything, and
-always allows commands that shrink the tables.
+anything, and always allows commands that shrink the tables.
 
 Versions are compared only on submission, so a program on any Python can inspect a cluster. A worker that is not
 connected yet is compared at a later submission, and itself rejects bytecode that it cannot run.

@@ -1,10 +1,8 @@
 """Locates and opens the stores in which a cluster's processes keep values and locks.
 
 A home keeps both in its folder. A cluster on several machines keeps values under the URL given as
-`--objects`, in one
-folder per history, so that clusters can share a bucket. A marker file identifies that folder under any
-URL, because
-machines may mount it at different paths and it may be copied elsewhere.
+`--objects`, in one folder per history, so that clusters can share a bucket. A marker file identifies that
+folder under any URL, because machines may mount it at different paths and it may be copied elsewhere.
 """
 
 from __future__ import annotations
@@ -165,8 +163,7 @@ class AnnouncedValues:
     """The store that the workers use, located through the URL in their registrations.
 
     It is opened on first use, so that a client can connect before any worker has registered. Nothing is
-    written while the
-    workers disagree about the URL.
+    written while the workers disagree about the URL.
 
     Parameters
     ----------

@@ -63,9 +63,8 @@ class Admission:
     def review(self, master: Master, known: tuple[NodeId, ...], connected: Iterable[Peer]) -> Standing | None:
         """Update the master's standing and return it, or None while it replays its log.
 
-        It waits only for members that are `known` to exist. It creates no history while a `connected`
-        member is still replaying
-        its log.
+        It waits only for members that are `known` to exist. It creates no history while a `connected` member
+        is still replaying its log.
         """
         raft, plane = master.raft, master.plane
         if self._overdue_at is None:

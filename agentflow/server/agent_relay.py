@@ -1,8 +1,7 @@
 """Relays messages between the agents of clients that cannot connect to each other.
 
-The master stores only the set of registered clients. A message that cannot be forwarded is returned to
-its sender.
-The clients' side is `agentflow.remote.relayed_bus`.
+The master stores only the set of registered clients. A message that cannot be forwarded is returned to its
+sender. The clients' side is `agentflow.remote.relayed_bus`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """A node's HTTP endpoints: the probes `/live` and `/ready`, and `/metrics` for Prometheus.
 
-`/live` checks only that the node's own event loop responds. It ignores other nodes, so that an
-orchestrator that restarts
-failing processes does not restart a whole cluster for having lost its majority.
+`/live` checks only that the node's own event loop responds. It ignores other nodes, so that an orchestrator
+that restarts failing processes does not restart a whole cluster for having lost its majority.
 
 `/ready` checks that the node knows a leader and has applied nearly all entries that it knows to be committed.
 """

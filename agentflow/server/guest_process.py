@@ -1,8 +1,7 @@
 """An additional process of a worker, for runs whose modules conflict with those that the worker has imported.
 
-A guest is part of its worker and exits with it. If the guest dies while it has tasks, the worker exits
-too, so that the
-masters retry the tasks and count the crash as they would for any worker.
+A guest is part of its worker and exits with it. If the guest dies while it has tasks, the worker exits too,
+so that the masters retry the tasks and count the crash as they would for any worker.
 
 The guest reads and stores values itself, so only agentflow's own objects cross the pipe.
 """

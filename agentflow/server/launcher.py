@@ -136,8 +136,7 @@ class _ThreadedLauncher(RunnerLauncher):
     """Prepares calls one at a time on a separate thread.
 
     A call is unpickled before it is passed to another process. That can spend seconds on imports, and a
-    worker that sent no
-    heartbeats meanwhile would be declared dead.
+    worker that sent no heartbeats meanwhile would be declared dead.
     """
 
     def __init__(self, *settings: Any) -> None:

@@ -37,9 +37,8 @@ ORPHAN_SECS: Final = 60.0
 def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
     """Send agentflow's log to standard error, and leave other loggers to the tasks.
 
-    The process has no user program to install handlers, so the tasks' records from INFO up are printed,
-    and are captured
-    with their attempts' output.
+    The process has no user program to install handlers, so the tasks' records from INFO up are printed, and
+    are captured with their attempts' output.
 
     Parameters
     ----------
@@ -119,9 +118,8 @@ def _transfer_leadership(process: MasterProcess) -> None:
 class _IdleTimeout:
     """Ends a process that is no longer needed.
 
-    A master is needed while a client is connected or a run is active. A worker is needed while a client
-    or a master is
-    connected, so the workers exit after the masters.
+    A master is needed while a client is connected or a run is active. A worker is needed while a client or a
+    master is connected, so the workers exit after the masters.
 
     Parameters
     ----------

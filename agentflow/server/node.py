@@ -1,8 +1,7 @@
 """The part of a node's process that masters and workers share.
 
-The process runs the node's state machine and answers clients' requests. It exits on request, when the
-state machine
-fails, or after an idle timeout. This module never unpickles data from the network.
+The process runs the node's state machine and answers clients' requests. It exits on request, when the state
+machine fails, or after an idle timeout. This module never unpickles data from the network.
 """
 
 from __future__ import annotations

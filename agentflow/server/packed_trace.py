@@ -1,8 +1,7 @@
 """Stores a node's trace in encoded form for the clients that request it.
 
 Each record is encoded once, however many clients ask. Memory is bounded both in records and in bytes,
-whatever the size
-of the cluster's commands and tables.
+whatever the size of the cluster's commands and tables.
 """
 
 from __future__ import annotations

@@ -4,9 +4,8 @@ Invariants:
 
 * A process accepts a run only if every module that it has imported is the one that the run would import.
 * While tasks are running, neither `sys.path` nor any module that they may use is replaced.
-* A project's modules are dropped only for another version of the same project. Imports have side effects
-  that cannot be
-  undone, so a different project with a conflicting module needs another process.
+* A project's modules are dropped only for another version of the same project. Imports have side effects that
+  cannot be undone, so a different project with a conflicting module needs another process.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Chooses the process in which a home's worker runs a task, so that every run imports its own program's code.
 
-A task runs in the worker's process if `ProgramModules` admits its run, and otherwise in a `GuestProcess`
-for its import
-path. A guest chooses in the same way, so two versions of one project can also run at the same time.
+A task runs in the worker's process if `ProgramModules` admits its run, and otherwise in a `GuestProcess` for
+its import path. A guest chooses in the same way, so two versions of one project can also run at the same
+time.
 """
 
 from __future__ import annotations

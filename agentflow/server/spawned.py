@@ -1,8 +1,7 @@
 """Starts the nodes of a home as new interpreters, on systems where forking is impossible or unsafe.
 
-This module is also the program that those interpreters run: `node HOME NODE WHY` runs a node, and `guard
-HOME WORKER...`
-runs the workers' supervisor. Only a node imports the cluster's code.
+This module is also the program that those interpreters run: `node HOME NODE WHY` runs a node, and
+`guard HOME WORKER...` runs the workers' supervisor. Only a node imports the cluster's code.
 """
 
 from __future__ import annotations

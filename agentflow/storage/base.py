@@ -1,10 +1,8 @@
 """The `Disk` protocol, and the validation of what is written and read.
 
 Invariant: a disk holds a snapshot and the entries that directly follow it, without gaps, with terms that
-never decrease,
-and with a commit index within that range. A write that would violate this is rejected before anything
-changes, and a node
-does not start from a disk that violates it.
+never decrease, and with a commit index within that range. A write that would violate this is rejected before
+anything changes, and a node does not start from a disk that violates it.
 """
 
 from __future__ import annotations
@@ -57,9 +55,8 @@ class Disk(Protocol):
 def check_write(write: Write, base: Index, last: Index, follows: bool) -> Index:
     """Validate a write against a log with the indices (`base`, `last`]; return the last index after it.
 
-    `follows` is whether the log continues the write's snapshot: it has an entry with that index and term,
-    or starts right
-    after them. Only the ends of the log are checked, so this takes constant time.
+    `follows` is whether the log continues the write's snapshot: it has an entry with that index and term, or
+    starts right after them. Only the ends of the log are checked, so this takes constant time.
     """
     if write.snapshot is not None:
         taken = write.snapshot.index

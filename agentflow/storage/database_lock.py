@@ -1,11 +1,9 @@
 """An SQLite connection with exclusive access to its file.
 
-SQLite's own POSIX locks are released when the process closes any descriptor of the file, for example
-after copying it
-(sqlite.org/howtocorrupt.html, 2.2). So SQLite's locking is disabled, and the file is locked through a
-separate descriptor,
-with a lock that other SQLite programs respect. On Windows, SQLite's locks belong to its handle and are
-sufficient.
+SQLite's own POSIX locks are released when the process closes any descriptor of the file, for example after
+copying it (sqlite.org/howtocorrupt.html, 2.2). So SQLite's locking is disabled, and the file is locked
+through a separate descriptor, with a lock that other SQLite programs respect. On Windows, SQLite's locks
+belong to its handle and are sufficient.
 
 The lock is held until the connection is closed or its process dies. A forked child does not inherit it.
 """

@@ -1,8 +1,7 @@
 """A wrapper that injects faults into another disk.
 
-Without a fault it behaves like the wrapped disk. Every fault comes from a plan, a call or a seeded
-generator, so runs are
-reproducible.
+Without a fault it behaves like the wrapped disk. Every fault comes from a plan, a call or a seeded generator,
+so runs are reproducible.
 """
 
 from __future__ import annotations

@@ -1,14 +1,11 @@
 """A disk in one SQLite file, for clusters that outlive their kernel.
 
-Each `save` is one transaction, synced before it returns (write-ahead log, synchronous=FULL). Term, vote
-and entries become
-durable together: a vote stored without the entries that it was based on, or the reverse, could elect two
-leaders (Raft
-thesis, section 3.8).
+Each `save` is one transaction, synced before it returns (write-ahead log, synchronous=FULL). Term, vote and
+entries become durable together: a vote stored without the entries that it was based on, or the reverse, could
+elect two leaders (Raft thesis, section 3.8).
 
 SQLite's pages have no checksums, so each record has one. A file that is damaged, in use, or belongs to
-another program,
-node or newer release is rejected without being modified.
+another program, node or newer release is rejected without being modified.
 """
 
 from __future__ import annotations
@@ -307,10 +304,8 @@ class SqliteDisk:
         """Roll back a failed transaction, and raise `StorageFailed` with SQLite's message.
 
         After a failed sync, the kernel may drop the dirty pages and report the next sync as successful
-        (Rebello et al., "Can
-        Applications Recover from fsync Failures?", ATC 2020). The disk therefore stays usable only after
-        a disk-full error,
-        which occurs before anything is synced.
+        (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020). The disk therefore stays
+        usable only after a disk-full error, which occurs before anything is synced.
         """
         is_clean = not isinstance(error, sqlite3.Error) or _code(error) == sqlite3.SQLITE_FULL
         try:

@@ -3,13 +3,12 @@
 A cluster keeps its id when its authority changes. The id contains the cluster's creation time, from which all its
 processes measure time.
 
-An authority is replaced in three steps: trust both authorities, reissue the certificates, then drop the
-old authority.
-The folders are copied to the nodes after each step, so every node trusts every other's certificate at all times.
+An authority is replaced in three steps: trust both authorities, reissue the certificates, then drop the old
+authority. The folders are copied to the nodes after each step, so every node trusts every other's certificate
+at all times.
 
 The checks (`authority_of`, `holder_of`) return None if a file is missing or damaged. They raise any other
-`OSError`,
-because a folder that is temporarily unreadable must not be treated as damaged.
+`OSError`, because a folder that is temporarily unreadable must not be treated as damaged.
 """
 
 from __future__ import annotations
@@ -168,9 +167,8 @@ def authority_of(folder: Path) -> str | None:
 def holder_of(folder: Path, authority: Path) -> Identity | None:
     """Return the identity in a folder, or None if its certificate is unusable.
 
-    The certificate must be unexpired, match its key, and be signed by the trusted authority. That
-    authority must also be the
-    one in `authority`, unless that one is damaged.
+    The certificate must be unexpired, match its key, and be signed by the trusted authority. That authority
+    must also be the one in `authority`, unless that one is damaged.
     """
     own, trusted = _certificate(folder / CERTIFICATE), _root(folder)
     if own is None or trusted is None or _root(authority) not in (None, trusted):

@@ -3,8 +3,7 @@
 Anyone who can read a key can act as its node, so keys are readable by their owner only and are never transmitted.
 
 A node's folder has three files: `ca.pem` (the authorities that it trusts), `cert.pem` and `key.pem`. The
-certificate
-states the identity as `agentflow://CLUSTER/ROLE/NAME`.
+certificate states the identity as `agentflow://CLUSTER/ROLE/NAME`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The versioned binary format of messages.
 
-A message is a version byte, a type byte and a MessagePack body. A type's number is its position in
-`TYPES`, so new types
-must be appended. Malformed input raises `Undecodable`.
+A message is a version byte, a type byte and a MessagePack body. A type's number is its position in `TYPES`,
+so new types must be appended. Malformed input raises `Undecodable`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The HTTP server for metrics, dashboards and webhooks.
 
-It runs on its own thread and event loop, so neither a busy notebook cell nor a slow browser delays a
-node. Tornado is
-slow to import, so import this module only where a server is started.
+It runs on its own thread and event loop, so neither a busy notebook cell nor a slow browser delays a node.
+Tornado is slow to import, so import this module only where a server is started.
 """
 
 from __future__ import annotations

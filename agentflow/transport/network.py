@@ -1,8 +1,7 @@
 """A model of the network, which decides how long each message takes and whether it arrives.
 
 The model holds no messages, reads no clock and uses only the random generator that is passed in. The
-simulator and a
-live cluster can therefore share it, and it can be copied with the rest of a simulation.
+simulator and a live cluster can therefore share it, and it can be copied with the rest of a simulation.
 
 `Network` holds the settings and `Traffic` the state of one run, so one network can serve several runs
 with separate clocks.

@@ -9,15 +9,12 @@ A peer must present a certificate of this cluster, and may send only the message
     await links.listen(port=6767)
     links.keep("m2")
 
-**Refused peers.** `Links.refused` counts refusals by `Reason` and keeps the newest. Each reason is logged
-at most once a
-minute.
+**Refused peers.** `Links.refused` counts refusals by `Reason` and keeps the newest. Each reason is logged at
+most once a minute.
 
-**To read the code:** `links` is the interface, `connections` performs handshakes and tracks peers, and
-`link` is one
-connection with its send queue. `tunnel` (TLS) and `frames` work on bytes and do no I/O. `permissions`
-lists what each
-role may send, and `limits` how much.
+**To read the code:** `links` is the interface, `connections` performs handshakes and tracks peers, and `link`
+is one connection with its send queue. `tunnel` (TLS) and `frames` work on bytes and do no I/O. `permissions`
+lists what each role may send, and `limits` how much.
 """
 
 from agentflow.transport.certificates import Role

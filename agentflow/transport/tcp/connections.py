@@ -1,9 +1,8 @@
 """Establishes connections: dialling and accepting, the hello, simultaneous opens, and periodic renewal.
 
-Invariant: two processes have one current connection, and it counts only once the hello has been answered.
-The TLS 1.3
-handshake is not enough, because a server rejects a certificate after the client's side of the handshake
-has succeeded.
+Invariant: two processes have one current connection, and it counts only once the hello has been answered. The
+TLS 1.3 handshake is not enough, because a server rejects a certificate after the client's side of the
+handshake has succeeded.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """A process's certificate, key and trusted authorities.
 
 Each new connection uses the current files. If they are inconsistent, as in the middle of a renewal, the
-previous ones
-stay in use.
+previous ones stay in use.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The wire format: framing, and the contents of each kind of frame.
 
 A frame is a four-byte length, one byte for its kind, and a body. The length counts the kind and the body.
-Decoding does
-not depend on how the stream was split into reads, and allocates no memory for bytes that have not arrived.
+Decoding does not depend on how the stream was split into reads, and allocates no memory for bytes that have
+not arrived.
 
 Names in frames are as the sender knows them. The receiver checks and qualifies them by the sender's certificate.
 """

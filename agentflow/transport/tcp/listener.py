@@ -1,8 +1,8 @@
 """Accepts connections, and recovers when the process runs out of file descriptors.
 
-In that situation asyncio's server logs a traceback and starts a timer for each pending connection, a
-hundred at a time,
-and Tornado's logs one in every iteration of its loop. This module pauses accepting instead, and logs one line.
+In that situation asyncio's server logs a traceback and starts a timer for each pending connection, a hundred
+at a time, and Tornado's logs one in every iteration of its loop. This module pauses accepting instead, and
+logs one line.
 """
 
 from __future__ import annotations

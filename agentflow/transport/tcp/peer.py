@@ -1,8 +1,8 @@
 """The identity of a peer, and the naming of nodes inside client processes.
 
 Every id starts with the name in a certificate, which contains no dot or slash. `master-1` is such a name;
-`me.3f2a91` is
-a process that presents the client certificate `me`; `me.3f2a91/notebook` is a node in that process.
+`me.3f2a91` is a process that presents the client certificate `me`; `me.3f2a91/notebook` is a node in that
+process.
 """
 
 from __future__ import annotations
