@@ -17,13 +17,13 @@ import msgspec
 from agentflow._util.forks import in_children
 from agentflow._util.portable_files import (
     AFTER_LOCK,
+    lock,
     open_descriptor,
     read_at,
     retry_in_use,
     try_lock,
     write_at,
 )
-from agentflow.cli.lock import lock
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.remote.home import Home
