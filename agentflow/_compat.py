@@ -40,7 +40,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.cluster.launch": {
         "RunnerLauncher": "agentflow.execution.launcher.RunnerLauncher",
         "Life": "agentflow.execution.worker_runner.WorkerRunner",
-        "VirtualBench": "agentflow.simulation.bench.VirtualBench",
+        "VirtualBench": "agentflow.simulation.simulated_host.VirtualTasks",
     },
     "agentflow.cluster.locking": "agentflow.execution.locks",
     "agentflow.cluster.parts": "agentflow.observe.status.details",

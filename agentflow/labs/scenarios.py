@@ -15,7 +15,7 @@ from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.simulation.simulation import Simulation
-from agentflow.simulation.story import Told, tell
+from agentflow.simulation.story import StepSpec, match_steps
 
 __all__ = [
     "SCENARIOS",
@@ -259,8 +259,8 @@ def _cluster(masters: int, seed: int, **config: Any) -> Simulation:
     return Simulation(masters=masters, seed=seed, config=RaftConfig.fast(**config))
 
 
-def _narrated(sim: Simulation, steps: tuple[Told, ...]) -> Simulation:
-    sim.story = tell(sim.trace, steps)
+def _narrated(sim: Simulation, steps: tuple[StepSpec, ...]) -> Simulation:
+    sim.story = match_steps(sim.trace, steps)
     return sim
 
 
@@ -341,19 +341,19 @@ def _network(*, cut: bool) -> Trigger:
 
 
 SPLIT_VOTE: Final = (
-    Told(
+    StepSpec(
         _begins,
         "All masters time out at once: each becomes a candidate and votes for itself.",
         "A master has one vote per term, and each has used its own.",
         "their vote requests cross in the network.",
     ),
-    Told(
+    StepSpec(
         _votes(granted=False),
         "{node} refuses its vote: it has voted for itself.",
         "All the others will do the same, so no candidate can get a majority.",
         "the candidates count their votes.",
     ),
-    Told(
+    StepSpec(
         None,
         "The votes are split: the term ends without a leader.",
         "Each master waits for a random time before it tries again, so that a second tie is unlikely.",
@@ -362,65 +362,65 @@ SPLIT_VOTE: Final = (
 )
 
 AVOIDED_SPLIT_VOTE: Final = (
-    Told(
+    StepSpec(
         _begins,
         "master-1 times out first, and requests votes.",
         "Election timeouts are randomized, so one master usually starts well before the others.",
         "the others answer.",
     ),
-    Told(
+    StepSpec(
         _votes(granted=True),
         "{node} votes for master-1.",
         "It is not a candidate itself, so it had not voted in this term.",
         "master-1 counts a majority.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
         "It sends an empty entry at once: the others learn of the leader and reset their election timers.",
         "the entry reaches a majority.",
     ),
-    Told(None, "The entry is committed.", "From here on master-1 can serve clients."),
+    StepSpec(None, "The entry is committed.", "From here on master-1 can serve clients."),
 )
 
 LOG_CATCH_UP: Final = (
-    Told(
+    StepSpec(
         _begins,
         "Three masters start, and none of them leads.",
         "One of them will miss many entries, and will have to catch up.",
         "master-1 is elected.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
         "All logs are still the same.",
         "the network cuts it off.",
     ),
-    Told(
+    StepSpec(
         _writes("master-1", 3),
         "master-1 is cut off. It has written entries 2 and 3, which reach no other master.",
         "Without a majority it can commit nothing.",
         "the two others elect a leader.",
     ),
-    Told(
+    StepSpec(
         _leads(),
         "{node} leads term {term}.",
         "It writes different entries at the indexes that master-1 has used.",
         "clients write, and master-1 misses all of it.",
     ),
-    Told(
+    StepSpec(
         _leads(),
         "{node} takes over, in term {term}.",
         "A new leader does not know the others' logs. It assumes that they are like its own.",
         "the partition heals, and the new leader contacts master-1.",
     ),
-    Told(
+    StepSpec(
         _is("reject", "master-1"),
         "master-1 rejects the leader's entries: the preceding entry is not in its log.",
         "Its reply has a hint where their logs may match, so the leader need not go back one entry at a time.",
         "the leader sends everything from there on.",
     ),
-    Told(
+    StepSpec(
         None,
         "master-1 has replaced its conflicting entries and received the rest: all logs are the same again.",
         "Its old entries were never committed, so they were never acknowledged to a client.",
@@ -428,55 +428,55 @@ LOG_CATCH_UP: Final = (
 )
 
 FIGURE_8: Final = (
-    Told(
+    StepSpec(
         _begins,
         "Five masters start, and none of them leads.",
         "This is figure 8 of the Raft paper: an entry that is on a majority of the masters can still be lost.",
         "master-1 is elected.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
         "All logs get its first entry. It is the last thing that all five agree on for a while.",
         "a client writes while the network is partitioned.",
     ),
-    Told(
+    StepSpec(
         _writes("master-2", 2),
         "The client's write is entry 2 on master-1 and master-2.",
         "Two of five are not a majority, so it is not committed.",
         "master-1 crashes, and master-5 starts an election.",
     ),
-    Told(
+    StepSpec(
         _leads("master-5"),
         "master-5 leads term {term}, with the votes of master-3 and master-4.",
         "None of the three has the client's write. master-5 appends a different entry at the same index.",
         "it crashes before it replicates that entry, and master-1 comes back.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads again, in term {term}.",
         "It resumes replication, and sends the client's write to master-3.",
         "master-3 stores it.",
     ),
-    Told(
+    StepSpec(
         _writes("master-3", 2),
         "The client's write is on master-1, master-2 and master-3: a majority.",
         "But master-1 does not commit it, because it is from an earlier term. The next steps show why.",
         "master-1 crashes again, and master-5 comes back.",
     ),
-    Told(
+    StepSpec(
         _leads("master-5"),
         "master-5 leads term {term}.",
         "master-3 could vote for it, because the last entry of master-5 has a higher term than its own last entry.",
         "master-5 replicates its log to the others.",
     ),
-    Told(
+    StepSpec(
         _is("replace"),
         "{node} overwrites the client's write with the entry of master-5.",
         "If master-1 had committed it, an acknowledged write would be lost here.",
         "the others follow.",
     ),
-    Told(
+    StepSpec(
         None,
         "All five logs are the same again.",
         "The client's write is gone, but it was never acknowledged.",
@@ -484,59 +484,59 @@ FIGURE_8: Final = (
 )
 
 PARTITIONED_LEADER: Final = (
-    Told(
+    StepSpec(
         _begins,
         "Five masters start, and none of them leads.",
         "The one that is elected will be cut off with a minority.",
         "master-1 is elected.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
         "It commits a client's first write on all five masters.",
         "the network is partitioned.",
     ),
-    Told(
+    StepSpec(
         _writes("master-2", 3),
         "The network is partitioned. master-1 has another write, and only master-2 gets it.",
         "Two of five are not a majority: the client waits for an answer.",
         "the three others time out.",
     ),
-    Told(
+    StepSpec(
         _leads(),
         "{node} leads term {term} on the other side.",
         "master-1 may still act as leader, but its term is lower and only the new leader has a majority.",
         "master-1 notices that it has lost its majority.",
     ),
-    Told(
+    StepSpec(
         _is("quorum-lost", "master-1"),
         "master-1 steps down.",
         "It has not heard from a majority for an election timeout, so there may be a newer leader.",
         "a client on the other side writes.",
     ),
-    Told(
+    StepSpec(
         _is("info", "c"),
         "The client of the minority gives up.",
         "It got no reply, so it cannot know whether its write took effect.",
         "the partition heals.",
     ),
-    Told(
+    StepSpec(
         _is("replace", "master-1", "master-2"),
         "{node} replaces the write of the minority.",
         "It was never committed. What the majority committed stays.",
         "all logs become the same.",
     ),
-    Told(None, "All five logs are the same again.", "All clients read what the majority wrote."),
+    StepSpec(None, "All five logs are the same again.", "All clients read what the majority wrote."),
 )
 
 _ISOLATION: Final = (
-    Told(
+    StepSpec(
         _begins,
         "Three masters start, and none of them leads.",
         "One of them will be isolated for a long time, and then rejoin.",
         "master-1 is elected.",
     ),
-    Told(
+    StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
         "All masters are connected.",
@@ -546,34 +546,34 @@ _ISOLATION: Final = (
 
 DISRUPTIVE_WITH_PRE_VOTE: Final = (
     *_ISOLATION,
-    Told(
+    StepSpec(
         _is("election", "master-3"),
         "master-3 hears from no leader, and asks whether it could win an election.",
         "This is the pre-vote. It gets no answer, so its term stays {term}, however often it retries.",
         "it keeps retrying until the partition heals.",
     ),
-    Told(
+    StepSpec(
         _network(cut=False),
         "The partition heals, and master-3 hears from the leader again.",
         "It has the same term as the leader, so nothing changes.",
         "a second passes.",
     ),
-    Told(None, "master-1 still leads.", "Without the pre-vote, master-3 would have deposed it."),
+    StepSpec(None, "master-1 still leads.", "Without the pre-vote, master-3 would have deposed it."),
 )
 
 DISRUPTIVE_WITHOUT_PRE_VOTE: Final = (
     *_ISOLATION,
-    Told(
+    StepSpec(
         _is("election", "master-3"),
         "master-3 hears from no leader, and starts an election for the next term.",
         "It gets no replies, so it tries again, and each time its term grows.",
         "this continues until the partition heals.",
     ),
-    Told(
+    StepSpec(
         _steps_down("master-1"),
         "master-1 learns of term {term}, and steps down.",
         "A higher term always wins. A healthy leader is deposed by a master that was merely isolated.",
         "a new leader has to be elected.",
     ),
-    Told(_leads(), "{node} leads term {term}.", "Pre-vote avoids this election."),
+    StepSpec(_leads(), "{node} leads term {term}.", "Pre-vote avoids this election."),
 )

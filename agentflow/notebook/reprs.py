@@ -57,7 +57,7 @@ from agentflow.notebook.waiting import waiting_line
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import held, member, registered, waiting_in_queue
 from agentflow.observe.tables.frames import ClusterFrames, RunFrames
-from agentflow.simulation.determinism import Difference, said
+from agentflow.simulation.determinism import Difference, describe_record
 from agentflow.simulation.simulation import Simulation
 
 LINES: Final = 24
@@ -164,8 +164,8 @@ def difference_html(found: Difference) -> str:
     """Show the first event that differs between two runs, after the last events that they share."""
     if not found:
         return block(f"<p>{escape(found.explanation)}</p>")
-    ends = ["end of trace" if each is None else said(each) for each in (found.left, found.right)]
-    rows = [(each.seq, said(each), "the same") for each in found.before]
+    ends = ["end of trace" if each is None else describe_record(each) for each in (found.left, found.right)]
+    rows = [(each.seq, describe_record(each), "the same") for each in found.before]
     columns = ("event", "in the first run", "in the second run")
     return block(f"<p>{escape(found.explanation)}</p>", table("events", columns, [*rows, (found.seq, *ends)]))
 

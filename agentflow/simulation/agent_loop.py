@@ -1,9 +1,9 @@
-"""An asyncio loop in virtual time, so that handlers written with asyncio run in a simulation unchanged.
+"""An asyncio loop in virtual time, so that handlers written with asyncio run unchanged in a simulation.
 
-Law: it owns no time. What is due is an entry of the driver's heap like any message, so `asyncio.sleep`,
-time-outs, queues and gathered tasks fall into the one order that the seed fixes.
+The loop has no clock of its own. Its callbacks are entries in the driver's heap, like messages, so
+`asyncio.sleep`, timeouts, queues and gathered tasks all run in the single order that the seed determines.
 
-It has no threads, sockets or child processes: those live in real time, and asking for them is refused.
+It does not support threads, sockets or subprocesses, because those run in real time.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ _log = logging.getLogger("agentflow")
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """The loop on which handlers of a simulation run.
+    """The event loop on which the handlers of a simulation run.
 
     Parameters
     ----------
     driver : VirtualDriver
-        What moves time.
+        The driver that advances time.
 
     Examples
     --------
@@ -63,7 +63,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., Any], *args: Any, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
-        """Call it at this instant, after what is due before."""
+        """Schedule a callback for the current instant, after those that are already due."""
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         if not self._due:
@@ -74,7 +74,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., Any], *args: Any, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
-        """Do as `call_soon`: there is but one thread here."""
+        """Schedule a callback like `call_soon`; a simulation has only one thread."""
         return self.call_soon(callback, *args, context=context)
 
     def call_later(  # type: ignore[override]
@@ -84,7 +84,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Call it in so many virtual seconds."""
+        """Schedule a callback after a delay in virtual seconds."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def call_at(  # type: ignore[override]
@@ -94,18 +94,18 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Call it at an instant of virtual time."""
+        """Schedule a callback at a virtual time."""
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         timer._scheduled = True  # type: ignore[attr-defined]
         self._timers.add(timer)
-        self._driver.at(when, self._ring, timer)
+        self._driver.at(when, self._fire, timer)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self._timers.discard(handle)
 
     def create_future(self) -> asyncio.Future[Any]:
-        """Return a future of this loop."""
+        """Return a future attached to this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(  # type: ignore[override]
@@ -113,7 +113,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.Task[Any]:
         """Start a task."""
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name, **options)
-        # A simulation that is dropped in the middle of things is not an error.
+        # Discarding a simulation while tasks are pending is not an error.
         task._log_destroy_pending = False  # type: ignore[attr-defined]
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -126,16 +126,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         for _ in range(len(self._ready)):
             self._run(self._ready.popleft())
 
-    def _ring(self, timer: asyncio.TimerHandle) -> None:
+    def _fire(self, timer: asyncio.TimerHandle) -> None:
         self._timers.discard(timer)
         self._run(timer)
 
     def _run(self, handle: asyncio.Handle) -> None:
-        """Run one callback with this loop as the running one, whichever loop the caller is on."""
+        """Run one callback with this loop as the running loop, whichever loop the caller is on."""
         if handle.cancelled():
             return
         outer = asyncio._get_running_loop()
-        task = _set_aside(outer)
+        task = _suspend_current_task(outer)
         asyncio._set_running_loop(self)
         before, self._running = self._running, True
         try:
@@ -143,26 +143,26 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         finally:
             self._running = before
             asyncio._set_running_loop(outer)
-            _set_back(outer, task)
+            _restore_current_task(outer, task)
 
     def is_running(self) -> bool:
-        """Whether a callback of this loop runs at this moment."""
+        """Return whether a callback of this loop is running."""
         return self._running
 
     def is_closed(self) -> bool:
-        """Whether it was closed: it never is."""
+        """Return False: the loop is never closed."""
         return False
 
     def get_debug(self) -> bool:
-        """Whether asyncio's debug mode is on: it never is."""
+        """Return False: the loop has no debug mode."""
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Report what went wrong where nobody waits."""
+        """Log an exception that no caller has handled."""
         _log.error("%s", context.get("message", "a callback failed"), exc_info=context.get("exception"))
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Report what went wrong where nobody waits."""
+        """Log an exception that no caller has handled."""
         self.call_exception_handler(context)
 
     async def shutdown_asyncgens(self) -> None:
@@ -171,14 +171,15 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
     ) -> Any:
-        """Refuse: a thread has no virtual time."""
+        """Raise `Refused`: threads cannot run in virtual time."""
         raise Refused("threads run in real time, so a simulation has none; call the function directly")
 
 
-def _set_aside(loop: asyncio.AbstractEventLoop | None) -> asyncio.Task[Any] | None:
-    """Take the task that runs on the caller's loop out of its place.
+def _suspend_current_task(loop: asyncio.AbstractEventLoop | None) -> asyncio.Task[Any] | None:
+    """Temporarily unset the current task of the caller's loop, and return it.
 
-    It may be a handler's that moves time, and then others run meanwhile; newer Pythons allow but one task a thread.
+    That task may be advancing virtual time, which runs other tasks; newer Pythons allow only one current
+    task per thread.
     """
     if loop is None:
         return None
@@ -191,7 +192,7 @@ def _set_aside(loop: asyncio.AbstractEventLoop | None) -> asyncio.Task[Any] | No
     return task
 
 
-def _set_back(loop: asyncio.AbstractEventLoop | None, task: asyncio.Task[Any] | None) -> None:
+def _restore_current_task(loop: asyncio.AbstractEventLoop | None, task: asyncio.Task[Any] | None) -> None:
     if loop is None or task is None:
         return
     if _swap is not None:

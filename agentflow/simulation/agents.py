@@ -1,7 +1,8 @@
-"""Agents in virtual time, also after a rewind.
+"""The bus for agents in virtual time.
 
-Law: what is done to an agent from outside is an act of the journal; what its handlers do is a consequence.
-So a world with agents can be made again like any other, and the handles follow to where the simulation goes.
+Invariant: every call to an agent from outside is recorded in the journal; calls from handlers are not,
+because a replay repeats them by itself. A world with agents can therefore be replayed like any other, and
+the user's handles stay valid after a rewind.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ _T = TypeVar("_T")
 
 
 class VirtualBus(Bus):
-    """Agents in virtual time.
+    """The bus of a simulated world.
 
     Parameters
     ----------
     world : World
-        The simulated world they live in.
+        The world in which the agents run.
     epoch : float
         As for `Bus`.
     """
@@ -46,23 +47,24 @@ class VirtualBus(Bus):
         self._left_behind = False
 
     def add_agent(self, name: NodeId, settings: dict[str, Any]) -> AgentCommunication:
-        """Make an agent; it is an act, which is in the journal."""
+        """Create an agent, and record that in the journal."""
         return self.world.add_agent(name, settings)
 
     def arrival_times(self) -> dict[str, float]:
-        """When the messages that are under way arrive, by id; `inf` if one is held."""
+        """Return the arrival times of the messages in flight, by id; `inf` for a message that is held."""
         return arrivals(self.world.driver.pending())
 
     def joined(self, agent: BusMember, read_status: Callable[[], MailStatus]) -> None:
-        """Take note of a new agent."""
+        """Add a new agent."""
         super().joined(agent, read_status)
         self._handles[agent.id] = agent
 
     def do(self, agent: BusMember, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        """Have something done to an agent from outside its simulation, or by a handler from within.
+        """Call a method of an agent, on behalf of either the user or a handler.
 
-        From outside it is an act, and takes effect before this returns. A handler holds the handles that its
-        author had. If its world is made again, they are those of another world, so their twins are meant.
+        A call from outside is journaled, and takes effect before this returns. A handler's closure holds
+        the user's handles; during a replay these belong to another world, so the call is redirected to
+        the replayed agent of that name.
         """
         world, journal = running.get(), self.world.journal
         if world is not None and world is not self.world and world.spec is self.world.spec:
@@ -85,7 +87,7 @@ class VirtualBus(Bus):
                 journal.seen()
 
     def hand_over(self, heir: VirtualBus | None) -> None:
-        """Give the handles that people hold to another world's agents: the simulation went there."""
+        """Point the user's handles at the agents of another world, after a rewind has switched to it."""
         self._left_behind = True
         for name, handle in self._handles.items():
             twin = None if heir is None else heir._handles.get(name)
@@ -99,30 +101,30 @@ class VirtualBus(Bus):
 
     @property
     def here(self) -> bool:
-        """Whether the caller is a handler, or something else that the simulation calls."""
+        """Whether the caller is a handler, or other code that the simulation is running."""
         return running.get() is not None
 
     @property
     def cancels_on_gc(self) -> bool:
-        """Whether one of its own handlers runs: what is dropped outside is no act, and another world's is not heard."""
+        """Whether this world is running. A collection at any other time would not be repeated in a replay."""
         return running.get() is self.world
 
     def call(self, fn: Callable[..., _T], *args: Any) -> _T:
-        """Call `fn`: nothing changes while no time passes."""
+        """Call `fn` directly: nothing changes unless time advances."""
         return fn(*args)
 
     def context(self) -> contextvars.Context:
-        """Return a context that belongs to this world: what runs in it waits while others move time."""
+        """Return a context bound to this world, in which waiting suspends instead of advancing time."""
         context = super().context()
         context.run(running.set, self.world)
         return context
 
     def soon(self, fn: Callable[[], Any]) -> None:
-        """Call `fn` at once."""
+        """Call `fn` immediately."""
         fn()
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:
-        """Move time until a call has ended, for at most an hour unless told otherwise."""
+        """Advance time until a call is done, by at most `timeout` seconds or else one hour."""
         if self.here:
             raise would_block()
         if self._left_behind:

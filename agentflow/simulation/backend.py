@@ -77,7 +77,7 @@ class VirtualBackend(Backend):
 
     @property
     def calls(self) -> CallRunner:  # noqa: D102
-        return self.world.bench
+        return self.world.runner
 
     @contextlib.contextmanager
     def recording(self, write: Callable[[], str]) -> Iterator[None]:
@@ -193,8 +193,8 @@ class VirtualBackend(Backend):
     def bus(self) -> Bus:  # noqa: D102
         current = running.get()
         if current is not None and current.spec is self.world.spec:
-            return current.lay_bus()  # a handler in a replay means the world that it runs in
-        return self.world.lay_bus()
+            return current.ensure_bus()  # a handler in a replay means the world that it runs in
+        return self.world.ensure_bus()
 
     def default_timeout(self) -> float:
         """Add an election timeout while there is no leader, as at the start of every simulation."""

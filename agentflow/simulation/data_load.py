@@ -1,7 +1,8 @@
-"""A simulated workload that passes large values between brief tasks, and checks what comes out.
+"""A simulated workload that passes large values between short tasks, and checks the results.
 
-It reaches what `WorkflowLoad` does not: batches, values that are consumed in their batch, values that are released and
-computed again, and maps that stream. Every task destroys its arguments, so a value that two readers share is noticed.
+It covers what `WorkflowLoad` does not: batches, values that are consumed within their batch, values that
+are released and recomputed, and streaming maps. Every task destroys its arguments, so a value that two
+readers share is detected.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ SLOW_SECS: Final = 0.7
 
 @dataclasses.dataclass
 class Block:
-    """A number that a reader can change, and that counts as `nbytes` large."""
+    """A mutable number whose reported size is `nbytes`."""
 
     numbers: list[int]
     nbytes: int = LARGE_BYTES
 
 
 def mix(salt: int, *blocks: Block) -> Block:
-    """Combine blocks and empty them; the result is the first of them, as in work that is done in place."""
+    """Combine blocks and empty them. The result reuses the first block, like an in-place operation."""
     number = salt
     for block in blocks:
         number = (number * 31 + block.numbers.pop()) % 1_000_003
@@ -54,7 +55,7 @@ def mix(salt: int, *blocks: Block) -> Block:
 
 
 def split(block: Block, count: int) -> list[Block]:
-    """Make the items of a map."""
+    """Return the items of a map."""
     return [Block([block.numbers[0] + i]) for i in range(count)]
 
 
@@ -77,7 +78,7 @@ def grow(block: Block) -> Workflow:
 
 @dataclasses.dataclass
 class _Run:
-    """What a client knows of one run: the numbers that it must keep and the attempts that made them, by position."""
+    """The client's view of one run: the expected results and the attempts that produced them, by task index."""
 
     ids: tuple[str, ...]
     expected: dict[int, int]
@@ -86,19 +87,19 @@ class _Run:
 
 
 class DataLoad:
-    """Graphs of random shape with `keep=False`, on workers of their own that take batches.
+    """Submits random graphs with `keep=False` to dedicated workers that run batches.
 
     Parameters
     ----------
     workers, slots : int
-        How many workers it adds, and how many slots each has.
+        The number of workers to add, and of slots on each.
     until : float
-        When no more graphs are submitted.
+        The time after which no more graphs are submitted.
 
     Attributes
     ----------
     started, finished : int
-        How many runs the masters took, and how many have ended.
+        The number of runs that the masters accepted, and that have ended.
     """
 
     def __init__(self, workers: int = 2, slots: int = 1, *, until: float = math.inf) -> None:
@@ -110,7 +111,7 @@ class DataLoad:
         return f"af.simulation.data_load.DataLoad({self.workers}, {self.slots}, until=float('{self.until}'))"
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Begin now."""
+        """Add the workers and schedule the first submission."""
         self._world, self._rng = world, rng
         self._name = f"load-{len(world.loads)}"
         for _ in range(self.workers):
@@ -118,7 +119,7 @@ class DataLoad:
         world.driver.after(rng.uniform(0.0, 1.0), self._next)
 
     def judge(self) -> Verdict:
-        """Say whether every run that has ended gave the values of a plain loop."""
+        """Return whether every finished run produced the same values as a plain loop."""
         promise = "results are those of the functions"
         return violated(promise, self._wrong[0]) if self._wrong else Verdict(promise)
 
@@ -132,45 +133,45 @@ class DataLoad:
             flow, numbers = _draw_graph(rng)
             kept = rng.sample(sorted(numbers), 2)
             command, table = compile_flow(flow, key=key, payload=key, keep=kept)
-            world.bench.objects.put(("payload", key), table)
+            world.runner.objects.put(("payload", key), table)
             run = _Run(command.ids, {at: numbers[command.ids[at]] for at in command.keep})
-            taken = functools.partial(self._taken, run)
+            taken = functools.partial(self._on_accepted, run)
             world.requests.command(CLIENT, _with_durations(command, rng), 5.0, callback=taken)
         world.driver.after(rng.uniform(0.3, 1.5), self._next)
 
-    def _taken(self, run: _Run, run_id: Any, final: bool) -> None:
+    def _on_accepted(self, run: _Run, run_id: Any, final: bool) -> None:
         if isinstance(run_id, str):  # otherwise the masters could not be reached in time
             self.started += 1
             watch = Watch(run_id, len(run.ids))
-            self._world.requests.ask(CLIENT, watch, callback=functools.partial(self._hear, run))
+            self._world.requests.ask(CLIENT, watch, callback=functools.partial(self._on_progress, run))
 
-    def _hear(self, run: _Run, news: Any, final: bool) -> None:
-        """Delete released values, as a client does, and check the others at the end."""
-        if not isinstance(news, Progress):
-            self._wrong.append(f"a run was lost: {news!r}")
+    def _on_progress(self, run: _Run, update: Any, final: bool) -> None:
+        """Delete released values, as a client does, and check the kept ones when the run ends."""
+        if not isinstance(update, Progress):
+            self._wrong.append(f"a run was lost: {update!r}")
             return
-        run.attempts.update(zip(news.tasks, news.values, strict=True))
-        for task in news.released:
-            self._world.bench.objects.delete(("value", run.attempts[task]))
-        for task, failure in news.errors.items():
+        run.attempts.update(zip(update.tasks, update.values, strict=True))
+        for task in update.released:
+            self._world.runner.objects.delete(("value", run.attempts[task]))
+        for task, failure in update.errors.items():
             run.has_failed = True
             if (
                 "workers died while they ran" not in failure.report.message
-            ):  # the one failure that is promised
-                self._wrong.append(f"task {task} of {news.run} failed: {failure.report.message}")
-        if news.done:
+            ):  # the only failure that is allowed
+                self._wrong.append(f"task {task} of {update.run} failed: {failure.report.message}")
+        if update.done:
             self.finished += 1
             for task, number in () if run.has_failed else run.expected.items():
                 try:
-                    found = self._world.bench.objects.get(("value", run.attempts[task])).numbers
+                    found = self._world.runner.objects.get(("value", run.attempts[task])).numbers
                 except ObjectLost as error:
                     found = error
                 if found != [number]:
-                    self._wrong.append(f"{run.ids[task]!r} of {news.run} gave {found!r} and not [{number}]")
+                    self._wrong.append(f"{run.ids[task]!r} of {update.run} gave {found!r} and not [{number}]")
 
 
 def _draw_graph(rng: random.Random) -> tuple[Workflow, dict[str, int]]:
-    """Return a workflow, and the number that each of its blocks must hold."""
+    """Return a random workflow, and the expected number in each of its blocks."""
     flow = Workflow("data")
     numbers: dict[str, int] = {}
     handles: list[Any] = []
@@ -197,7 +198,11 @@ def _draw_graph(rng: random.Random) -> tuple[Workflow, dict[str, int]]:
 
 
 def _with_durations(command: SubmitRun, rng: random.Random) -> SubmitRun:
-    """Make most tasks brief and a few slow. Durations in the workflow itself would replace its order by the critical path."""
+    """Make most tasks short and a few slow.
+
+    The durations are set on the command, because in the workflow they would switch its order to the
+    critical path.
+    """
     options = tuple(
         msgspec.structs.replace(each, duration=secs)
         for each in command.options

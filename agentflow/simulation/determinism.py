@@ -1,11 +1,11 @@
-"""Two runs side by side: the first event in which they differ, and the proof that a seed makes one run.
+"""Finds the first event in which two runs differ, and checks that a seed determines a run.
 
-Law: two records are the same if their canonical bytes are: objects that are equal by themselves, or that msgspec
-writes alike.
+Two records are the same if they compare equal or have the same canonical encoding.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import linecache
 import os
@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
@@ -25,20 +26,20 @@ from agentflow.simulation.recipe import Recipe
 
 PROMISE = "deterministic"
 CONTEXT = 5
-"""Records shown before the first that differs."""
+"""The number of records shown before the first difference."""
 
 
 class Difference(Viewable):
-    """Where two runs part.
+    """The first point at which two runs differ.
 
     Attributes
     ----------
     seq : int or None
-        Number of the first event that differs; None if there is none, and then the object is false.
+        The number of the first event that differs. If there is none, this is None and the object is falsy.
     left, right : Record or None
-        That event in the one and in the other run; None where the run has ended before it.
+        That event in each run; None if the run had already ended.
     before : list of Record
-        The last events they have in common.
+        The last events that the runs have in common.
     """
 
     def __init__(
@@ -54,22 +55,22 @@ class Difference(Viewable):
 
     @property
     def explanation(self) -> str:
-        """In words."""
+        """The difference, in one sentence."""
         if self.seq is None:
             return "the runs do not differ"
         if self.left is None or self.right is None:
             longer, record = ("right", self.right) if self.left is None else ("left", self.left)
             assert record is not None
-            return f"event {self.seq} is in the {longer} run only: {said(record)}"
+            return f"event {self.seq} is in the {longer} run only: {describe_record(record)}"
         fields = [
             name
             for name in Record.__struct_fields__
             if canonical(getattr(self.left, name)) != canonical(getattr(self.right, name))
         ]
-        left, right = said(self.left), said(self.right)
+        left, right = describe_record(self.left), describe_record(self.right)
         if left == right:
-            left, right = _apart(repr(self.left.payload), repr(self.right.payload))
-        # Where it is another event altogether, every field differs, and the list would say nothing.
+            left, right = _excerpts(repr(self.left.payload), repr(self.right.payload))
+        # For entirely different events, every field differs, so listing them would not help.
         where = "" if "kind" in fields or "node" in fields else f" in {', '.join(fields)}"
         return f"event {self.seq} differs{where}: {left}, against {right}"
 
@@ -77,36 +78,34 @@ class Difference(Viewable):
         return f"<Difference: {self.explanation}>" if self else "<no difference>"
 
 
-def said(record: Record) -> str:
-    """Say a record in a few words."""
+def describe_record(record: Record) -> str:
+    """Describe a record in one line."""
     words = [f"t={record.time:.6g}", record.node or "-", record.kind, record.type]
     if record.source:
         words.append(f"{record.source} to {record.destination}")
     if record.payload is not None:
-        text = repr(record.payload)
-        words.append(text if len(text) < 90 else text[:87] + "...")
+        words.append(shorten(repr(record.payload), 90, placeholder="..."))
     return " ".join(word for word in words if word)
 
 
-def _apart(left: str, right: str) -> tuple[str, str]:
-    """Cut two long texts down to where they part."""
+def _excerpts(left: str, right: str) -> tuple[str, str]:
+    """Return excerpts of two long strings around their first difference."""
     differing = (at for at, (a, b) in enumerate(zip(left, right, strict=False)) if a != b)
     first = max(0, next(differing, min(len(left), len(right))) - 20)
     return f"...{left[first : first + 60]}", f"...{right[first : first + 60]}"
 
 
 def same(left: Record, right: Record) -> bool:
-    """Whether two records tell the same."""
-    try:
+    """Return whether two records describe the same event."""
+    # A payload such as an array may raise on `==`; the encodings decide then.
+    with contextlib.suppress(Exception):
         if left == right:
             return True
-    except Exception:
-        pass
     return canonical(left) == canonical(right)
 
 
 def compare(left: Sequence[Record], right: Sequence[Record], *, prefix: bool = False) -> Difference | None:
-    """Return the first difference; with `prefix`, the left run may go on after the right one's end."""
+    """Return the first difference, or None. With `prefix`, the left run may continue after the right one ends."""
     for place, (a, b) in enumerate(zip(left, right, strict=False)):
         if a is not b and not same(a, b):
             return Difference(a.seq, a, b, left[max(0, place - CONTEXT) : place])
@@ -142,16 +141,16 @@ def diff(left: Any, right: Any) -> Difference:
     return compare(*sides) or Difference(None, None, None, ())
 
 
-# --- the proof --------------------------------------------------------------------------------------------
+# --- checking determinism -----------------------------------------------------------------------------
 
 
 def hashes(records: Iterable[Record]) -> bytes:
-    """Return eight bytes a record."""
+    """Return the concatenated 8-byte hashes of the records."""
     return b"".join(hashlib.blake2b(canonical(record), digest_size=8).digest() for record in records)
 
 
 def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
-    """Make a run again, here and elsewhere, and compare; see `Simulation.prove_deterministic`."""
+    """Replay a run in this process and optionally in another, and compare; see `Simulation.prove_deterministic`."""
     records = list(trace)
     facts: dict[str, Any] = {"digest": trace.digest(), "events": len(records), "processes": 1}
     again = recipe.play()
@@ -160,8 +159,8 @@ def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
         shown = [each for each in (*found.before, found.left, found.right) if each is not None]
         return violated(
             PROMISE,
-            f"when repeated, {found.explanation}. Something takes random numbers or the time from outside the seed, or remembers "
-            "the first run: nodes have ctx.random, ctx.now and their own attributes",
+            f"when repeated, {found.explanation}. Something uses random numbers or a clock that the seed does not control, or "
+            "keeps state from the first run; nodes should use ctx.random, ctx.now and their own attributes",
             found.right or found.left,
             shown,
             seq=found.seq,
@@ -176,7 +175,7 @@ def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
         )
         return Verdict(PROMISE, Outcome.UNKNOWN, why, facts=facts)
     try:
-        answer = _elsewhere(sent)
+        answer = _replay_in_child(sent)
     except ChildProcessError as error:
         why = f"the run was the same here, and the other process failed: {error}"
         return Verdict(PROMISE, Outcome.UNKNOWN, why, facts=facts)
@@ -186,24 +185,24 @@ def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
     seq, words = answer
     record = records[seq] if seq < len(records) else None
     text = (
-        f"in another process event {seq} differs: {said(record) if record else 'nothing'}, against {words}. "
+        f"in another process event {seq} differs: {describe_record(record) if record else 'nothing'}, against {words}. "
         "What differs only between processes is usually the order of a set, or hash(): sort such values"
     )
     return violated(PROMISE, text, record, records[max(0, seq - CONTEXT) : seq], seq=seq)
 
 
 def _cells() -> dict[str, Any]:
-    """Return the source that is in no file, such as a notebook's: tracebacks quote it."""
+    """Return the cached source that is not in any file, such as notebook cells; tracebacks in the trace quote it."""
     return {name: entry for name, entry in linecache.cache.items() if len(entry) > 1 and entry[1] is None}
 
 
-def _elsewhere(sent: bytes) -> tuple[int, str] | None:
-    """Make a run in a fresh interpreter with another hash seed; return where it differs, and how."""
+def _replay_in_child(sent: bytes) -> tuple[int, str] | None:
+    """Replay a run in a new interpreter with a different hash seed; return its first differing event, if any."""
     here = os.environ.get("PYTHONHASHSEED", "random")
     other = "1" if here != "1" else "2"
     environment = {**os.environ, "PYTHONHASHSEED": other}
     head = f"import sys; sys.path[:] = {sys.path!r}; "
-    code = head + "from agentflow.simulation.determinism import answer; answer()"
+    code = head + "from agentflow.simulation.determinism import child_main; child_main()"
     done = subprocess.run(
         [sys.executable, "-c", code], input=sent, capture_output=True, env=environment, check=False
     )
@@ -213,12 +212,12 @@ def _elsewhere(sent: bytes) -> tuple[int, str] | None:
     return found
 
 
-def answer() -> None:
-    """Make the run that standard input tells of, compare it, and say on standard output what differs."""
+def child_main() -> None:
+    """In the child process: replay the run from standard input, and write any difference to standard output."""
     recipe, wanted, cells = pickle.loads(sys.stdin.buffer.read())
     linecache.cache.update(cells)
     out = sys.stdout.buffer
-    # What the user's functions print must not get among the answer.
+    # Keep the output of the user's functions out of the result.
     sys.stdout = sys.stderr
     records = list(recipe.play().trace)
     got = hashes(records)
@@ -228,5 +227,5 @@ def answer() -> None:
         seq = next(
             (at for at in range(count) if got[8 * at : 8 * at + 8] != wanted[8 * at : 8 * at + 8]), count
         )
-        found = (seq, said(records[seq]) if seq < len(records) else "the end of the run")
+        found = (seq, describe_record(records[seq]) if seq < len(records) else "the end of the run")
     out.write(pickle.dumps(found))

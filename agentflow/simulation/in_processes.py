@@ -1,6 +1,6 @@
-"""One function for many arguments, in processes of this machine.
+"""Maps a function over many arguments in local processes.
 
-Law: no process outlives the one that started it, and an interrupt ends them all at once.
+Invariant: no process outlives its parent, and an interrupt stops them all immediately.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ Made = TypeVar("Made")
 def in_processes(
     function: Callable[[Given], Made], arguments: Iterable[Given], count: int
 ) -> Generator[tuple[Given, Made], None, None]:
-    """Give each argument with its result as soon as that is known.
+    """Yield each argument with its result, in order of completion.
 
     Parameters
     ----------
     function : callable
-        It may come from a cell. Each process has one copy of it, which can keep what it learns.
+        It may be defined in a notebook cell. Each process has one copy, which can keep state between calls.
     arguments : iterable
-        Read only a little ahead, so there may be any number of them.
+        Consumed lazily, so it may be infinite.
     count : int
-        How many processes.
+        The number of processes.
     """
     sent = dumps(function)
     spawning = multiprocessing.get_context("spawn")
@@ -52,7 +52,7 @@ def in_processes(
             while waiting:
                 yield from _ended(waiting)
         except BaseException:
-            # Nobody wants what they are at, and to wait for it may take long.
+            # The results are not needed, and waiting for the running calls could take long.
             for process in list(pool._processes.values()):
                 process.kill()
             raise
@@ -75,7 +75,7 @@ def _call(sent: bytes, argument: Any) -> Any:
 
 
 class _WithoutScript(ModuleType):
-    """The program's module as its other threads know it, without the file that a new process would run."""
+    """A proxy for `__main__` that hides `__file__`, so that a spawned process does not run the script again."""
 
     def __init__(self, main: ModuleType) -> None:
         super().__init__("__main__")
@@ -89,10 +89,10 @@ class _WithoutScript(ModuleType):
 
 @contextlib.contextmanager
 def _starting() -> Iterator[None]:
-    """Start processes that hear no interrupt, and do not run the program's script again.
+    """Make new processes ignore SIGINT and skip the program's main script.
 
-    Whoever started them hears the interrupt, and ends them. What they need of the script is sent by value, so it does
-    without `if __name__ == "__main__":`.
+    The parent handles the interrupt and kills them. Anything they need from the script is pickled by
+    value, so the script needs no `if __name__ == "__main__":`.
     """
     main = sys.modules["__main__"]
     sys.modules["__main__"] = _WithoutScript(main)
@@ -104,7 +104,7 @@ def _starting() -> Iterator[None]:
 
 
 def _end_with_parent() -> None:
-    """End this process when the one that started it has ended, even if that was killed: nobody else would."""
+    """Exit this process when its parent exits, even if the parent was killed and could not clean up."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "the pool started this"
 

@@ -16,7 +16,7 @@ import msgspec
 
 from agentflow.errors import Refused
 from agentflow.runtime.virtual import VirtualDriver
-from agentflow.simulation.script import call_of, wires_lines
+from agentflow.simulation.script import call_of, network_change_lines
 from agentflow.transport.network import Network
 
 P = ParamSpec("P")
@@ -88,7 +88,7 @@ class Journal:
         after = self._wires
         assert before is not None, "known since this world's beginning"
         assert after is not None
-        lines = wires_lines(before, after)
+        lines = network_change_lines(before, after)
         if not lines:  # the settings were assigned their current values
             return
         self.acts.append(Act(driver.steps, driver.now, "network", "restore", (after,), {}))

@@ -5,19 +5,29 @@ Nothing here advances time: a delivered or released message arrives at the curre
 
 from __future__ import annotations
 
+import difflib
+import functools
 import math
+import warnings
+from collections.abc import Iterator
+from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util import numeric
 from agentflow._util.rows import Column, Rows, Schema
+from agentflow._util.tracebacks import level_of_caller
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import checked_key, plain_value
 from agentflow.cluster.membership import Membership
+from agentflow.core.agents.messages import MessageType as AgentType
+from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
+from agentflow.core.raft.messages import RaftMessageType as RaftType
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.simulation.backend import VirtualBackend
-from agentflow.simulation.message_types import check_type
+from agentflow.simulation.world import World
+from agentflow.transport.codec import TYPES
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -145,3 +155,69 @@ def key_command(function: str, args: tuple[Any, ...]) -> ClientCommand:
         raise InvalidConfig(f"{function} takes a key and {count - 1} values, not {args!r}", field="args")
     command: ClientCommand = make(checked_key(args[0]), *map(plain_value, args[1:]))
     return command
+
+
+_BUILTIN_TYPES = frozenset({*map(str, RaftType), *map(str, AgentType), *(kind.__name__ for kind in TYPES)})
+
+
+def check_type(name: str, world: World) -> None:
+    """Raise for a message type that cannot occur in a world; only warn if custom nodes or agents might send it.
+
+    Raises
+    ------
+    InvalidConfig
+        If there are no custom nodes or agents, and masters, workers and clients have no such message.
+    """
+    if not isinstance(name, str):
+        raise InvalidConfig(
+            f"type={name!r}: the type of a message must be text, as in pending().type", field="type"
+        )
+    if name in _BUILTIN_TYPES:
+        return
+    own = set(_written(world)) | {record.type for record in world.trace if record.kind == "send"}
+    if name in own:
+        return
+    known = {each.lower(): each for each in sorted(own if world.nodes else _BUILTIN_TYPES)}
+    near = difflib.get_close_matches(name.lower(), known, 3, 0.6)
+    means = " or ".join(repr(known[each]) for each in near)
+    words = f"no message is of type {name!r}" + (
+        f"; did you mean {means}?" if near else "; pending().type has them"
+    )
+    if not world.nodes and not world.agents:
+        raise InvalidConfig(words, field="type")
+    warnings.warn(
+        f"{words} None was sent so far, and the nodes' code does not name it", stacklevel=level_of_caller()
+    )
+
+
+def _written(world: World) -> Iterator[str]:
+    """Yield the strings and names in the code of the custom nodes, and the types that they have handlers for."""
+    for node_id, make in world.nodes.items():
+        machine = world.host.machine(node_id)
+        kind = type(machine.node) if isinstance(machine, CallbackMachine) else make
+        for each in getattr(kind, "__mro__", (kind,)):
+            for name, value in vars(each).items() if hasattr(each, "__dict__") else ():
+                if name.startswith("on_"):
+                    yield name.removeprefix("on_")
+                if isinstance(value, FunctionType):
+                    yield from _texts(value.__code__)
+                    found = (value.__globals__.get(used) for used in value.__code__.co_names)
+                    yield from (text for text in found if isinstance(text, str))
+
+
+@functools.cache
+def _texts(code: CodeType) -> frozenset[str]:
+    parts: list[Any] = [
+        *code.co_consts,
+        *code.co_names,
+    ]  # the type of a message object is the name of its class
+    texts = set()
+    while parts:
+        part = parts.pop()
+        if isinstance(part, str):
+            texts.add(part)
+        elif isinstance(part, tuple | frozenset):
+            parts += part
+        elif isinstance(part, CodeType):
+            texts |= _texts(part)
+    return frozenset(texts)

@@ -1,7 +1,4 @@
-"""The state of all nodes at one instant of a run.
-
-Law: a moment is a still: it holds what was so then, and nothing done later changes it.
-"""
+"""A snapshot of all nodes at one instant of a run. Later events do not change it."""
 
 from __future__ import annotations
 
@@ -24,26 +21,26 @@ if TYPE_CHECKING:
 
 
 class Moment(Viewable):
-    """The state of a simulation at an instant; made by `Simulation.state_at`.
+    """The state of a simulation at an instant; returned by `Simulation.state_at`.
 
     Attributes
     ----------
     now : float
-        The instant.
+        The virtual time.
     events : int
-        How many events the trace had by then.
+        The number of events in the trace at that time.
     leader : str or None
-        Who led.
+        The leader.
     up : dict
-        For each node `up`, `paused`, `starting` or `down`.
+        The state of each node: `up`, `paused`, `starting` or `down`.
     masters : dict
-        What Raft said of itself on each master that was up.
+        The Raft status of each master that was up.
     network : dict
-        What was wrong with the wires.
+        The network's settings and faults.
     faults : list
-        The planned faults in force.
+        The planned faults that were active.
     keys : dict
-        The replicated keys, as the leader (or whoever had applied most) knew them.
+        The replicated keys, according to the leader or else the most up-to-date master.
     """
 
     def __init__(self, world: World, sim: Source) -> None:
@@ -65,7 +62,7 @@ class Moment(Viewable):
         self._machines = {node_id: host.machine(node_id) for node_id in host.nodes}
 
     def __getitem__(self, node_id: NodeId) -> Any:
-        """Return a node as it was: the object with callbacks, or the machine; None if it was down."""
+        """Return a node as it was: the user's object or the state machine, or None if it was down."""
         if node_id not in self._machines:
             raise NoSuchNode(
                 f"there was no node {node_id!r}; there were: {', '.join(self._machines)}", node=node_id
@@ -74,7 +71,7 @@ class Moment(Viewable):
         return machine.node if isinstance(machine, CallbackMachine) else machine
 
     def nodes(self) -> pd.DataFrame:
-        """The masters and your own nodes as a table, with the columns of `frames.nodes()`."""
+        """Return the masters and custom nodes as a table, with the columns of `frames.nodes()`."""
         return Rows(NODES, self._rows, self._began).to_pandas()
 
     def __repr__(self) -> str:
@@ -86,11 +83,11 @@ class Moment(Viewable):
         return f"<t={self.now:.3f} s: {shown}{f'; not up: {down}' if down else ''}>"
 
 
-def look(world: World, sim: Source) -> Moment:
-    """Take a still of a simulation that goes on."""
+def snapshot(world: World, sim: Source) -> Moment:
+    """Return a snapshot of a simulation that may continue, with copies of its nodes."""
     moment = Moment(world, sim)
     for node_id, machine in moment._machines.items():
-        # A node that cannot be copied is shown as it is; whoever looks sees it move on.
+        # A node that cannot be copied is shared, so it keeps changing with the simulation.
         with contextlib.suppress(Exception):
             moment._machines[node_id] = copy.deepcopy(machine)
     return moment

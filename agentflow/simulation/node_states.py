@@ -1,6 +1,6 @@
-"""What the nodes of one's own held over a run: the value of an attribute, and when it changed.
+"""The attribute values of custom nodes over a run, for views.
 
-Law: the run is made again, and the nodes of the simulation itself are not touched.
+The values are read from a replay, so the simulation's own nodes are not affected.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ from agentflow.simulation.simulation import Simulation
 __all__ = ["RECORDS", "Held", "NodesGone", "Recorded", "changes", "held_by"]
 
 Held: TypeAlias = dict[NodeId, dict[str, str]]
-"""For each node what its attributes hold, in words."""
+"""For each node, its attributes formatted as strings."""
 
 ATTRIBUTES: Final = 12
-"""Of each node that are told."""
+"""Maximum number of attributes shown for each node."""
 
 RECORDS: Final = 20_000
-"""The longest trace that is repeated to draw values or verdicts which nobody asked for by name."""
+"""The longest trace that a view replays for values or verdicts that were not explicitly requested."""
 
 _ENDS = frozenset({"crash", "stop", "remove"})
 
 
 class NodesGone(BaseException):
-    """Raised by nodes that stand in for those of another process once it has ended: their run cannot be repeated."""
+    """Raised by proxies for nodes in another process after that process has exited, so that no replay is possible."""
 
 
 class Recorded(NamedTuple):
-    """The result of `changes`, kept for a diagram that is drawn when the run can no longer be repeated."""
+    """The result of `changes`, saved for a diagram that is drawn when the run cannot be replayed."""
 
     changes: Sequence[Change]
 
@@ -49,16 +49,16 @@ class Recorded(NamedTuple):
 def changes(
     sim: Simulation, state: str | bool | Callable[[Any], Any], shown: Sequence[Record] | None = None
 ) -> list[Change]:
-    """Tell what each node held, in words, from which record on.
+    """Return the changes of each node's value as strings, each with the record from which it applies.
 
-    If the repeated run departs from the original, as it does when nodes use global variables, the values end there.
+    If the replay diverges from the original, as it does when nodes use global variables, the values end there.
 
     Parameters
     ----------
     sim : Simulation
         The run.
     state : str, callable or True
-        The name of an attribute, or of something in `self.stable`; or a function of a node. True gives the attributes
+        The name of an attribute, or of something in `self.stable`; or a function of a node. True selects the attributes
         that each event changed, or nothing if the run has more than `RECORDS` records or its nodes are gone.
     shown : sequence of Record, optional
         The trace that the values are for; by default the simulation's.
@@ -66,7 +66,7 @@ def changes(
     Raises
     ------
     InvalidConfig
-        If no node ever held such a thing.
+        If no node ever had that attribute.
 
     Examples
     --------
@@ -105,13 +105,13 @@ def changes(
 
 
 def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Change], Trace]:
-    """Repeat the run and read one value of a node after each of its events."""
+    """Replay the run, and read one value from a node after each of its events."""
     what = "name an attribute of a node, be a function of a node, or be True"
-    fact = FieldSelector(state, "state", what, _of_node, "could be read of no node")
+    fact = FieldSelector(state, "state", what, _of_node, "could not be read from any node")
     found: list[Change] = []
 
     def look(machine: CallbackMachine, seq: int) -> None:
-        found.append(Change(seq, machine.ctx.id, _said(fact(machine.node), state)))
+        found.append(Change(seq, machine.ctx.id, _format(fact(machine.node), state)))
 
     records = sim.observed(look)
     fact.check()
@@ -119,7 +119,7 @@ def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Ch
 
 
 def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
-    """Repeat the run and list the attributes that each event changed; at a node's start, those that ever change."""
+    """Replay the run, and list the attributes that each event changed; at a start, all that ever change."""
     seen: list[tuple[int, NodeId, dict[str, str]]] = []
     records = sim.observed(lambda machine, seq: seen.append((seq, machine.ctx.id, _attributes(machine.node))))
     first: dict[NodeId, dict[str, str]] = {}
@@ -132,12 +132,12 @@ def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
     for seq, node, now in sorted([*seen, *ends], key=lambda each: each[0]):
         old, new = before.get(node, {}), now or {}
         before[node] = new
-        said = [
+        parts = [
             f"{name}={value}" for name, value in new.items() if name in varying and old.get(name) != value
         ]
-        said += [f"{name} deleted" for name in old if name not in new]
-        if said and now is not None:
-            found.append(Change(seq, node, ", ".join(said)))
+        parts += [f"{name} deleted" for name in old if name not in new]
+        if parts and now is not None:
+            found.append(Change(seq, node, ", ".join(parts)))
     return found, records
 
 
@@ -145,15 +145,15 @@ def _of_node(node: Any, name: str) -> Any:
     return getattr(node, name) if hasattr(node, name) else node.stable[name]
 
 
-def _said(found: Any, state: str | Callable[[Any], Any]) -> str:
-    """Put what a node holds into words; a flag that is set is its name."""
+def _format(found: Any, state: str | Callable[[Any], Any]) -> str:
+    """Format a node's value; a flag that is set is shown by its name."""
     if found is True and isinstance(state, str):
         return state
     return "" if found is MISSING or found is None or found is False else brief(short(found))
 
 
 def held_by(backend: Backend, names: Iterable[NodeId]) -> Held:
-    """Return the attributes of nodes, in words; what survives a crash stands at the end.
+    """Return the formatted attributes of nodes, with the items of `self.stable` last.
 
     Examples
     --------
@@ -173,7 +173,7 @@ def held_by(backend: Backend, names: Iterable[NodeId]) -> Held:
 
 
 def _attributes(node: Any) -> dict[str, str]:
-    """Return the public attributes of a node, in words, and then the items of `self.stable`."""
+    """Return the formatted public attributes of a node, followed by the items of `self.stable`."""
     own = {
         key: value
         for key, value in {
@@ -188,7 +188,7 @@ def _attributes(node: Any) -> dict[str, str]:
 
 
 def _defaults(kind: type) -> dict[str, Any]:
-    """The values that a class gives to its nodes, such as `phase = "idle"`."""
+    """Return the class attributes that serve as defaults for a node, such as `phase = "idle"`."""
     return {
         key: value
         for each in reversed(kind.__mro__[:-1])

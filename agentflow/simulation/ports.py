@@ -1,6 +1,6 @@
 """The protocols between a simulated world, its parts and its simulation.
 
-Law: nothing in a world knows more of the simulation than `Owner` says, so a world can be copied and played alone.
+Invariant: a world uses its simulation only through `Owner`, so it can be copied and replayed on its own.
 """
 
 from __future__ import annotations
@@ -20,52 +20,52 @@ from agentflow.simulation.spec import Spec
 
 
 class Owner(Protocol):
-    """The simulation that a world belongs to; see `agentflow.simulation.simulation`."""
+    """The simulation that a world belongs to."""
 
     judged: bool
 
     def judge_on(self) -> None:
-        """Judge what happened since the last time, and raise if a promise is broken."""
+        """Check the events since the last call, and raise if a property is violated."""
         ...
 
     def accuse(self, error: AssertionError) -> None:
-        """Raise a machine's failed assertion as a broken promise."""
+        """Raise a failed assertion in a state machine as a violation."""
         ...
 
     def hear(self, run: RunId, message: Any, final: bool) -> None:
-        """Pass on news of a run."""
+        """Pass on a progress update of a run."""
         ...
 
     def spoken(
         self, agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> AbstractContextManager[None]:
-        """Write down what is done to an agent meanwhile."""
+        """Return a context manager that records a call to an agent in the script."""
         ...
 
     def wait_for(self, done: Callable[[], bool], timeout: float | None) -> bool:
-        """Move time until `done()`."""
+        """Advance time until `done()` is true."""
         ...
 
 
 class WorldPort(Protocol):
-    """The world, as its driver, agents and requests know it; see `agentflow.simulation.world`."""
+    """The interface of a `World` that its driver, bus and requests use."""
 
     sim: Owner | None
     acted: int
-    """How many of the journal's acts it has seen, while it is being brought to an instant."""
+    """During a replay, the number of the journal's actions that have been applied."""
     unstarted: list[NodeId]
-    """Nodes that start together when time first moves."""
+    """The nodes that start together when time first advances."""
     watch: Callable[[], None] | None
-    """Called after every event, if there is somebody who wants to see every state."""
+    """If set, called after every event."""
 
     @property
     def spec(self) -> Spec:
-        """What the world was made from: a world that is made again has the same one."""
+        """The world's settings. A replayed world shares this object with the original."""
         ...
 
     @property
     def journal(self) -> Journal:
-        """Where everything done from outside is noted."""
+        """The journal of external actions."""
         ...
 
     @property
@@ -75,16 +75,16 @@ class WorldPort(Protocol):
 
     @property
     def driver(self) -> VirtualDriver:
-        """What moves its time."""
+        """The driver that advances its time."""
         ...
 
     @property
     def bus(self) -> Bus | None:
-        """What carries its agents; None while there are none."""
+        """The bus of its agents, or None if it has had none."""
         ...
 
-    def lay_bus(self) -> Bus:
-        """Return what carries its agents, made for the first of them."""
+    def ensure_bus(self) -> Bus:
+        """Return the bus of its agents, creating it if necessary."""
         ...
 
     def add_agent(self, name: NodeId, settings: Mapping[str, Any]) -> AgentCommunication:
@@ -92,9 +92,9 @@ class WorldPort(Protocol):
         ...
 
     def start_nodes(self) -> None:
-        """Start the nodes that are not started yet."""
+        """Start the nodes that have not started yet."""
         ...
 
 
 running: contextvars.ContextVar[WorldPort | None] = contextvars.ContextVar("agentflow.world", default=None)
-"""The world that is at work, for code of the user's that runs in it and knows it by handles of another."""
+"""The world that is currently running. User code inside it may hold handles that belong to another world."""

@@ -1,6 +1,6 @@
-"""Repeating a run without printing again what its nodes printed the first time.
+"""Suppresses the output of nodes during a replay, so that it is not printed twice.
 
-Law: only whoever repeats the run is quiet. What other threads print meanwhile is printed.
+Only the replaying context is silenced; other threads print as usual.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _is_quiet: ContextVar[bool] = ContextVar("agentflow.quiet", default=False)
 
 
 class _Output:
-    """Standard output that passes on nothing in a context that is quiet."""
+    """A wrapper for standard output that discards text in a quiet context."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -31,7 +31,7 @@ class _Output:
 
 @contextlib.contextmanager
 def quietly() -> Iterator[None]:
-    """Print nothing meanwhile.
+    """Discard standard output within the block.
 
     Examples
     --------
@@ -53,7 +53,7 @@ def quietly() -> Iterator[None]:
 
 @contextlib.contextmanager
 def aloud() -> Iterator[None]:
-    """Print what is printed meanwhile, within `quietly`."""
+    """Restore standard output within a `quietly` block."""
     token = _is_quiet.set(False)
     try:
         yield

@@ -1,6 +1,6 @@
-"""A run as a value: what it was made from, what was done to it, and how far it went.
+"""A run as a picklable value: its settings, the actions taken on it, and how far it ran.
 
-Law: playing a recipe gives the run again, in any process; of the user's things it holds functions and classes.
+Playing a recipe reproduces the run in any process. It refers to the user's functions and classes.
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ class Playable(Protocol):
 
 @dataclasses.dataclass(frozen=True)
 class Recipe:
-    """How to make a run again.
+    """Everything that is needed to reproduce a run.
 
     Parameters
     ----------
     kind : type
         The class of the simulation.
     spec : Spec
-        What it was made from.
+        Its settings.
     acts : tuple of Act
-        What was done to it.
+        The external actions.
     payloads : dict
-        What the submitted workflows call.
+        The functions and arguments of the submitted workflows.
     step, now : int, float
-        How far it went.
+        How far it ran.
     """
 
     kind: type[Playable]
@@ -69,23 +69,23 @@ class Recipe:
         judged: bool = False,
         prepare: Callable[[World], None] | None = None,
     ) -> World:
-        """Make the run again and return its world.
+        """Reproduce the run, and return its world.
 
         Parameters
         ----------
         only_faults : frozenset of int, optional
-            Of the planned faults, by number, those that are to strike.
+            The numbers of the planned faults to inject; by default all.
         acts : tuple of Act, optional
-            What to do in place of what was done.
+            Actions to apply instead of the recorded ones.
         changed_at : float
-            When the run may begin to differ. What is done from then on is done at its time, and not after
-            as many steps as before, which are others.
+            The time from which the run may differ. Later actions are applied at their recorded time
+            instead of their recorded step, because the steps no longer correspond.
         judged : bool
-            Judge it on the way, and raise where a promise is broken.
+            Check the run as it proceeds, and raise at the first violation.
         prepare : callable, optional
-            Gets the world before anything happens in it.
+            Called with the world before the first event.
         """
-        world = World(self.spec, Journal(), bench=bench_with(self.payloads))
+        world = World(self.spec, Journal(), runner=runner_with(self.payloads))
         world.only_faults = only_faults
         sim = self.kind._around(world)
         sim.judged = judged
@@ -102,8 +102,8 @@ class Recipe:
         return world
 
 
-def bench_with(payloads: Mapping[str, Any]) -> CallRunner:
-    """Return what carries out the calls of workflows that were submitted elsewhere."""
+def runner_with(payloads: Mapping[str, Any]) -> CallRunner:
+    """Return a call runner that has the payloads of workflows submitted to another world."""
     store = MemoryStore()
     for key, table in payloads.items():
         store.put(("payload", key), table)
@@ -111,7 +111,7 @@ def bench_with(payloads: Mapping[str, Any]) -> CallRunner:
 
 
 def payloads_of(acts: list[Act], objects: ObjectStore) -> dict[str, Any]:
-    """Return what the submitted workflows call."""
+    """Return the payloads of the submitted workflows, by key."""
     found: dict[str, Any] = {}
     for act in acts:
         for arg in act.args:
@@ -121,5 +121,5 @@ def payloads_of(acts: list[Act], objects: ObjectStore) -> dict[str, Any]:
 
 
 def runs_of(acts: list[Act]) -> set[RunId]:
-    """Return the runs that somebody follows."""
+    """Return the runs that a client is watching."""
     return {act.args[1].run for act in acts if act.target == "requests" and act.name == "watch"}

@@ -1,6 +1,6 @@
-"""Writing down what is done to a simulation by hand, as the lines of its script.
+"""Records the user's actions on a simulation as the lines of its script.
 
-Law: what a person does is one line, however many methods it goes through.
+Invariant: each call by the user becomes one line, however many methods it goes through.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.ids import NodeId, TaskId
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.simulation.journal import Journal
-from agentflow.simulation.script import Line, Position, Script, broken_lines, call_of, source_of
+from agentflow.simulation.script import Line, Position, Script, call_of, initial_fault_lines, source_of
 from agentflow.simulation.spec import DEFAULT_CONFIG, DEFAULT_HEALTH, Spec
 from agentflow.transport.network import Network
 
 
 class Recorder:
-    """Keeps what was done to one simulation by hand: as acts, to do it again, and as lines, to read.
+    """Records the user's actions on one simulation: in a journal for replay, and as a readable script.
 
     Attributes
     ----------
     journal : Journal
-        The acts.
+        The actions.
     script : Script
         The lines.
     whole : (int, float)
-        The last instant at which everything due was done: so many steps, and the time.
+        The step count and time of the last instant whose events were all processed.
     head : list of str
-        The lines that make the simulation, if these are others than its specification says.
+        The lines that create the simulation, if they differ from those that its `Spec` gives.
     driver : VirtualDriver
-        What moves the simulation's world.
+        The driver of the simulation's world.
     """
 
     driver: VirtualDriver
@@ -48,18 +48,18 @@ class Recorder:
         self._depth = 0
 
     def begin(self) -> None:
-        """Record from now on what is done."""
+        """Start recording."""
         self.journal.begin(self.driver)
         self.journal.on_wires = self._wires_changed
 
     @property
     def here(self) -> Position:
-        """Where the run is."""
+        """The current position of the run."""
         return Position(len(self.journal.acts), self.driver.steps, *self.whole)
 
     @contextlib.contextmanager
     def line(self, write: Callable[[], str]) -> Iterator[None]:
-        """Write a line for what is done meanwhile, unless it is part of another line or the run does it itself."""
+        """Record the block as one line, unless it is nested in another line or the simulation itself is running it."""
         if self._depth or self.journal.quiet:
             yield
             return
@@ -87,14 +87,14 @@ class Recorder:
                 self._add(self.here, line)
 
     def text(self, spec: Spec) -> str:
-        """Return the script of a run that was made from `spec`."""
+        """Return the script of a run with the settings `spec`."""
         self.journal.look()
         return self.script.text(self.head or first_lines(spec), self.here)
 
     def came_from(self, script: str, call: str) -> None:
-        """Begin with another run's script, and the call that gives this run."""
+        """Start the script with that of another run, followed by the call that derives this run from it."""
         self.head = script.splitlines()
-        # Begun before the first act, so that it stays whichever act of this run one goes back to.
+        # The line begins before the first action, so that no rewind of this run removes it.
         self.script = Script([Line(Position(-1, 0, 0, 0.0), self.here, call)])
 
 
@@ -102,7 +102,7 @@ class Recorder:
 
 
 def first_lines(spec: Spec) -> list[str]:
-    """Write what makes a simulation."""
+    """Return the lines that create a simulation."""
     given: dict[str, Any] = {"masters": spec.masters}
     counts: dict[str, int] = {}
     for worker in spec.workers:
@@ -125,15 +125,15 @@ def first_lines(spec: Spec) -> list[str]:
         del given["masters"]
     parts = [f"{key}={source_of(value)}" for key, value in given.items() if value is not None]
     made = ["import agentflow as af", "", f"sim = af.Simulation({', '.join(parts)})"]
-    return [*made, *broken_lines(spec.network)]
+    return [*made, *initial_fault_lines(spec.network)]
 
 
 def write_command(client: NodeId, command: ClientCommand, timeout: float | None = None) -> str:
-    """Write a command as its client's call."""
-    said = key_call(command)
-    if said is None:
-        return f"# {client} gave {type(command).__name__}"
-    function, args = said
+    """Return the source of the client call that sends a command."""
+    call = key_call(command)
+    if call is None:
+        return f"# {client} sent {type(command).__name__}"
+    function, args = call
     inner = ", ".join(map(source_of, args))
     limit = "" if timeout is None else f", timeout={timeout!r}"
     return f"sim.client({client!r}).{function}({inner}{limit})"
@@ -142,7 +142,7 @@ def write_command(client: NodeId, command: ClientCommand, timeout: float | None 
 def write_commands(
     client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None
 ) -> str:
-    """Write the commands of `set_many` or `get_many` as that call."""
+    """Return the source of the `set_many` or `get_many` call that sends the commands."""
     values = {each.key: each.value for each in commands if isinstance(each, KeySet)}
     keys = [each.key for each in commands if isinstance(each, KeyGet)]
     function, given = ("get_many", keys) if keys else ("set_many", values)
@@ -150,8 +150,8 @@ def write_commands(
     return f"sim.client({client!r}).{function}({source_of(given)}{limit})"
 
 
-def write_spoken(agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Any) -> str:
-    """Write what was done to an agent from outside."""
+def write_agent_call(agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Any) -> str:
+    """Return the source of a call to an agent."""
     if name == "_register":
         topics = ", ".join(map(repr, args[1:]))
         return f"sim.agent({agent!r}).on({topics})({source_of(args[0])})"
@@ -159,12 +159,12 @@ def write_spoken(agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Any) -
 
 
 def write_retry(run: Run, tasks: tuple[TaskId, ...], everything: bool) -> str:
-    """Write that tasks of a run are to run again."""
+    """Return the source of a call that retries tasks of a run."""
     return f"sim.retry(sim.attach({run.id!r}), {tasks!r}, {everything!r})"
 
 
 def write_submit(work: Any, *args: Any, **kwargs: Any) -> str:
-    """Write a submission; a workflow goes by its name."""
+    """Return the source of a submission; a workflow is referred to by its name."""
     if isinstance(work, Workflow):
         name = "".join(c if c.isalnum() else "_" for c in work.name)
         given = "".join(f", {key}={source_of(value)}" for key, value in kwargs.items())

@@ -1,4 +1,4 @@
-"""How to see a violation again: the line that makes the run, and whether fewer faults cause it too."""
+"""Reproduces a violation: as one line of Python, as a test, and with fewer faults."""
 
 from __future__ import annotations
 
@@ -16,21 +16,20 @@ from agentflow.check.decisions import DECISIONS
 from agentflow.check.linearizable import LinearizabilityCheck
 from agentflow.errors import InvariantViolated
 from agentflow.runtime.nemesis import Fault
-from agentflow.simulation.definitions import is_decorated
+from agentflow.simulation.checker import WorldChecker
 from agentflow.simulation.journal import Act
-from agentflow.simulation.judge import WorldJudge
 from agentflow.simulation.recipe import Recipe
 from agentflow.simulation.script import source_of
-from agentflow.simulation.watching import Enough, Watching
+from agentflow.simulation.states import PropertyWatcher, StopReplay
 from agentflow.simulation.world import World
-from agentflow.simulation.written_test import written_test
+from agentflow.simulation.written_test import is_decorated, written_test
 
 SHORT = 1_000
-"""Characters of a script that still make a line as it is."""
+"""The longest script, in characters, that is put on one line without compression."""
 
 
-class Question(msgspec.Struct, frozen=True):
-    """What a person asked `check` beside everything that is always judged."""
+class CheckCall(msgspec.Struct, frozen=True):
+    """The arguments of a call of `Simulation.check`, in addition to the checks that always run."""
 
     properties: tuple[Property, ...] = ()
     decisions: tuple[str, ...] = tuple(DECISIONS)
@@ -41,13 +40,13 @@ class Question(msgspec.Struct, frozen=True):
         return f"sim.check({', '.join(parts)}).raise_if_violated()"
 
 
-FAULTS_BY_HAND = frozenset(
+MANUAL_FAULTS = frozenset(
     {"crash", "restart", "pause", "resume", "skew", "slow_disk", "fail_disk", "restore", "drop", "at"}
 )
-"""Acts that `shrink` tries to do without. What was scripted with `at` may be a fault too."""
+"""The actions that `shrink` tries to remove. A callback scheduled with `at` may inject a fault too."""
 
 
-USUAL: Final = Question()
+DEFAULT_CHECK: Final = CheckCall()
 
 
 def reproduction(
@@ -55,39 +54,39 @@ def reproduction(
     planned: Sequence[Fault],
     line: str,
     promises: Iterable[str],
-    question: Question,
+    question: CheckCall,
     script: str,
 ) -> Reproduction:
-    """Say how to see a run again that breaks promises.
+    """Return the `Reproduction` of a run that violates properties.
 
     Parameters
     ----------
     recipe : Recipe
         The run.
     planned : sequence of Fault
-        Its planned faults; those made by hand are among its acts.
+        Its planned faults; manual faults are among the recipe's actions.
     line : str
-        What makes it again.
+        One line of Python that repeats the run.
     promises : iterable of str
-        What it breaks.
-    question : Question
-        What it was asked.
+        The names of the violated properties.
+    question : CheckCall
+        The arguments of the check.
     script : str
-        What was done by hand, as Python.
+        The user's actions, as Python.
     """
-    faults: list[Fault | Act] = [*planned, *(act for act in recipe.acts if act.name in FAULTS_BY_HAND)]
+    faults: list[Fault | Act] = [*planned, *(act for act in recipe.acts if act.name in MANUAL_FAULTS)]
     used = [*recipe.spec.nodes.values(), *question.properties]
     for act in recipe.acts:
         used += [*act.args, *act.kwargs.values()]
     write = functools.partial(written_test, script=script, question=str(question), known=used)
-    fails = StillBroken(recipe, faults, frozenset(promises), question)
+    fails = StillViolated(recipe, faults, frozenset(promises), question)
     return Reproduction(
         seed=recipe.spec.seed, line=f"{line}; {question}", faults=faults, fails=fails, write=write
     )
 
 
 def written_property(given: Property) -> str:
-    """Write a property as a person gives it to `check`."""
+    """Return the source of a property as an argument of `check`."""
     if isinstance(given.claim, LinearizabilityCheck):
         claim = given.claim
         parts = [source_of(claim.model)]
@@ -106,11 +105,11 @@ def written_property(given: Property) -> str:
     )
 
 
-class StillBroken:
-    """Says whether a run still breaks one of some promises under fewer of its faults."""
+class StillViolated:
+    """A predicate for shrinking: whether a run still violates one of the properties with a subset of its faults."""
 
     def __init__(
-        self, recipe: Recipe, faults: Sequence[Fault | Act], promises: frozenset[str], question: Question
+        self, recipe: Recipe, faults: Sequence[Fault | Act], promises: frozenset[str], question: CheckCall
     ) -> None:
         self._recipe = recipe
         self._faults = faults
@@ -118,7 +117,7 @@ class StillBroken:
         self._question = question
 
     def __call__(self, kept: Sequence[Any]) -> bool:
-        """Run it again with no other faults than these."""
+        """Replay the run with only the given faults, and return whether the violation recurs."""
         left = {id(each) for each in kept}
         planned = [number for number, fault in enumerate(self._faults) if isinstance(fault, Fault)]
         only = frozenset(number for number in planned if id(self._faults[number]) in left)
@@ -126,12 +125,12 @@ class StillBroken:
         without = {id(act) for act in by_hand}
         acts = tuple(act for act in self._recipe.acts if id(act) not in without)
         gone = [_when(each) for each in self._faults if id(each) not in left]
-        watching: list[Watching] = []
+        watcher: list[PropertyWatcher] = []
 
         def prepare(world: World) -> None:
             if self._question.properties:
-                watching.append(Watching(world, self._question.properties))
-                world.watch = watching[0].look_again
+                watcher.append(PropertyWatcher(world, self._question.properties))
+                world.watch = watcher[0].check_replayed
 
         try:
             world = self._recipe.play(
@@ -141,12 +140,12 @@ class StillBroken:
                 judged=True,
                 prepare=prepare,
             )
-            own = watching[0].finish() if watching else []
+            own = watcher[0].finish() if watcher else []
         except InvariantViolated as error:
             return getattr(error, "promise", None) in self._promises
-        except Enough:
+        except StopReplay:
             return True
-        verdict = WorldJudge(world).whole(decisions=self._question.decisions, own=own)
+        verdict = WorldChecker(world).check_all(decisions=self._question.decisions, own=own)
         return any(part.promise in self._promises for part in verdict.violations())
 
 
@@ -155,7 +154,7 @@ def _when(fault: Fault | Act) -> float:
 
 
 def line_of(script: str) -> str:
-    r"""Put a script on one line: as it is, or packed if that would be long or cannot be.
+    r"""Return a script as one line of Python, compressed if it is long or cannot be joined with semicolons.
 
     Examples
     --------
@@ -171,6 +170,6 @@ def line_of(script: str) -> str:
     # A comment would swallow what follows it, and a block must begin a line.
     if len(line) <= SHORT and "#" not in line and not any(each.startswith(("try:", " ")) for each in lines):
         return line
-    # The letters of this code need no quoting.
+    # The base85 alphabet has no quotes or backslashes, so it needs no escaping.
     packed = base64.b85encode(zlib.compress("\n".join(lines).encode(), 9)).decode()
     return f"import base64, zlib; exec(zlib.decompress(base64.b85decode('{packed}')).decode())"

@@ -1,6 +1,6 @@
-"""Requests from outside to the nodes of a simulated world, and their answers.
+"""External requests to the nodes of a simulated world, and their answers.
 
-Law: what clients ask of keys is in the trace, question and answer, for the judges.
+Key operations and their results are added to the trace, for the linearizability check.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Callback: TypeAlias = Callable[[Any, bool], None]
 
 @dataclasses.dataclass
 class Asked:
-    """What was asked without waiting, and the answers so far."""
+    """A request that was sent without waiting, and its answers so far."""
 
     what: str
     answers: list[Any] = dataclasses.field(default_factory=list)
@@ -37,9 +37,9 @@ class ClientRequests:
     Attributes
     ----------
     by_hand : dict of int to Asked
-        What was asked by hand; as much a part of the state as the nodes are, so it goes back with them.
+        The user's requests, by number. They are part of the world's state, so a rewind restores them.
     submissions : int
-        How many workflows were submitted; they are numbered by it.
+        The number of workflows submitted so far, which is used to number them.
     """
 
     def __init__(self, world: WorldPort) -> None:
@@ -50,7 +50,7 @@ class ClientRequests:
 
     @property
     def journal(self) -> Journal:
-        """Where requests are noted."""
+        """The journal in which requests are recorded."""
         return self._world.journal
 
     @noted("requests")
@@ -64,7 +64,7 @@ class ClientRequests:
         callback: Callback | None = None,
         is_small: bool = False,
     ) -> None:
-        """Have a client give a command; one that `is_small` shares its message with others."""
+        """Send a command through a client. A command that `is_small` may share a message with others."""
         self.submissions += isinstance(command, SubmitRun)
         operation = 0
         asked = key_call(command)
@@ -75,32 +75,32 @@ class ClientRequests:
             if number:
                 callback = self._note_answers(number, f"{function} of {client}")
             invoked = Invoked(op=operation, function=function, argument=argument, key=key, process=client)
-            self._tell(client, "invoke", invoked)
-        told = functools.partial(self._told, client, operation, callback)
-        self._world.host.ask(client, Command(command, timeout, is_small=is_small), told)
+            self._record(client, "invoke", invoked)
+        on_answer = functools.partial(self._on_answer, client, operation, callback)
+        self._world.host.ask(client, Command(command, timeout, is_small=is_small), on_answer)
 
-    def _told(
+    def _on_answer(
         self, client: NodeId, operation: int, callback: Callback | None, result: Any, final: bool
     ) -> None:
         if operation:
             error = type(result).__name__
             if isinstance(result, Refused):
-                self._tell(client, "fail", Failed(op=operation, error=error, process=client))
+                self._record(client, "fail", Failed(op=operation, error=error, process=client))
             elif isinstance(result, BaseException):
-                self._tell(client, "info", Uncertain(op=operation, error=error, process=client))
+                self._record(client, "info", Uncertain(op=operation, error=error, process=client))
             else:
-                self._tell(client, "return", Returned(op=operation, result=result, process=client))
+                self._record(client, "return", Returned(op=operation, result=result, process=client))
         if callback is not None:
             callback(result, final)
 
-    def _tell(self, client: NodeId, kind: str, payload: Any) -> None:
+    def _record(self, client: NodeId, kind: str, payload: Any) -> None:
         self._world.host.trace.append(self._world.driver.now, client, kind, payload=payload)
 
     @noted("requests")
     def ask(
         self, node_id: NodeId, request: Any, *, number: int = 0, callback: Callback | None = None
     ) -> None:
-        """Ask a node something as its own user."""
+        """Send a local request to a node."""
         if number:
             callback = self._note_answers(number, f"{request!r} to {node_id}")
         self._world.start_nodes()
@@ -108,10 +108,10 @@ class ClientRequests:
 
     @noted("requests")
     def watch(self, client: NodeId, request: Watch) -> None:
-        """Have a client follow a run."""
-        self._world.host.ask(client, request, functools.partial(self._pass_on, request.run))
+        """Subscribe a client to the progress of a run."""
+        self._world.host.ask(client, request, functools.partial(self._on_progress, request.run))
 
-    def _pass_on(self, run: RunId, message: Any, final: bool) -> None:
+    def _on_progress(self, run: RunId, message: Any, final: bool) -> None:
         if self._world.sim is not None:
             self._world.sim.hear(run, message, final)
 

@@ -1,7 +1,7 @@
-"""What was done to a simulation by hand, as Python that does it again.
+"""The user's actions on a simulation, as Python source that repeats them.
 
-Law: the script moves time exactly as far as it was moved: to an instant where everything due was done, and by
-single steps where somebody stopped within one.
+Invariant: the script advances time exactly as the user did: with `run_to` to an instant whose events were
+all processed, and with `step` if the user stopped partway through one.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agentflow._util.numeric import own
-from agentflow.simulation.definitions import lambda_text
+from agentflow.simulation.written_test import lambda_text
 from agentflow.transport.network import Network
 
 
 class Position(NamedTuple):
-    """Where a run is: so many acts and steps, and the last instant that was lived through as a whole."""
+    """A position in a run: the counts of actions and steps, and the last instant whose events were all processed."""
 
     acts: int
     step: int
@@ -29,7 +29,7 @@ class Position(NamedTuple):
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One thing done by hand, and where the run was before and after it."""
+    """One action of the user, and the positions of the run before and after it."""
 
     begin: Position
     end: Position
@@ -37,19 +37,19 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class Script:
-    """The lines so far."""
+    """The lines recorded so far."""
 
     def __init__(self, lines: list[Line] | None = None) -> None:
         self.lines: list[Line] = lines or []
 
     def add(self, begin: Position, end: Position, text: str) -> None:
-        """Take down one thing."""
+        """Append a line."""
         self.lines.append(Line(begin, end, text))
 
     def until(self, here: Position, now: float, back: str) -> Script:
-        """Return the lines of a run that goes back to `here`, when it was `now`; `back` is the line that does it.
+        """Return the script after a rewind to position `here` at time `now`; `back` is the source of that rewind.
 
-        What was begun by then and had not come to its end is done as a whole, and gone back on.
+        A line that had begun but not ended at that position is kept whole, and followed by the rewind.
         """
         kept = [
             line
@@ -61,7 +61,7 @@ class Script:
         return Script(kept)
 
     def text(self, head: list[str], here: Position) -> str:
-        """Return the whole as Python."""
+        """Return the script as Python source."""
         lines = list(head)
         at = Position(0, 0, 0, 0.0)
         for line in self.lines:
@@ -72,14 +72,14 @@ class Script:
 
 
 def _is_past(line: Position, here: Position, now: float) -> bool:
-    # Time may have passed in which nothing happened.
+    # Time may have advanced without any event.
     return (
         line.acts <= here.acts and line.step <= here.step and (line.step < here.step or line.whole_now <= now)
     )
 
 
 def _moves(at: Position, to: Position) -> list[str]:
-    """Write what brings the run from one place to another."""
+    """Return the lines that advance a run from one position to another."""
     lines = []
     step = at.step
     if to.whole_now > at.whole_now or to.whole_step > at.step:
@@ -96,7 +96,7 @@ _SHORT = 200
 
 
 def source_of(value: Any) -> str:
-    """Write a value as the Python that makes it, as far as that can be done.
+    """Return Python source that evaluates to the value, as far as that is possible.
 
     Examples
     --------
@@ -135,8 +135,8 @@ def source_of(value: Any) -> str:
     text = repr(own(value))
     if len(text) <= _SHORT and not text.startswith("<"):
         return text
-    # A handle of a node is as good as the node's name. Anything else is to be put in by hand, so that the
-    # script stops there and not earlier or later.
+    # A node's handle is equivalent to its name. Anything else becomes a placeholder for the user to fill in,
+    # which makes the script fail at exactly this line.
     node_id = getattr(value, "id", None)
     return repr(node_id) if isinstance(node_id, str) else f"{type(value).__name__}(...)"
 
@@ -167,7 +167,7 @@ def _named(value: Any) -> str:
 
 
 def call_of(name: str, *args: Any, **kwargs: Any) -> str:
-    """Write a call of a simulation's method.
+    """Return the source of a call of a simulation's method.
 
     Examples
     --------
@@ -179,7 +179,7 @@ def call_of(name: str, *args: Any, **kwargs: Any) -> str:
     return f"sim.{name}({', '.join(parts)})"
 
 
-# --- wires ------------------------------------------------------------------------------------------------
+# --- the network --------------------------------------------------------------------------------------
 
 _SCALARS = ("latency_ms", "loss", "duplicate", "reorder", "reorder_ms")
 
@@ -195,14 +195,14 @@ def _network(network: Network) -> str:
     return f"af.Network({', '.join(parts)})"
 
 
-def broken_lines(network: Network) -> list[str]:
-    """Write how wires were slowed and cut that a simulation began with.
+def initial_fault_lines(network: Network) -> list[str]:
+    """Return the lines that recreate the delays and cuts of a simulation's initial network.
 
     Examples
     --------
     >>> network = Network(loss=0.1)
     >>> network.cut("a", "b")
-    >>> broken_lines(network)
+    >>> initial_fault_lines(network)
     ["sim.network.cut('a', 'b')"]
     """
     whole = network.copy()
@@ -211,11 +211,11 @@ def broken_lines(network: Network) -> list[str]:
         whole.slow(node, 0)
     for source, destination, _ in network.describe().get("slow_links", []):
         whole.slow(source, 0, to=destination)
-    return wires_lines(whole, network)
+    return network_change_lines(whole, network)
 
 
-def wires_lines(before: Network, after: Network) -> list[str]:
-    """Write what was done to the wires directly."""
+def network_change_lines(before: Network, after: Network) -> list[str]:
+    """Return the lines that change the network from `before` to `after`."""
     lines = [
         f"sim.network.{name} = {getattr(after, name)!r}"
         for name in _SCALARS

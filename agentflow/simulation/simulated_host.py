@@ -1,27 +1,39 @@
-"""The host, driver and deployment of a simulated world; they write into the journal what is done from outside."""
+"""The host, driver, deployment and task runner of a simulated world.
+
+The first three record calls from outside in the journal.
+"""
 
 from __future__ import annotations
 
+import contextvars
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, cast
 
+from agentflow.core.control.commands import Completion
+from agentflow.core.nodes.messages import Order
 from agentflow.deploy.deployment import Deployment
-from agentflow.errors import InvariantViolated
-from agentflow.ids import NodeId
+from agentflow.errors import InvalidConfig, InvariantViolated
+from agentflow.execution.batch_run import BatchRun, time_limit_secs
+from agentflow.execution.call_runner import CallRunner, HeldInputs
+from agentflow.execution.current_task import enter
+from agentflow.execution.locks import NO_LOCKS
+from agentflow.executors import perform
+from agentflow.executors.base import CallOutcome
+from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.hosted_node import HostedNode
-from agentflow.runtime.virtual import VirtualDriver
+from agentflow.runtime.virtual import BatchOutcome, VirtualDriver
 from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import WorldPort, running
 from agentflow.storage.faulty import FaultyDisk
 
-JUDGED_STEPS = 64
-"""After how many steps a judged run is judged again."""
+CHECK_EVERY_STEPS = 64
+"""The number of steps between two checks of a run that is checked as it proceeds."""
 
 
-def after_its_start(act: Callable[..., None]) -> Callable[..., None]:
-    """Start a node that waits for time to pass before something is done to it: what was never up cannot go down."""
+def starting_first(act: Callable[..., None]) -> Callable[..., None]:
+    """Decorate a fault so that it first starts a node that is waiting to start: only a running node can fail."""
 
     @functools.wraps(act)
     def done(self: SimulatedHost, node_id: NodeId, *args: Any, **kwargs: Any) -> None:
@@ -34,28 +46,28 @@ def after_its_start(act: Callable[..., None]) -> Callable[..., None]:
 
 
 class SimulatedHost(Host):
-    """A host that notes what is done to it from outside."""
+    """A host that records calls from outside in the journal."""
 
     journal: Journal
-    observer = None  # the log is of what happens
+    observer = None  # simulated events are not logged
 
-    crash = noted("host")(after_its_start(Host.crash))
-    restart = noted("host")(after_its_start(Host.restart))
-    pause = noted("host")(after_its_start(Host.pause))
+    crash = noted("host")(starting_first(Host.crash))
+    restart = noted("host")(starting_first(Host.restart))
+    pause = noted("host")(starting_first(Host.pause))
     resume = noted("host")(Host.resume)
     skew = noted("host")(Host.skew)
     remove = noted("host")(Host.remove)
     record_network = noted("host")(Host.record_network)
 
 
-def cut_power(seat: HostedNode) -> None:
-    """Let the disk of a node that went down lose what it had not synced."""
+def lose_unsynced_writes(seat: HostedNode) -> None:
+    """Discard the unsynced writes on the disk of a node that went down."""
     if isinstance(seat.disk, FaultyDisk):
         seat.disk.crash()
 
 
 class SimulatedDriver(VirtualDriver):
-    """A driver that notes what is done to it from outside."""
+    """A driver that records calls from outside in the journal, and runs the checkers between events."""
 
     journal: Journal
     world: WorldPort
@@ -84,9 +96,9 @@ class SimulatedDriver(VirtualDriver):
                 return super()._run(end, limit)
             before = self.steps
             if watch is not None:
-                watch()  # what was done by hand since the last event has made a state of its own
+                watch()  # the user's actions since the last event may have produced a new state
             while True:
-                stop = min(limit, self.steps + (JUDGED_STEPS if watch is None else 1))
+                stop = min(limit, self.steps + (CHECK_EVERY_STEPS if watch is None else 1))
                 super()._run(end, stop)
                 if watch is not None:
                     watch()
@@ -97,7 +109,7 @@ class SimulatedDriver(VirtualDriver):
         except InvariantViolated:
             raise
         except AssertionError as error:
-            # When a run is made again, what raises there has raised before, and was told then.
+            # An assertion that fails during a replay was already reported in the original run.
             if sim is not None and is_first:
                 sim.accuse(error)
             raise
@@ -107,12 +119,12 @@ class SimulatedDriver(VirtualDriver):
             journal.seen()
 
     def go(self, end: float, limit: int) -> bool:
-        """Let things happen until `end`, and until there were `limit` of them."""
+        """Process events until time `end`, or until the step count reaches `limit`."""
         return self._run(end, limit)
 
 
 class SimulatedDeployment(Deployment):
-    """Masters, workers and clients; what is added from outside is noted."""
+    """A deployment that records membership changes from outside in the journal."""
 
     journal: Journal
 
@@ -124,3 +136,79 @@ class SimulatedDeployment(Deployment):
     add_client = noted("deployment")(Deployment.add_client)
     remake = noted("deployment")(Deployment.remake)
     transfer = noted("deployment")(Deployment.transfer)
+
+
+class VirtualTasks:
+    """Runs tasks for a virtual driver, on its thread, at the end of their virtual duration.
+
+    A task takes its estimated duration. One that only sleeps takes as long as it would sleep, and no real time.
+
+    Parameters
+    ----------
+    runner : CallRunner
+        Converts task assignments to calls.
+    driver : VirtualDriver
+        The driver that advances time.
+    """
+
+    def __init__(self, runner: CallRunner, driver: VirtualDriver) -> None:
+        self._runner = runner
+        self._driver = driver
+
+    def duration_of(self, work: Order | Sequence[Order]) -> float:
+        """Return the virtual seconds until a task ends, or until a batch ends or is cut short."""
+        if not isinstance(work, Order):
+            return min(sum(map(self.duration_of, work)), time_limit_secs(work))
+        slept = self._runner.sleeps(work)
+        return work.duration if slept is None else slept
+
+    def perform(
+        self, node_id: NodeId, attempt: AttemptId, work: Order | Sequence[Order]
+    ) -> Completion | BatchOutcome:
+        """Run a task or a batch whose virtual duration has elapsed."""
+        now = self._driver.now
+        if isinstance(work, Order):
+            return self._runner.complete(
+                work, self._outcome(node_id, work, None, now - self.duration_of(work), now)
+            )
+        return self._perform_batch(node_id, work)
+
+    def _perform_batch(self, node_id: NodeId, orders: Sequence[Order]) -> BatchOutcome:
+        """Run a whole batch now. If it is cut short, the task that was running reports its end separately, later."""
+        now = self._driver.now
+        began = clock = now - self.duration_of(orders)
+        parts: list[tuple[float, list[Completion]]] = []
+
+        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
+            nonlocal clock
+            started, clock = clock, clock + self.duration_of(order)
+            if clock > began + time_limit_secs(orders):
+                batch.cut()
+            return self._outcome(node_id, order, given, started, clock)
+
+        def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
+            completion = self._runner.complete(order, outcome)
+            return completion, completion.has_value
+
+        batch = BatchRun(
+            orders, perform_one, finish, lambda ends: parts.append((0.0, ends)), self._runner.max_result_bytes
+        )
+        rest = batch.run(timed=False)
+        parts.append((max(clock - now, 0.0), rest))
+        return BatchOutcome(
+            tuple((delay, tuple((each.attempt, each) for each in ends)) for delay, ends in parts if ends)
+        )
+
+    def _outcome(
+        self, node_id: NodeId, order: Order, given: HeldInputs | None, started: float, finished: float
+    ) -> CallOutcome:
+        # The real duration does not follow from the seed, so only the result is kept.
+        call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
+        done = perform(call, clock=lambda: self._driver.now)
+        return CallOutcome(done.value, done.error, started, finished)
+
+    def _perform(self, node_id: NodeId, order: Order, given: HeldInputs | None) -> Any:
+        if order.locks:  # in a workflow that a task returned; submitted ones are refused earlier
+            raise InvalidConfig(f"{order.id!r} declares locks, and {NO_LOCKS}", field="locks")
+        enter(order, node_id)
+        return None if self._runner.sleeps(order) is not None else self._runner.perform(order, given)

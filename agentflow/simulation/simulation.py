@@ -37,23 +37,22 @@ from agentflow.ids import NodeId, RunId
 from agentflow.runtime.nemesis import Fault, Nemesis, landed
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import MAX_WAIT_SECS, RecordedCommands, VirtualBackend, VirtualRunManager
-from agentflow.simulation.checkpoints import Mark
+from agentflow.simulation.checker import WorldChecker
 from agentflow.simulation.determinism import prove
 from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
 from agentflow.simulation.journal import Act, Journal
-from agentflow.simulation.judge import WorldJudge
 from agentflow.simulation.manual_control import ManualControl, key_command, message_number
-from agentflow.simulation.moment import Moment, look
+from agentflow.simulation.moment import Moment, snapshot
 from agentflow.simulation.other_classes import ClassChoice, warn_of_left_out
 from agentflow.simulation.recipe import Recipe, payloads_of
-from agentflow.simulation.recording import Recorder, write_spoken, write_submit
-from agentflow.simulation.reproduce import USUAL, Question, line_of, reproduction
+from agentflow.simulation.recording import Recorder, write_agent_call, write_submit
+from agentflow.simulation.replay import Mark
+from agentflow.simulation.reproduce import DEFAULT_CHECK, CheckCall, line_of, reproduction
 from agentflow.simulation.script import Position, call_of
 from agentflow.simulation.spec import DEFAULT_CONFIG, DEFAULT_HEALTH, LATENCY_MS, Spec
-from agentflow.simulation.states import States
+from agentflow.simulation.states import PropertyWatcher, StateTracker
 from agentflow.simulation.story import Step
 from agentflow.simulation.timeline import Timeline
-from agentflow.simulation.watching import Watching
 from agentflow.simulation.world import Workload, World
 from agentflow.storage.faulty import DiskFault
 from agentflow.transport.network import Network
@@ -217,7 +216,9 @@ class Simulation(ClusterAPI):
         self._assemble(World(spec, Journal(), network=network), judged, checked)
         self._timeline.resume([])
 
-    def _assemble(self, world: World, judged: bool = False, properties: tuple[Property, ...] = ()) -> None:
+    def _assemble(
+        self: Self, world: World, judged: bool = False, properties: tuple[Property, ...] = ()
+    ) -> None:
         """Set all fields. This is separate from `__init__` because a replay starts from an existing world."""
         backend = VirtualBackend(world)
         commands = RecordedCommands(backend)
@@ -240,11 +241,13 @@ class Simulation(ClusterAPI):
         """Become the owner of a world, and create the checkers that follow its trace."""
         world.sim = self
         self._backend.recorder.driver = world.driver
-        self._judge = WorldJudge(world)
-        self._states = States(world)
+        self._checker = WorldChecker(world)
+        self._states = StateTracker(world)
         is_watched = self.judged and self.properties
         world.watch = (
-            functools.partial(self._check_state, Watching(world, self.properties)) if is_watched else None
+            functools.partial(self._check_state, PropertyWatcher(world, self.properties))
+            if is_watched
+            else None
         )
 
     @classmethod
@@ -292,9 +295,9 @@ class Simulation(ClusterAPI):
         <Verdict ok: simulation>
         """
         # Imported here because it needs `LocalBackend`, which cannot be loaded in a browser.
-        from agentflow.simulation.live_story import story_of
+        from agentflow.simulation.live_history import history_of
 
-        story = story_of(cluster)
+        story = history_of(cluster)
 
         def make(seed: int) -> Simulation:
             return Simulation(
@@ -870,7 +873,7 @@ class Simulation(ClusterAPI):
         """
         with self.turn:
             sim = self if time == self.now else self.as_of(time)
-            return look(sim._backend.world, sim)
+            return snapshot(sim._backend.world, sim)
 
     def again(self, nodes: Mapping[NodeId, NodeFactory] | None = None, **classes: NodeFactory) -> Self:
         """Repeat the whole run with other classes for the custom nodes, and return the new simulation.
@@ -975,7 +978,7 @@ class Simulation(ClusterAPI):
         >>> sim.state.decided
         {'a': ('a',), 'b': ('a',)}
         """
-        self._states.news()
+        self._states.update()
         return self._states.state()
 
     def check(
@@ -1030,20 +1033,20 @@ class Simulation(ClusterAPI):
             wanted = (*self.properties, *checked_properties(properties))
             self._backend.recorder.journal.look()
             warn_of_sharing(self._backend.deployment.custom.common.values())
-            verdict = self._judge.whole(steps, within, names, self._timeline.check_properties(wanted))
+            verdict = self._checker.check_all(steps, within, names, self._timeline.check_properties(wanted))
             if not verdict.is_violated:
                 return verdict
             promises = sorted({part.promise for part in verdict.violations()})
-            return verdict.reproducible(self._reproduction(*promises, question=Question(wanted, names)))
+            return verdict.reproducible(self._reproduction(*promises, question=CheckCall(wanted, names)))
 
-    def _check_state(self, watching: Watching) -> None:
+    def _check_state(self, watcher: PropertyWatcher) -> None:
         """Evaluate the properties after an event, and raise if one is violated."""
-        watching.look()
-        for verdict in watching.asking.broken.values():
-            known = self._reproduction(verdict.promise, question=Question(self.properties))
+        watcher.check()
+        for verdict in watcher.monitor.broken.values():
+            known = self._reproduction(verdict.promise, question=CheckCall(self.properties))
             verdict.reproducible(known).raise_if_violated()
 
-    def _reproduction(self, *promises: str, question: Question = USUAL) -> Reproduction:
+    def _reproduction(self, *promises: str, question: CheckCall = DEFAULT_CHECK) -> Reproduction:
         world = self._backend.world
         known = reproduction(
             self.recipe(), world.faults, self._reproducing_line(), promises, question, self.script()
@@ -1067,14 +1070,14 @@ class Simulation(ClusterAPI):
 
     def judge_on(self) -> None:
         """Check the events since the last call, and raise on a violation."""
-        verdict = self._judge.go_on()
+        verdict = self._checker.check_new()
         if verdict.is_violated:
             verdict.reproducible(self._reproduction(verdict.promise)).raise_if_violated()
 
     def accuse(self, error: AssertionError) -> None:
         """Raise a state machine's failed assertion as a violation, with a line that reproduces it."""
         known = Reproduction(seed=self.seed, line=self._reproducing_line())
-        self._judge.accusation(error).reproducible(known).raise_if_violated()
+        self._checker.assertion_verdict(error).reproducible(known).raise_if_violated()
 
     def hear(self, run: RunId, message: Any, final: bool) -> None:
         """Pass a progress update to a run."""
@@ -1084,7 +1087,7 @@ class Simulation(ClusterAPI):
         self, agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> AbstractContextManager[None]:
         """Return a context that records a call of an agent's method in the script."""
-        return self._backend.recorder.line(lambda: write_spoken(agent, name, args, kwargs))
+        return self._backend.recorder.line(lambda: write_agent_call(agent, name, args, kwargs))
 
     def wait_for(self, done: Callable[[], bool], timeout: float | None) -> bool:
         """Advance time until `done()` is true, for at most `timeout` virtual seconds, or an hour if that is None."""

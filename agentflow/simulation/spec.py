@@ -18,7 +18,7 @@ VIRTUAL_EPOCH = 946_684_800.0
 """Virtual time begins at 2000-01-01 00:00 UTC, in every process."""
 
 LATENCY_MS = (1.0, 10.0)
-"""How long a message takes unless the network says otherwise."""
+"""The default bounds of the message latency."""
 
 DEFAULT_CONFIG = RaftConfig()
 
@@ -29,7 +29,7 @@ DEFAULT_HEALTH = HealthCheckConfig(
 
 @dataclasses.dataclass(frozen=True)
 class Spec:
-    """What a simulation was made from; see `Simulation` for the fields."""
+    """The settings from which a simulation is built; see `Simulation` for the fields."""
 
     masters: int
     workers: tuple[WorkerSpec, ...]
@@ -43,4 +43,4 @@ class Spec:
     nodes: Mapping[NodeId, Callable[[], Any]]
     topology: Topology = "complete"
     guard: CallbackGuard = dataclasses.field(default_factory=simulation_guard, compare=False, repr=False)
-    """The same in every replay, because it knows which callbacks did not return."""
+    """Shared by all replays, because it remembers which callbacks did not return."""

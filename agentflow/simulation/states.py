@@ -1,50 +1,55 @@
-"""The state of a simulated world, as properties see it, and what its nodes wait for.
+"""Builds the `State` of a simulated world, and evaluates the user's properties on it after each event.
 
-Law: looking changes nothing, and costs what has happened since the last look.
+Reading a state changes nothing, and its cost is proportional to the records since the last read. An
+exception in a property is reported as an error; it never counts as a result.
 """
 
 from __future__ import annotations
 
+import bisect
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from agentflow.check import InFlight, State
-from agentflow.check.node_events import NodeEvents
+from agentflow.check import InFlight, Property, State, Verdict
+from agentflow.check.node_events import NodeEvents, describe_moment
+from agentflow.check.property_monitor import FinalState, PropertyMonitor
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.record import Record
+from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.simulation.quiet import aloud
 from agentflow.simulation.world import World
 
 MESSAGES_SHOWN: Final = 5
-"""Of the messages under way, and of those that were lost, so many are told of."""
+"""Maximum number of messages in flight, and of lost messages, that an explanation lists."""
 
 
-_LIVES: Final = frozenset({"start", "restart", "crash", "stop", "remove"})
+_LIFECYCLE_KINDS: Final = frozenset({"start", "restart", "crash", "stop", "remove"})
 
 
-class States:
-    """Gives the states of one world, one after another."""
+class StateTracker:
+    """Tracks the `State` of one world incrementally."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._view = NodeEvents(world.nodes)
         self._seen = 0
         self._nodes: tuple[dict[NodeId, Any], tuple[NodeId, ...]] | None = None
-        """Who is up and who is down, until a record tells of a life that began or ended."""
+        """The nodes that are up and those that are down; cached until a node starts or stops."""
 
-    def news(self) -> Sequence[Record]:
-        """Return what the trace has told since the last time."""
+    def update(self) -> Sequence[Record]:
+        """Process and return the records since the last call."""
         records = self._world.trace.since(self._seen)
         self._seen = self._world.trace.next
         self._view.take(records)
         for record in records:
-            if record.kind in _LIVES:
+            if record.kind in _LIFECYCLE_KINDS:
                 self._nodes = None
         return records
 
     def state(self) -> State:
-        """Return the state of this moment; `news` comes first."""
+        """Return the current state. Call `update` first."""
         if self._nodes is None:
             self._nodes = self._up_and_down()
         nodes, down = self._nodes
@@ -71,10 +76,10 @@ class States:
         )
 
 
-def still_broken(world: World) -> str:
-    """Say what keeps nodes from one another, and how to mend it; nothing if they can all go on.
+def describe_faults(world: World) -> str:
+    """Describe the faults that still block the nodes and how to end them; return an empty string if there are none.
 
-    A node that went down for good is nothing to wait for: those that are left have to do without it.
+    A permanent crash is not listed: the remaining nodes are expected to make progress without that node.
     """
     driver, host = world.driver, world.host
     parts = [
@@ -86,7 +91,7 @@ def still_broken(world: World) -> str:
         fault.kind for fault in world.injector.active if fault.kind != "crash" or fault.seconds < math.inf
     ]
     if active:
-        parts.append(f"planned faults are in force ({', '.join(active)}): sim.mend()")
+        parts.append(f"planned faults are active ({', '.join(active)}): sim.mend()")
     elif world.network.severed:
         parts.append("the network is cut: sim.heal()")
     held = sum(arrives == math.inf for arrives, _ in driver.pending())
@@ -96,7 +101,7 @@ def still_broken(world: World) -> str:
 
 
 def waits_of(world: World) -> dict[NodeId, str]:
-    """Say for which timers each node of the user's own waits."""
+    """Describe the pending timers of each custom node."""
     found = {}
     for node_id in world.nodes:
         machine = world.host.machine(node_id) if node_id in world.host.hosted else None
@@ -106,14 +111,14 @@ def waits_of(world: World) -> dict[NodeId, str]:
     return found
 
 
-def wires_told(world: World) -> list[str]:
-    """Tell of the messages that are under way, held or lost, the latest of them."""
+def describe_messages(world: World) -> list[str]:
+    """Return lines that describe the most recent messages that are in flight, held or lost."""
     lines = []
     pending = world.driver.pending()
     if not pending and not any(waits_of(world).values()):
-        lines.append("  No message is under way and no timer is set, so nothing more will happen.")
+        lines.append("  No message is in flight and no timer is set, so nothing more will happen.")
     for arrives, sent in pending[-MESSAGES_SHOWN:]:
-        how = "held" if arrives == math.inf else "under way"
+        how = "held" if arrives == math.inf else "in flight"
         lines.append(
             f"  {how}: {sent.type!r} from {sent.source} to {sent.destination}, sent at {sent.time:.6g} s"
         )
@@ -123,5 +128,86 @@ def wires_told(world: World) -> list[str]:
         for each in lost[-MESSAGES_SHOWN:]
     ]
     if len(lost) > MESSAGES_SHOWN:
-        lines.append(f"  lost before these: {len(lost) - MESSAGES_SHOWN:,} more")
+        lines.append(f"  lost earlier: {len(lost) - MESSAGES_SHOWN:,} more")
     return lines
+
+
+class StopReplay(BaseException):
+    """Stops a replay when all properties are decided.
+
+    It is not an `Exception`, so that the replay does not ignore it.
+    """
+
+
+class PropertyWatcher:
+    """Evaluates properties on the successive states of a world.
+
+    Parameters
+    ----------
+    world : World
+        The world. The caller sets `world.watch` to `check` or `check_replayed`.
+    properties : iterable of Property
+        The properties.
+    """
+
+    def __init__(self, world: World, properties: Iterable[Property]) -> None:
+        self._world = world
+        self._states = StateTracker(world)
+        self._held = 0
+        self._looked_at = math.inf
+        self.monitor = PropertyMonitor(properties)
+        self._error: Exception | None = None
+
+    def check(self) -> None:
+        """Evaluate the properties on the current state, if there are new records."""
+        records = self._states.update()
+        if not records:
+            return
+        held = self._world.driver.held
+        if held < self._held:
+            self.monitor.disturb(self._world.driver.now, "when held messages were released")
+        self._held = held
+        state = self._states.state()
+        self._looked_at = state.now
+        try:
+            self.monitor.look(state, records)
+        except InvalidConfig as error:
+            if error.__cause__ is None:
+                raise
+            words = f"{error}. It was evaluated {describe_moment(records[0])}"
+            raise InvalidConfig(words, field="properties") from error.__cause__
+
+    def check_replayed(self) -> None:
+        """Evaluate the properties during a replay, and stop it when they are all decided or one has raised."""
+        try:
+            with aloud():
+                self.check()
+        except Exception as error:  # a replay ignores exceptions, so this one is saved for `finish`
+            self._error = error
+        if self._error is not None or self.monitor.is_settled:
+            raise StopReplay
+
+    def finish(self) -> list[Verdict]:
+        """Return the verdicts for the run so far, or raise the exception that a property raised."""
+        if self._error is not None:
+            raise self._error
+        world = self._world
+        self.check()
+        if world.driver.now > self._looked_at:  # a property may read `state.now`
+            self.monitor.look(self._states.state(), ())
+        end = FinalState(
+            self._states.state(),
+            describe_faults(world),
+            waits_of(world),
+            describe_messages(world),
+            self._last,
+        )
+        return self.monitor.finish(end)
+
+    def _last(self, time: float) -> Record | None:
+        records = self._world.trace.since(0)
+        return (
+            records[bisect.bisect_right(records, time, key=lambda record: record.time) - 1]
+            if records
+            else None
+        )

@@ -1,7 +1,7 @@
-"""What there is to see in a simulation, step by step: a situation of Raft told with its own run.
+"""Step-by-step commentary on a simulation, which the player shows for the Raft scenarios.
 
-Law: a step belongs to a record of the trace. It is told as long as the run has that record, and no longer after a
-`rewind` that made it otherwise.
+Each step belongs to a record of the trace. It is shown only while the trace has that record, so a
+`rewind` that changes the run removes it.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ import msgspec
 
 from agentflow.core.record import Record
 
-BY_HAND: Final = frozenset({"crash", "restart", "pause", "resume", "fault"})
-"""What is done at an instant is seen from the next event on: the state at an instant does not have it yet."""
+MANUAL_KINDS: Final = frozenset({"crash", "restart", "pause", "resume", "fault"})
+"""The kinds of record for manual actions.
+
+The state at their instant precedes them, so they show from the next event.
+"""
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One step of a story: when it is seen, what has happened, why it matters, and what comes next."""
+    """One step of a story: when it is shown, what happened, why it matters, and what comes next."""
 
     time: float
     happened: str
@@ -27,11 +30,11 @@ class Step(msgspec.Struct, frozen=True):
     record: Record
 
 
-class Told(msgspec.Struct, frozen=True):
-    """A step before its record is known.
+class StepSpec(msgspec.Struct, frozen=True):
+    """A step whose record has yet to be found.
 
-    That is the first one, after the step before, for which `shows` is true; without `shows`, the last of the run.
-    `{node}` and `{term}` in the words are those of the record.
+    Its record is the first one after the previous step for which `shows` is true; without `shows`, it is
+    the last of the run. `{node}` and `{term}` in the texts are replaced with those of the record.
     """
 
     shows: Callable[[Record], Any] | None
@@ -40,13 +43,13 @@ class Told(msgspec.Struct, frozen=True):
     coming: str = ""
 
 
-def tell(trace: Iterable[Record], steps: Iterable[Told]) -> tuple[Step, ...]:
-    """Find the records of a story; a step that this run does not have is left out.
+def match_steps(trace: Iterable[Record], steps: Iterable[StepSpec]) -> tuple[Step, ...]:
+    """Match the steps to records of a trace, omitting those that have no match.
 
     Examples
     --------
     >>> trace = [Record(0, 0.0, "a", "start"), Record(1, 2.5, "a", "stop")]
-    >>> [step.happened for step in tell(trace, [Told(lambda r: r.kind == "stop", "{node} stops.", "It is over.")])]
+    >>> [step.happened for step in match_steps(trace, [StepSpec(lambda r: r.kind == "stop", "{node} stops.", "It is over.")])]
     ['a stops.']
     """
     records, found, begin = list(trace), [], 0
@@ -58,7 +61,7 @@ def tell(trace: Iterable[Record], steps: Iterable[Told]) -> tuple[Step, ...]:
             continue
         record, begin = records[place], place + 1
         seen = record.time
-        if record.kind in BY_HAND:
+        if record.kind in MANUAL_KINDS:
             seen = next((each.time for each in records[begin:] if each.time > seen), seen)
         known = {"node": record.node, "term": getattr(record.payload, "term", "")}
         happened, matters, coming = (
@@ -68,8 +71,8 @@ def tell(trace: Iterable[Record], steps: Iterable[Told]) -> tuple[Step, ...]:
     return tuple(found)
 
 
-def still_true(story: Iterable[Step], records: Sequence[Record]) -> list[Step]:
-    """The steps whose records are among those of a trace."""
+def current_steps(story: Iterable[Step], records: Sequence[Record]) -> list[Step]:
+    """Return the steps whose records are still in the trace."""
     first = records[0].seq if records else 0
     return [
         step

@@ -1,6 +1,6 @@
-"""One scenario under many seeds, in many processes, with one row for each seed.
+"""Runs one scenario with many seeds, optionally in several processes, and returns one row per seed.
 
-Law: a row depends on the scenario and its seed alone, not on the process, nor on the seeds before it.
+Invariant: a row depends only on the scenario and its seed, not on the process or on earlier seeds.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import msgspec
 
 from agentflow._util.garbage import gc_paused
 from agentflow._util.tracebacks import level_of_caller, text_of
+from agentflow._util.validate import integer
 from agentflow.check import Property, State, Verdict
 from agentflow.check.properties import checked_properties
 from agentflow.core.raft.events import LEADER
@@ -38,47 +39,47 @@ if TYPE_CHECKING:
 __all__ = ["Trial", "sweep", "trials", "try_seed"]
 
 CHUNK = 8
-"""Seeds a process is given at once."""
+"""The number of seeds sent to a process at once."""
 
 Measure: TypeAlias = Callable[["Simulation"], Mapping[str, Any]]
-"""Reads numbers from a finished simulation."""
+"""Computes named numbers from a finished simulation."""
 
 
 class Trial(msgspec.Struct):
-    """What came of one seed.
+    """The result of one seed.
 
     Parameters
     ----------
     seed : int
         The seed.
     verdict : str
-        `ok`, `violated`, `unknown`, or `error` where the run itself raised.
+        `ok`, `violated`, `unknown`, or `error` if the run itself raised.
     violated : str
-        The promises that were broken, with commas between them.
+        The names of the violated properties, separated by commas.
     explanation : str
-        What happened.
+        The explanation of the verdict.
     first_bad, first_bad_s : int, float
-        Number and time of the event that broke the first of them; -1 and nan if none did.
+        The number and time of the event that caused the first violation; -1 and NaN if there is none.
     messages, delivered : int
-        Messages sent, and those that arrived.
+        The number of messages sent, and delivered.
     elections : int
-        Elections won.
+        The number of elections won.
     leader_s : float
-        When the first leader was elected; nan if none was.
+        The time at which the first leader was elected; NaN if there was none.
     commits : int
-        The highest index committed.
+        The highest committed index.
     operations : int
-        Questions of clients about keys that were answered.
+        The number of key operations that were answered.
     tasks : int
-        Attempts that were begun.
+        The number of task attempts started.
     events : int
-        Records of the trace.
+        The number of records in the trace.
     virtual_s, wall_s : float
-        How long it was, and how long it took.
+        The duration of the run in virtual and in real time.
     landed : dict
-        Faults that had an effect, by kind.
+        The number of faults that had an effect, by kind.
     line : str
-        What makes a run again that broke something.
+        One line of Python that reproduces a violation.
     """
 
     seed: int
@@ -102,12 +103,12 @@ class Trial(msgspec.Struct):
 
     @property
     def failed(self) -> bool:
-        """Whether a promise is broken, or the run did not get to its end."""
+        """Whether a property was violated or the run raised."""
         return self.verdict in ("violated", "error")
 
 
 class MeasuredTrial(Trial):
-    """One of which something was measured: numbers by name."""
+    """A trial with the results of a `measure` function."""
 
     measured: dict[str, Any] = msgspec.field(default_factory=dict)
 
@@ -118,24 +119,24 @@ def try_seed(
     properties: Sequence[Property] = (),
     measure: Measure | None = None,
 ) -> Trial:
-    """Run a scenario with a seed, and judge it.
+    """Run a scenario with one seed, and check it.
 
     Parameters
     ----------
     scenario : callable
-        Takes a seed; gives the simulation that it made and ran.
+        Takes a seed, creates and runs a simulation, and returns it.
     seed : int
         The seed.
     properties : sequence of Property
-        What must hold beside everything that is always judged.
+        Properties to check in addition to the built-in checks.
     measure : callable, optional
         Takes the finished simulation, and returns numbers by name.
     """
     began = time.perf_counter()
     trial = Trial(seed) if measure is None else MeasuredTrial(seed)
     done: Simulation | None = None
-    # The objects of a run live until its end, and then go together: looking for those that went before
-    # costs a fifth of the time.
+    # A run's objects all live until it ends, so collecting earlier frees little and costs a fifth of the
+    # time.
     with gc_paused():
         try:
             done = _run(scenario, trial, properties)
@@ -143,52 +144,54 @@ def try_seed(
             verdict = getattr(error, "verdict", None)
             trial.verdict, trial.violated, trial.explanation = "violated", type(error).__name__, str(error)
             if isinstance(verdict, Verdict):
-                _blame(trial, verdict)
+                _record_violation(trial, verdict)
         except Exception as error:
             trial.verdict, trial.violated = "error", type(error).__name__
             trial.explanation = f"{type(error).__name__}: {error}\n{text_of(error).strip()}"
         finally:
-            # What was made while nobody collected is all of the youngest generation, and of no other.
+            # Everything allocated while the collector was paused is in the youngest generation.
             gc.collect(0)
     trial.wall_s = time.perf_counter() - began
     if measure is not None and done is not None and isinstance(trial, MeasuredTrial):
-        trial.measured = _checked_measures(measure(done))  # its errors are no run's, so they end the sweep
+        trial.measured = _checked_measures(
+            measure(done)
+        )  # an error here is not the run's, so it ends the sweep
     return trial
 
 
 def _run(
     scenario: Callable[[int], Simulation], trial: Trial, properties: Sequence[Property]
 ) -> Simulation | None:
-    """Fill in a trial; return the simulation if it is needed still."""
+    """Run the scenario and fill in the trial; return the simulation if it is still to be measured."""
     sim = scenario(trial.seed)
     if not hasattr(sim, "check"):
         raise InvalidConfig(
-            f"the scenario returned {sim!r}; let it return the simulation that it ran", field="scenario"
+            f"the scenario returned {sim!r}; it must return the simulation that it ran", field="scenario"
         )
     verdict = sim.check(*properties)
     trial.verdict, trial.explanation = str(verdict.outcome), verdict.explanation
     trial.virtual_s = sim.now
     if verdict.is_violated:
-        _blame(trial, verdict)
+        _record_violation(trial, verdict)
     _count(sim, trial)
     return sim if isinstance(trial, MeasuredTrial) else None
 
 
 def _checked_measures(measured: Any) -> dict[str, Any]:
-    """Refuse what makes no columns beside those that are there."""
+    """Validate that the result of `measure` can be added as new columns."""
     if not isinstance(measured, Mapping) or not all(isinstance(name, str) for name in measured):
         raise InvalidConfig(
-            f"measure returned {measured!r}; let it return numbers by name, as in {{'delays': 4}}",
+            f"measure returned {measured!r}; it must return numbers by name, as in {{'delays': 4}}",
             field="measure",
         )
     if taken := measured.keys() & set(Trial.__struct_fields__):
         raise InvalidConfig(
-            f"there is a column {min(taken)!r} already; name the measure otherwise", field="measure"
+            f"there is a column {min(taken)!r} already; choose another name for the measure", field="measure"
         )
     return dict(measured)
 
 
-def _blame(trial: Trial, verdict: Verdict) -> None:
+def _record_violation(trial: Trial, verdict: Verdict) -> None:
     trial.violated = ", ".join(sorted({part.promise for part in verdict.violations()}))
     trial.explanation = verdict.explanation
     trial.line = verdict.reproduction.line if verdict.reproduction else ""
@@ -199,19 +202,19 @@ def _blame(trial: Trial, verdict: Verdict) -> None:
 def _count(sim: Simulation, trial: Trial) -> None:
     records = list(sim.trace)
     kinds = Counter(map(attrgetter("kind"), records))
-    told = without_messages(records)
+    events = without_messages(records)
     trial.commits = max(
-        (getattr(each.payload, "index", 0) for each in told if each.kind == "commit"), default=0
+        (getattr(each.payload, "index", 0) for each in events if each.kind == "commit"), default=0
     )
     led = (
-        each.time for each in told if each.kind == "role" and getattr(each.payload, "role", None) is LEADER
+        each.time for each in events if each.kind == "role" and getattr(each.payload, "role", None) is LEADER
     )
     trial.leader_s = next(led, math.nan)
     trial.messages = kinds["send"] + kinds["echo"]
     trial.delivered, trial.operations = kinds["deliver"], kinds["return"]
-    trial.tasks = sum(len(each.payload) for each in told if each.kind == "execute")
+    trial.tasks = sum(len(each.payload) for each in events if each.kind == "execute")
     trial.events = len(records)
-    trial.elections = sum(each.outcome == "won" for each in candidacies(told))
+    trial.elections = sum(each.outcome == "won" for each in candidacies(events))
     trial.landed = landed(records)
 
 
@@ -223,22 +226,20 @@ def trials(
     properties: Sequence[Property] = (),
     measure: Measure | None = None,
 ) -> Generator[Trial, None, None]:
-    """Try many seeds; give what came of each as soon as it is known.
+    """Run a scenario with many seeds, and yield each result as soon as it is available.
 
     Parameters
     ----------
     scenario : callable
-        As for `try_seed`. Functions from a cell go to other processes too.
+        As for `try_seed`. Functions from a notebook cell work in other processes too.
     seeds : iterable of int
         The seeds.
     processes : int, optional
-        How many processes; 1 means this one. By default as many as there are processors.
+        The number of processes; 1 means the current one. By default, the number of CPUs.
     properties, measure
         As for `try_seed`.
     """
-    count = (os.cpu_count() or 1) if processes is None else processes
-    if count < 1:
-        raise InvalidConfig(f"processes must be a whole number ≥ 1, not {processes!r}", field="processes")
+    count = (os.cpu_count() or 1) if processes is None else integer("processes", processes, minimum=1)
     if count == 1:
         yield from _each(scenario, properties, measure, seeds)
         return
@@ -263,7 +264,7 @@ def _each(
     measure: Measure | None,
     seeds: Iterable[int],
 ) -> Generator[Trial, None, None]:
-    """Try seeds with one guard, so that an endless callback does not take its full time limit for every seed."""
+    """Run the seeds with a shared guard, so that a callback that never returns uses its full time limit only once."""
     guard = CallbackGuard()
     for seed in seeds:
         with guard.shared():
@@ -279,26 +280,27 @@ def sweep(
     properties: Iterable[Property | Callable[[State], Any]] = (),
     measure: Measure | None = None,
 ) -> pd.DataFrame:
-    """Run a scenario under many seeds; give a table with a row for each, in their order.
+    """Run a scenario with many seeds, and return a table with one row per seed, in order.
 
     Parameters
     ----------
     scenario : callable
-        Takes a seed; gives the simulation that it made and ran. It is judged with `check()`.
+        Takes a seed, creates and runs a simulation, and returns it. The simulation is then checked with
+        `check()`.
     seeds : iterable of int
         The seeds.
     processes : int
-        How many processes share the work.
+        The number of processes that share the work.
     properties : iterable of Property
-        What else must hold in every run, as for `Simulation.check`.
+        Additional properties to check in every run, as for `Simulation.check`.
     measure : callable, optional
         Takes each finished simulation and returns numbers by name, which become columns.
 
     Returns
     -------
     DataFrame
-        The fields of `Trial` as columns, and what was measured. A row's run is `scenario(row.seed)`, and the place to look at
-        `.rewind(to=row.first_bad_s)`.
+        The fields of `Trial` and the measures, as columns. To inspect a row's violation, use
+        `scenario(row.seed).rewind(to=row.first_bad_s)`.
 
     Examples
     --------
@@ -311,7 +313,7 @@ def sweep(
 
     if not callable(scenario):
         raise InvalidConfig(
-            f"{scenario!r} is not a scenario; give a function that takes a seed", field="scenario"
+            f"{scenario!r} is not a scenario; pass a function that takes a seed", field="scenario"
         )
     if not isinstance(seeds, Iterable):
         raise InvalidConfig(
@@ -325,12 +327,12 @@ def sweep(
         drawn_from.add(getattr(sim, "seed", None))
         return sim
 
-    # Other processes get the scenario itself, and nothing is known of their seeds.
+    # Other processes get the unwrapped scenario, so the seeds that they use are not recorded.
     tried = trials(
         noted if processes == 1 else scenario, order, processes=processes, properties=asked, measure=measure
     )
     found: dict[int, Any] = {trial.seed: trial for trial in tried}
-    _look_for_one_run(list(found.values()), drawn_from)
+    _warn_if_seed_ignored(list(found.values()), drawn_from)
     rows = [msgspec.structs.asdict(found[seed]) for seed in order]
     measures = pd.DataFrame([row.pop("measured", {}) for row in rows])
     fields = msgspec.structs.fields(Trial)
@@ -340,12 +342,12 @@ def sweep(
     return table.join(measures)
 
 
-def _look_for_one_run(tried: Sequence[Trial], drawn_from: set[Any]) -> None:
-    """Warn if the scenario seems to have forgotten its seed: many runs then prove no more than one."""
+def _warn_if_seed_ignored(tried: Sequence[Trial], drawn_from: set[Any]) -> None:
+    """Warn if the scenario seems to ignore its seed, in which case all runs are the same."""
     made = {(each.verdict, each.events, each.messages, each.virtual_s, each.first_bad) for each in tried}
     if len(tried) > 1 and len(made) == len(drawn_from) == 1 and tried[0].verdict != "error":
         warnings.warn(
-            f"all {len(tried)} runs had the seed {min(drawn_from)} and look the same; hand yours on, as in "
+            f"all {len(tried)} runs had the seed {min(drawn_from)} and look the same; pass the scenario's seed on, as in "
             "af.Simulation(seed=seed)",
             stacklevel=level_of_caller(),
         )

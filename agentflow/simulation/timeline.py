@@ -21,15 +21,22 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import VirtualBackend, VirtualRunManager
-from agentflow.simulation.checkpoints import LEAST_STEPS, MOST_COPIES, Copies, Mark
 from agentflow.simulation.determinism import compare
 from agentflow.simulation.journal import Act, Journal
 from agentflow.simulation.other_classes import ActPlayer, ClassChoice, warn_of_left_out
 from agentflow.simulation.quiet import quietly
-from agentflow.simulation.recipe import Recipe, bench_with, runs_of
-from agentflow.simulation.replay import advance, again, replay
+from agentflow.simulation.recipe import Recipe, runner_with, runs_of
+from agentflow.simulation.replay import (
+    MAX_CHECKPOINTS,
+    MIN_CHECKPOINT_STEPS,
+    Checkpoints,
+    Mark,
+    advance,
+    apply_act,
+    replay,
+)
 from agentflow.simulation.script import Position, source_of
-from agentflow.simulation.watching import Enough, Watching
+from agentflow.simulation.states import PropertyWatcher, StopReplay
 from agentflow.simulation.world import World
 
 __all__ = ["Timeline"]
@@ -76,7 +83,7 @@ class Timeline(Generic[S]):
         on_enter: Callable[[World], None],
     ) -> None:
         self.owner = owner
-        self.checkpoints = Copies()
+        self.checkpoints = Checkpoints()
         self._backend = backend
         self._runs = runs
         self._spawn = spawn
@@ -159,7 +166,7 @@ class Timeline(Generic[S]):
             mark = mark if is_queued else Mark(driver.now, driver.steps, world.acted)
             is_queued = False
             if world.acted < len(acts) and acts[world.acted].step <= driver.steps:
-                again(world, acts[world.acted])
+                apply_act(world, acts[world.acted])
                 is_queued = world.host.busy
             elif driver.steps < self._backend.world.driver.steps:
                 advance(world, math.inf, driver.steps + 1)
@@ -175,7 +182,7 @@ class Timeline(Generic[S]):
         world = self._new_world() if start is None else start.copy()
         fork = self._prepare_replay(world)
         first = world.trace.next
-        interval = max(LEAST_STEPS, self._backend.world.driver.steps // MOST_COPIES)
+        interval = max(MIN_CHECKPOINT_STEPS, self._backend.world.driver.steps // MAX_CHECKPOINTS)
         while (stop := (world.driver.steps // interval + 1) * interval) < mark.step:
             replay(world, acts, time=mark.time, step=stop)
             if world.driver.steps < stop:
@@ -204,7 +211,7 @@ class Timeline(Generic[S]):
         """Replay the whole run with other classes for the custom nodes; see `Simulation.again`."""
         nodes = {node_id: choice(node_id, make) for node_id, make in recipe.spec.nodes.items()}
         world = World(
-            dataclasses.replace(recipe.spec, nodes=nodes), Journal(), bench=bench_with(recipe.payloads)
+            dataclasses.replace(recipe.spec, nodes=nodes), Journal(), runner=runner_with(recipe.payloads)
         )
         fork = self._spawn(world)
         player = ActPlayer(world, list(self._backend.world.trace), choice)
@@ -225,17 +232,17 @@ class Timeline(Generic[S]):
         """Give a world its own simulation, and this run's task outcomes and values, so that no task is run again."""
         objects = self._backend.calls.objects
         assert isinstance(objects, MemoryStore), "a simulation keeps its values in memory"
-        world.work_at(CallRunner(objects.copy()))
+        world.use_runner(CallRunner(objects.copy()))
         fork = self._spawn(world)
         world.join(fork._backend.recorder.journal)
-        world.remembers, world.outcomes = True, self._backend.world.outcomes
+        world.is_replaying, world.outcomes = True, self._backend.world.outcomes
         return fork
 
     def _inherit(self, origin: Timeline[S], mark: Mark) -> None:
         """Take over the outcomes, script and checkpoints of `origin` up to the position that this world was replayed to."""
         world, recorder = self._backend.world, self._backend.recorder
         original, steps = origin._backend, world.driver.steps
-        world.remembers = False
+        world.is_replaying = False
         world.outcomes = {key: value for key, value in original.world.outcomes.items() if key[2] <= steps}
         # The script names the position by its time where that is unambiguous.
         written: Mark | float = mark
@@ -307,9 +314,9 @@ class Timeline(Generic[S]):
     def _check_every_state(self, properties: Sequence[Property]) -> list[Verdict]:
         mark, world = self.mark(), self._new_world()
         self._prepare_replay(world)
-        watching = Watching(world, properties)
-        world.watch = watching.look_again
-        with contextlib.suppress(Enough):
+        watcher = PropertyWatcher(world, properties)
+        world.watch = watcher.check_replayed
+        with contextlib.suppress(StopReplay):
             replay(world, self._acts, time=mark.time, step=mark.step)
             world.driver.now = mark.time
             world.watch = None
@@ -317,4 +324,4 @@ class Timeline(Generic[S]):
             self._check_same_trace(world, 0)
         except InvariantViolated as error:
             return [Verdict(each.name, Outcome.UNKNOWN, str(error)) for each in properties]
-        return watching.finish()
+        return watcher.finish()

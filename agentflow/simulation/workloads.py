@@ -1,6 +1,6 @@
-"""Work to put on a simulated cluster: clients of the keys, and workflows.
+"""Workloads for a simulated cluster: key-value clients, workflows and membership changes.
 
-Law: what is asked, and when, is drawn from the stream the workload is given; so it belongs to the seed.
+Invariant: a workload draws all its choices from the random stream that it is given, so the seed determines them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import math
 import random
 from typing import Any
 
-from agentflow._util.numeric import whole
+from agentflow._util.validate import integer
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
 from agentflow.core.raft import ConfigChange, ConfState, Transfer, Transition
 from agentflow.core.raft.quorum import majority
@@ -26,27 +26,27 @@ __all__ = ["KeyValueLoad", "LastWords", "MembershipLoad", "WorkflowLoad", "Workl
 
 _FUNCTIONS = ("set", "get", "cas")
 
-FEWEST_VOTERS = 1
-"""A `MembershipLoad` leaves so many at least."""
+MIN_VOTERS = 1
+"""The minimum number of voters that a `MembershipLoad` leaves."""
 
 
 class KeyValueLoad:
-    """Clients that read and write a few keys; what they see is judged for linearizability.
+    """Clients that read and write a few keys; `check` tests their history for linearizability.
 
     Parameters
     ----------
     clients : int
-        How many, each with one question at a time.
+        The number of clients, each with one operation at a time.
     keys : int
-        Over how many keys.
+        The number of keys.
     every : (float, float)
-        Bounds of the seconds a client thinks between an answer and its next question.
+        Bounds of the pause between an answer and the client's next operation, in seconds.
     mix : (float, float, float)
-        Shares of `set`, `get` and `cas`: (1, 0, 0) only proposes, (0, 1, 0) only reads.
+        The proportions of `set`, `get` and `cas`: (1, 0, 0) only writes, and (0, 1, 0) only reads.
     timeout : float
-        Seconds after which a client gives up, and does not know.
+        Seconds after which a client gives up, leaving the outcome unknown.
     until : float
-        When they stop asking.
+        The time at which the clients stop.
 
     Examples
     --------
@@ -67,25 +67,20 @@ class KeyValueLoad:
         timeout: float = 2.0,
         until: float = math.inf,
     ) -> None:
-        counts = []
-        for field, given in (("clients", clients), ("keys", keys)):
-            count = whole(given)
-            if count is None or count < 1:
-                raise InvalidConfig(f"{field} must be a number > 0, not {given!r}", field=field)
-            counts.append(count)
+        self.clients = integer("clients", clients, minimum=1)
+        self.keys = integer("keys", keys, minimum=1)
         if len(mix) != 3 or min(mix) < 0 or not sum(mix) > 0:
             raise InvalidConfig(f"mix must be the shares of set, get and cas, not {mix!r}", field="mix")
         low, high = every
         if not 0 <= low <= high < math.inf:
             raise InvalidConfig(f"every must be two numbers of seconds ≥ 0, not {every!r}", field="every")
-        self.clients, self.keys = counts
         self.every, self.mix = tuple(every), tuple(mix)
         self._shares = tuple(itertools.accumulate(self.mix))
         self.timeout, self.until = timeout, until
         self.asked = 0
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Begin now."""
+        """Add the clients and schedule their first operations."""
         self._world, self._rng = world, rng
         self._seen: dict[tuple[NodeId, str], Any] = {}
         number = len(world.loads)
@@ -108,10 +103,10 @@ class KeyValueLoad:
             command = KeyGet(key)
         else:
             command = KeyCas(key, self._seen.get((client, key)), self.asked)
-        told = functools.partial(self._told, client, key, command)
-        world.requests.command(client, command, self.timeout, callback=told)
+        on_answer = functools.partial(self._on_answer, client, key, command)
+        world.requests.command(client, command, self.timeout, callback=on_answer)
 
-    def _told(self, client: NodeId, key: str, command: ClientCommand, result: Any, final: bool) -> None:
+    def _on_answer(self, client: NodeId, key: str, command: ClientCommand, result: Any, final: bool) -> None:
         if isinstance(command, KeyGet):
             if not isinstance(result, BaseException):
                 self._seen[client, key] = result
@@ -127,20 +122,28 @@ class KeyValueLoad:
 
 
 class WorkflowLoad:
-    """Small workflows of random shape, submitted one after another.
+    """Submits small workflows of random shape, one after another.
 
     Parameters
     ----------
     every : (float, float)
         Bounds of the seconds between two submissions.
     tasks : (int, int)
-        Bounds of how many tasks a workflow has.
+        Bounds of the number of tasks in a workflow.
     seconds : (float, float)
-        Bounds of how long a task takes.
+        Bounds of the duration of a task.
     failing : float
-        The share of tasks that raise, whatever their retries.
+        The fraction of tasks that raise on every attempt.
     until : float
-        When no more are submitted.
+        The time at which submissions stop.
+
+    Examples
+    --------
+    >>> from agentflow import Simulation
+    >>> sim = Simulation(masters=1, workers=2, seed=7)
+    >>> sim.load(WorkflowLoad(until=8))
+    >>> sim.run_for(15).check()
+    <Verdict ok: simulation>
     """
 
     def __init__(
@@ -157,7 +160,7 @@ class WorkflowLoad:
         self.submitted = 0
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Begin now."""
+        """Schedule the first submission."""
         self._world, self._rng = world, rng
         self._number = len(world.loads)
         world.driver.after(rng.uniform(*self.every), self._next)
@@ -169,7 +172,7 @@ class WorkflowLoad:
         self.submitted += 1
         key = f"load-{self._number}/{self.submitted}"
         command, table = compile_flow(self._flow(f"flow-{self.submitted}"), key=key, payload=key)
-        world.bench.objects.put(("payload", key), table)
+        world.runner.objects.put(("payload", key), table)
         world.requests.command(CLIENT, command, 5.0)
         world.driver.after(rng.uniform(*self.every), self._next)
 
@@ -194,25 +197,25 @@ class WorkflowLoad:
 
 
 class MembershipLoad:
-    """Changes of who the masters are, and of who leads them.
+    """Random membership changes and leadership transfers.
 
-    Masters are taken out of the configuration and back into it, made learners and voters, one at a time
-    and several at once through a joint configuration; these are not stopped for it. Others are started and join,
-    or leave and are stopped, as by `add_master` and `remove_master`. In the end all that are there vote.
+    Running masters are removed from the configuration and added back, as learners or voters, either one
+    at a time or several at once through a joint configuration. Other masters are started or stopped, as
+    by `add_master` and `remove_master`. At the end, all remaining masters are voters.
 
-    Give the masters `check_quorum`, without which one that was removed can depose leaders (thesis 4.2.3).
+    Enable `check_quorum`; without it, a removed master can depose leaders (Raft thesis, section 4.2.3).
 
     Parameters
     ----------
     every : (float, float)
         Bounds of the seconds between two attempts.
     transfers : float
-        The share of attempts that hand leadership over instead.
+        The fraction of attempts that transfer leadership instead.
     hires : float
-        The share of attempts by which a master is started, or stopped for good. Their number stays within two of
-        what it was.
+        The fraction of attempts that start a master or stop one permanently. The number of masters stays
+        within two of the initial number.
     until : float
-        From when on the configuration in which all vote is restored.
+        The time from which all masters are made voters again.
 
     Examples
     --------
@@ -236,7 +239,7 @@ class MembershipLoad:
         self.every, self.transfers, self.hires, self.until = tuple(every), transfers, hires, until
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Begin now."""
+        """Schedule the first change."""
         self._world, self._rng = world, rng
         self._usual = len(world.deployment.master_ids)
         world.driver.after(rng.uniform(*self.every), self._next)
@@ -250,10 +253,10 @@ class MembershipLoad:
             if ending and set(conf.voters) == set(self._staying()) and not conf.voters_outgoing:
                 return
             if not ending and self.hires and rng.random() < self.hires:
-                self._hire()
+                self._add_or_remove()
             else:
                 leader = deployment.leader()
-                assert leader is not None, "whose configuration it is"
+                assert leader is not None, "only a leader reports a configuration"
                 deployment.ask_master(leader, self._restored(conf) if ending else self._drawn(conf))
         world.driver.after(0.1 if ending else rng.uniform(*self.every), self._next)
 
@@ -261,9 +264,9 @@ class MembershipLoad:
         deployment = self._world.deployment
         return [each for each in deployment.master_ids if each not in deployment.changes.leaving]
 
-    def _hire(self) -> None:
+    def _add_or_remove(self) -> None:
         deployment, staying = self._world.deployment, self._staying()
-        if len(staying) <= max(FEWEST_VOTERS, self._usual - 2) or (
+        if len(staying) <= max(MIN_VOTERS, self._usual - 2) or (
             len(staying) < self._usual + 2 and self._rng.random() < 0.5
         ):
             deployment.add_master()
@@ -280,7 +283,7 @@ class MembershipLoad:
         voters = set(conf.voters)
         for master in rng.sample(masters, min(len(masters), rng.choice((1, 1, 1, 2, 3)))):
             what = rng.choice(("add", "add", "learn", "remove"))
-            if what == "add" or len(voters - {master}) < FEWEST_VOTERS:
+            if what == "add" or len(voters - {master}) < MIN_VOTERS:
                 what, voters = "add", voters | {master}
             else:
                 voters = voters - {master}
@@ -298,22 +301,22 @@ class MembershipLoad:
 
 
 class LastWords:
-    """The masters change once more, and as soon as that is done as many die for good as a majority can spare.
+    """Makes one last membership change, then permanently crashes as many masters as the majority can spare.
 
-    The leader is among them, and what it was just saying is lost. The others must elect one of them in time: this
-    counts as the last healing, after which `check` asks for liveness.
+    The leader is among them, and its messages in flight are lost. The others must elect a new leader in
+    time: the crash counts as the final healing, after which `check` requires liveness.
 
     Parameters
     ----------
     at : float
-        When it begins: when everything else is mended.
+        The time at which to begin; all other faults should have ended by then.
     """
 
     def __init__(self, at: float) -> None:
         self.at = at
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Wait for the time."""
+        """Schedule the membership change."""
         self._world, self._rng = world, rng
         world.driver.at(self.at, self._change)
 
@@ -338,11 +341,13 @@ class LastWords:
 
     def _watch(self) -> None:
         if self._is_settled():
-            self._world.driver.after(self._rng.choice((0.0, self._rng.uniform(0.0, 0.01))), self._strike)
+            self._world.driver.after(
+                self._rng.choice((0.0, self._rng.uniform(0.0, 0.01))), self._crash_minority
+            )
         else:
             self._world.driver.after(0.001, self._watch)
 
-    def _strike(self) -> None:
+    def _crash_minority(self) -> None:
         world, deployment = self._world, self._world.deployment
         leader, voters = deployment.leader(), deployment.voters
         others = [each for each in voters if each != leader]
@@ -359,12 +364,12 @@ class LastWords:
 
 
 def add_up(*numbers: int) -> int:
-    """What the tasks of a `WorkflowLoad` do."""
+    """Return the sum: the task function of a `WorkflowLoad`."""
     return sum(numbers)
 
 
 def fail(*numbers: int) -> int:
-    """What those do that fail."""
+    """Raise: the task function of a `WorkflowLoad`'s failing tasks."""
     raise ValueError(f"task {numbers[0]} was made to fail")
 
 

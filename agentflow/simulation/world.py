@@ -1,7 +1,7 @@
-"""Everything in a simulation that has a state in virtual time.
+"""`World`: all state of a simulation that changes in virtual time.
 
-Law: a world is plain data and functions of it. It can be made anew from its specification, and it can be
-copied; the copy goes on like the original and shares nothing with it that either could change.
+Invariant: a world can be rebuilt from its `Spec`, and it can be copied. A copy continues exactly like the
+original, and shares no mutable state with it.
 """
 
 from __future__ import annotations
@@ -16,8 +16,13 @@ import msgspec
 
 from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.call import Call
+from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import Completion
+from agentflow.core.machine import Machine
+from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.messages import Order
+from agentflow.core.raft import RaftMachine
+from agentflow.core.raft.events import Role
 from agentflow.errors import Refused
 from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import CLIENT, AttemptId, NodeId
@@ -27,7 +32,6 @@ from agentflow.runtime.nemesis import Fault, Nemesis
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import BatchOutcome
 from agentflow.simulation.agents import VirtualBus
-from agentflow.simulation.bench import VirtualBench
 from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import Owner
 from agentflow.simulation.requests import ClientRequests
@@ -35,10 +39,10 @@ from agentflow.simulation.simulated_host import (
     SimulatedDeployment,
     SimulatedDriver,
     SimulatedHost,
-    cut_power,
+    VirtualTasks,
+    lose_unsynced_writes,
 )
 from agentflow.simulation.spec import VIRTUAL_EPOCH, Spec
-from agentflow.simulation.timers import expire
 from agentflow.storage.faulty import DiskFault, FaultyDisk
 from agentflow.storage.memory import MemoryDisk
 from agentflow.transport.codec import CheckingCodec
@@ -46,28 +50,28 @@ from agentflow.transport.network import Network
 
 
 class Workload(Protocol):
-    """Something that asks the cluster for things while time passes."""
+    """A source of requests to a simulated cluster."""
 
     def begin(self, world: World, rng: random.Random) -> None:
-        """Begin now; `rng` is its own."""
+        """Start the workload; `rng` is a random stream that only it uses."""
         ...
 
 
 class World:
-    """A host, what moves it, who lives on it, and what plagues it.
+    """A host with its driver, its nodes and their faults.
 
     Attributes
     ----------
     sim : Simulation or None
-        Whose world it is.
+        The simulation that owns the world.
     acted : int
-        How many of the journal's acts it has seen, while it is being brought to an instant.
+        During a replay, the number of the journal's actions that have been applied.
     faults : list of Fault
-        All that were ever planned.
-    requests : Requests
-        What was asked of the nodes from outside.
+        All faults that were ever planned.
+    requests : ClientRequests
+        The external requests to the nodes.
     watch : callable or None
-        Called after every event. A copy of the world has none.
+        Called after every event. It is not copied with the world.
     """
 
     def __init__(
@@ -76,14 +80,14 @@ class World:
         journal: Journal,
         *,
         network: Network | None = None,
-        bench: CallRunner | None = None,
+        runner: CallRunner | None = None,
     ) -> None:
         self.spec = spec
         self.sim: Owner | None = None
         self.journal = journal
         self.acted = 0
         self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | BatchOutcome] = {}
-        self.remembers = False
+        self.is_replaying = False
         self.unstarted: list[NodeId] = []
         self.bus: VirtualBus | None = None
         self.faults: list[Fault] = []
@@ -97,14 +101,14 @@ class World:
             trace=Trace(limit=None),
             network=network or spec.network.copy(),
             codec=CheckingCodec() if spec.codec_check else None,
-            on_stop=cut_power,
+            on_stop=lose_unsynced_writes,
         )
         host.journal = journal
         self.host = host
         self.driver = SimulatedDriver(host, spec.seed, disk_ms=spec.disk_ms)
         self.driver.journal = journal
         self.driver.world = self
-        self.work_at(bench or CallRunner(MemoryStore()))
+        self.use_runner(runner or CallRunner(MemoryStore()))
         self.deployment = SimulatedDeployment(
             host,
             raft=spec.config,
@@ -126,46 +130,46 @@ class World:
 
     @property
     def network(self) -> Network:
-        """The wires."""
+        """The simulated network."""
         network = self.host.network
         assert isinstance(network, Network)
         return network
 
     @property
     def nodes(self) -> Mapping[NodeId, Callable[[], Any]]:
-        """The nodes of the user's own, each with what makes it."""
+        """The custom nodes, each with its factory."""
         return self.deployment.custom.factories
 
     def peers(self, node_id: NodeId) -> tuple[NodeId, ...]:
-        """Name those to whom a node of one's own can send, itself perhaps among them."""
+        """Return the nodes that a custom node can send to, which may include itself."""
         return self.deployment.custom.peers(node_id)
 
     @property
     def trace(self) -> Trace:
-        """Everything that happened."""
+        """The trace of all events."""
         return self.host.trace
 
-    def work_at(self, bench: CallRunner) -> None:
-        """Have tasks take their calls from a bench, and leave their values there."""
-        self.bench = bench
-        self._orders = VirtualBench(bench, self.driver)
+    def use_runner(self, runner: CallRunner) -> None:
+        """Set the call runner from which tasks get their calls, and in whose store they put their results."""
+        self.runner = runner
+        self._tasks = VirtualTasks(runner, self.driver)
         self.driver.perform = self.perform
-        self.driver.duration_of = self.lasting
+        self.driver.duration_of = self.duration_of
 
     # --- copies -------------------------------------------------------------------------------------------
 
     def copy(self) -> World:
-        """Return a world of its own in the same state. It belongs to no simulation yet."""
+        """Return an independent copy of the world, which belongs to no simulation yet."""
         host = self.host
         memo: dict[int, Any] = {
             id(each): each
-            for each in (self.spec, self.journal, self.bench, self.outcomes, self.sim, host.codec)
+            for each in (self.spec, self.journal, self.runner, self.outcomes, self.sim, host.codec)
         }
         for node_id in host.nodes:
             disk = host.disk(node_id)
             if isinstance(disk, MemoryDisk | FaultyDisk):
                 memo[id(disk)] = disk.copy()
-        # Answers were handed out; they are values, and nothing in a world changes them any more.
+        # Answers that were returned to the user are never changed by a world, so they are shared.
         memo |= {id(each): each for asked in self.requests.by_hand.values() for each in asked.answers}
         watch, self.watch = self.watch, None
         try:
@@ -176,24 +180,24 @@ class World:
         return twin
 
     def join(self, journal: Journal) -> None:
-        """Note from now on in this journal what is done."""
+        """Record further actions in this journal."""
         self.journal = self.host.journal = self.driver.journal = self.deployment.journal = journal
 
-    # --- nodes of one's own -------------------------------------------------------------------------------
+    # --- custom nodes -------------------------------------------------------------------------------------
 
     @noted("world")
     def add_node(self, node_id: NodeId, make: Callable[[], Any]) -> None:
-        """Add a node with callbacks; those added before time moves begin together."""
+        """Add a custom node. Nodes that are added before time advances start together."""
         starts_later = self.driver.now == 0.0 and not self.driver.steps
         self.deployment.custom.add(node_id, make, start=not starts_later)
         if starts_later:
             self.unstarted.append(node_id)
 
     def start_nodes(self) -> None:
-        """Start the nodes that waited for each other."""
+        """Start the nodes that were waiting to start together."""
         self.journal.quiet += 1
         try:
-            while self.unstarted:  # what raises in one keeps none of the others from its start
+            while self.unstarted:  # popped one by one, so that the rest can still start if one raises
                 node_id = self.unstarted.pop(0)
                 if node_id in self.host.nodes:
                     self.host.restart(node_id)
@@ -201,7 +205,7 @@ class World:
             self.journal.quiet -= 1
 
     def groups(self) -> Sequence[Sequence[NodeId]]:
-        """Masters, workers, nodes of one's own, agents."""
+        """Return the names of the masters, the workers, the custom nodes and the agents."""
         own = tuple(self.nodes)
         return (self.deployment.master_ids, tuple(self.deployment.worker_specs), own, self.agents)
 
@@ -212,8 +216,8 @@ class World:
         """The names of the agents that are on the bus."""
         return () if self.bus is None else self.bus.directory.agents
 
-    def lay_bus(self) -> VirtualBus:
-        """Return what carries the agents, laid when the first of them comes."""
+    def ensure_bus(self) -> VirtualBus:
+        """Return the bus of the agents, creating it if necessary."""
         if self.bus is None:
             self.bus = VirtualBus(self, VIRTUAL_EPOCH)
         return self.bus
@@ -222,10 +226,10 @@ class World:
     def add_agent(self, name: NodeId, settings: Mapping[str, Any]) -> AgentCommunication:
         """Add an agent."""
         self.start_nodes()
-        return AgentCommunication(name, bus=self.lay_bus(), **settings)
+        return AgentCommunication(name, bus=self.ensure_bus(), **settings)
 
     def speak(self, name: NodeId, method: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
-        """Do again what was done to an agent from outside; nobody waits for what comes of it."""
+        """Replay a call to an agent, ignoring its result."""
         assert self.bus is not None
         try:
             call = getattr(self.bus.agents[name], method)(*args, **kwargs)
@@ -234,11 +238,11 @@ class World:
         finally:
             self.driver.settle()
 
-    # --- one thing at a time ------------------------------------------------------------------------------
+    # --- manual control -----------------------------------------------------------------------------------
 
     @noted("world")
     def deliver(self, number: int) -> None:
-        """Let a message arrive now."""
+        """Deliver a message now."""
         sent = self.driver.take(number)
         if sent is None:
             raise self._unknown(number)
@@ -247,7 +251,7 @@ class World:
 
     @noted("world")
     def drop(self, number: int) -> None:
-        """Lose a message."""
+        """Drop a message."""
         sent = self.driver.take(number)
         if sent is None:
             raise self._unknown(number)
@@ -255,7 +259,7 @@ class World:
 
     @noted("world")
     def duplicate(self, number: int) -> None:
-        """Put a second copy of a message on its wire."""
+        """Put a second copy of a message in flight."""
         for arrives, sent in self.driver.pending():
             if sent.message == number:
                 echo = msgspec.structs.replace(sent, kind="echo")
@@ -265,15 +269,15 @@ class World:
 
     @staticmethod
     def _unknown(number: int) -> Refused:
-        return Refused(f"no message {number} is under way; pending() lists those that are")
+        return Refused(f"no message {number} is in flight; pending() lists those that are")
 
     @noted("world")
     def timeout(self, node_id: NodeId, name: str = "") -> None:
-        """Let what a node waits for be due now."""
+        """Fire a node's timer now."""
         self.start_nodes()
         machine = self.host.machine(node_id)
         if machine is None or self.host.state(node_id) != "up":
-            raise Refused(f"{node_id} is {self.host.state(node_id)}, so no timer of it runs")
+            raise Refused(f"{node_id} is {self.host.state(node_id)}, so its timers are not running")
         expire(machine, self.driver.now, name)
         self.host.fault("timeout", name or None, node_id)
         self.host.wake(node_id)
@@ -286,7 +290,7 @@ class World:
 
     @noted("world")
     def at(self, time: float, fn: Callable[[Any], Any]) -> None:
-        """Have a function called with the simulation at an instant."""
+        """Schedule a function to be called with the simulation at a virtual time."""
         self.driver.at(time, self._call, fn)
 
     def _call(self, fn: Callable[[Any], Any]) -> None:
@@ -296,17 +300,17 @@ class World:
 
     @noted("world")
     def inject(self, faults: list[Fault]) -> None:
-        """Have faults strike."""
+        """Schedule faults."""
         first, only = len(self.faults), self.only_faults
         self.injector.inject(
             fault for number, fault in enumerate(faults, first) if only is None or number in only
         )
-        # Counted only now: what was refused has no number when the run is made again.
+        # Recorded last: faults that were refused must not take numbers, which a replay would not assign.
         self.faults += faults
 
     @noted("world")
     def nemesis(self, nemesis: Nemesis, until: float) -> None:
-        """Have a nemesis strike from now until an instant, at which everything is mended."""
+        """Schedule a nemesis's faults from now until a given time, at which all of them end."""
         self._streams += 1
         plan = nemesis.plan(
             f"{self.spec.seed}/{self._streams}",
@@ -322,25 +326,25 @@ class World:
 
     @noted("world")
     def mend(self) -> None:
-        """End every planned fault that is in force."""
+        """End all active planned faults, as a journaled action."""
         self.heal()
 
     def heal(self) -> None:
-        """End every planned fault that is in force, and say so."""
+        """End all active planned faults, and record that in the trace."""
         self.injector.heal()
         self.healed.append(self.driver.now)
         self.host.trace.append(self.driver.now, "", "healed")
 
     @noted("world")
     def fail_disk(self, node_id: NodeId, fault: DiskFault) -> None:
-        """Let the next write of a node meet a fault."""
+        """Inject a fault into a node's next disk write."""
         self._streams += 1
         faulty(self.host, node_id, f"{self.spec.seed}/disk/{self._streams}").inject(fault)
         self.host.fault("fail_disk", str(fault), node_id)
 
     @noted("world")
     def make_room(self, node_id: NodeId) -> None:
-        """Let a disk that was full take writes again."""
+        """Make a full disk accept writes again."""
         disk = self.host.disk(node_id)
         if not isinstance(disk, FaultyDisk):
             raise Refused(f"the disk of {node_id} was never full; fail_disk(node, 'full') fills it")
@@ -349,7 +353,7 @@ class World:
 
     @noted("world")
     def load(self, load: Workload) -> None:
-        """Put work on the cluster."""
+        """Start a copy of a workload."""
         self._streams += 1
         twin = copy.deepcopy(load)
         self.loads.append(twin)
@@ -357,25 +361,52 @@ class World:
 
     @noted("world")
     def reseed(self, seed: int) -> None:
-        """Let the wires and disks have other luck from now on."""
+        """Reseed the random streams of the network and the disks."""
         self.driver.reseed(seed)
         self.host.fault("reseed", seed)
 
     # --- tasks --------------------------------------------------------------------------------------------
 
-    def lasting(self, order: Order | Sequence[Order]) -> float:
-        """Say how many virtual seconds a task takes."""
-        return self._orders.lasting(order)
+    def duration_of(self, order: Order | Sequence[Order]) -> float:
+        """Return the duration of a task or batch, in virtual seconds."""
+        return self._tasks.duration_of(order)
 
     def perform(
         self, node_id: NodeId, attempt: AttemptId, order: Order | Sequence[Order]
     ) -> Completion | BatchOutcome:
-        """Do a task, or remember how it went when this run went through here before.
+        """Run a task or, during a replay, return its recorded outcome.
 
-        A user's function may print, write files or be random: going back must not do it again.
+        The user's function may print, write files or be random, so a rewind must not run it again.
         """
         key = (node_id, attempt, self.driver.steps)
         known = self.outcomes.get(key)
-        if known is None or not self.remembers:
-            known = self.outcomes[key] = self._orders.perform(node_id, attempt, order)
+        if known is None or not self.is_replaying:
+            known = self.outcomes[key] = self._tasks.perform(node_id, attempt, order)
         return known
+
+
+def expire(machine: Machine, now: float, name: str = "") -> None:
+    """Make a timer of a state machine due now: an election, a heartbeat, or a custom node's timer.
+
+    Raises
+    ------
+    Refused
+        If the machine has no such timer, or none that can be fired manually.
+    """
+    if isinstance(machine, CallbackMachine):
+        timers = machine.timers
+        chosen = name or min(timers, key=lambda each: (timers[each], str(each)), default="")
+        if chosen not in timers:
+            known = ", ".join(sorted(map(str, timers))) or "none"
+            raise Refused(f"{machine.ctx.id} has no timer {chosen!r}; it has: {known}")
+        timers[chosen] = now
+    elif isinstance(machine, Master | RaftMachine):
+        raft = machine.raft if isinstance(machine, Master) else machine
+        if raft.role is Role.LEADER:
+            raft.heartbeat_due = now
+        else:
+            raft.election_base = now - raft.election_timeout
+    elif hasattr(machine, "expire"):
+        machine.expire(now)
+    else:
+        raise Refused(f"a {type(machine).__name__} has no timer that can be fired by hand")

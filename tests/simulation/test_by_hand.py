@@ -55,7 +55,7 @@ def test_what_is_not_under_way_cannot_be_delivered_or_dropped(elected):
     sim = elected()
     before = len(sim._backend.recorder.journal.acts)
     for act in (sim.deliver, sim.drop):
-        with pytest.raises(af.Refused, match="is under way"):
+        with pytest.raises(af.Refused, match="is in flight"):
             act(0)
         with pytest.raises(af.InvalidConfig):
             act("a message")

@@ -163,7 +163,7 @@ def test_what_a_sweep_measures_becomes_columns(processes):
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest.mark.parametrize(
     ("measured", "advice"),
-    [(3, "let it return numbers by name"), ({"seed": 3}, "there is a column 'seed' already")],
+    [(3, "it must return numbers by name"), ({"seed": 3}, "there is a column 'seed' already")],
 )
 def test_a_measure_that_makes_no_columns_ends_the_sweep(measured, advice, processes):
     with pytest.raises(af.InvalidConfig, match=advice):
@@ -172,7 +172,7 @@ def test_a_measure_that_makes_no_columns_ends_the_sweep(measured, advice, proces
 
 def test_a_sweep_whose_scenario_forgets_the_seed_is_warned_of():
     with pytest.warns(
-        UserWarning, match="all 3 runs had the seed 0 and look the same; hand yours on"
+        UserWarning, match="all 3 runs had the seed 0 and look the same; pass the scenario.s seed on"
     ) as told:
         table = af.sweep(lambda seed: af.Simulation(masters=3, seed=0).run_for(5), range(3))
     assert told[0].filename == __file__
@@ -184,7 +184,7 @@ def test_a_sweep_whose_scenario_forgets_the_seed_is_warned_of():
 
 def test_a_sweep_says_what_it_was_not_given():
     forgets = af.sweep(lambda seed: None, range(1))
-    assert "let it return the simulation" in forgets.explanation[0]
+    assert "it must return the simulation" in forgets.explanation[0]
     with pytest.raises(InvalidConfig, match=r"seeds must be several seeds, such as range\(5\)"):
         af.sweep(quick, 5)
     with pytest.raises(InvalidConfig, match="3 is not a scenario"):

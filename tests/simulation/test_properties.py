@@ -105,7 +105,7 @@ def test_a_property_asked_of_masters_gets_them_by_name():
 
 def test_an_error_in_a_property_is_its_authors_and_says_when_it_was_asked():
     sim = three(Pinging).run_for(3)
-    with pytest.raises(af.InvalidConfig, match=r"no attribute 'herd'\. It was asked at t=0 s") as caught:
+    with pytest.raises(af.InvalidConfig, match=r"no attribute 'herd'\. It was evaluated at t=0 s") as caught:
         sim.check(af.always(lambda state: state["a"].herd))
     assert isinstance(caught.value.__cause__, AttributeError)
     frames = traceback.extract_tb(caught.value.__cause__.__traceback__)

@@ -103,7 +103,7 @@ def test_what_does_not_fit_is_left_out_with_a_warning():
 
 
 def test_only_a_live_cluster_whose_trace_is_complete_can_be_replayed(tmp_path):
-    with pytest.raises(af.InvalidConfig, match="give a live cluster"):
+    with pytest.raises(af.InvalidConfig, match="pass a live cluster"):
         af.Simulation.replay(af.Simulation(masters=1))
     with af.Cluster(masters=1, workers=0, trace_limit=10) as cluster:
         for number in range(20):

@@ -32,7 +32,7 @@ from agentflow.observe.status.narration import partition_events
 from agentflow.observe.status.record_labels import describe_record, fields_of
 from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.simulation.simulation import recorder_of, world_of
-from agentflow.simulation.story import Step, still_true
+from agentflow.simulation.story import Step, current_steps
 from agentflow.transport.network import NO_NEIGHBOUR
 
 PENDING: Final = 60
@@ -120,7 +120,7 @@ class PlayerScene(ClusterScene):
 
     def steps(self, sim: Any) -> list[Step]:
         """Return the steps of the scenario's story that still match the trace."""
-        return still_true(sim.story, sim.trace.since(0)) if sim.story else []
+        return current_steps(sim.story, sim.trace.since(0)) if sim.story else []
 
     def snapshot_at_cursor(self, sim: Any, reading: ClusterReading, steps: Sequence[Step]) -> dict[str, Any]:
         """Return the snapshot at the cursor. The caller holds the simulation's lock."""

@@ -118,7 +118,7 @@ def test_what_a_node_held_ends_with_its_life(read):
 @pytest.mark.parametrize(
     ("wish", "said"),
     [
-        ({"state": "colour"}, "state='colour' could be read of no node"),
+        ({"state": "colour"}, "state='colour' could not be read from any node"),
         ({"state": 3}, "state must name an attribute"),
         ({"label": "colour"}, "label='colour' matches no message"),
         ({"label": 3}, "label must name a field"),

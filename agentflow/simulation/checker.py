@@ -1,6 +1,6 @@
-"""What the judges say of a simulated world: while it goes on, and of the whole.
+"""Applies the checkers of `agentflow.check` to a simulated world, during the run and at its end.
 
-Law: everything is judged from the trace, from what clients saw and from the masters' tables.
+All checks use only the trace, the clients' history and the masters' tables.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ from agentflow.ids import NodeId
 from agentflow.simulation.data_load import DataLoad
 from agentflow.simulation.world import World
 
-BREAKING = frozenset(
+FAULT_ACTIONS = frozenset(
     {"crash", "pause", "skew", "slow_disk", "fail_disk", "inject", "nemesis", "restore", "hold"}
 )
-"""Acts after which a cluster need not be well."""
+"""The actions that inject a fault; after one of them, liveness is not expected."""
 
 
-class WorldJudge:
-    """Judges one world: what happened since it last looked, or the whole run.
+class WorldChecker:
+    """Checks one world, either incrementally or as a whole.
 
     Parameters
     ----------
     world : World
-        The world. Another past of it takes another judge.
+        The world. After a rewind, the new world needs a new checker.
     """
 
     def __init__(self, world: World) -> None:
@@ -53,58 +53,58 @@ class WorldJudge:
         self._deployment = world.deployment
         self._panel = raft_panel(voters=world.deployment.master_ids)
         self._seen = 0
-        """Number of the first record that the panel has not seen."""
+        """The number of the first record that the Raft checkers have not seen."""
 
-    def go_on(self) -> Verdict:
-        """Judge what happened since the last time, as far as that can be told before the end."""
+    def check_new(self) -> Verdict:
+        """Check the records since the last call, as far as that is possible before the run ends."""
         records = self._feed()
         first = self._panel.first
         return judge_running(records, self._trace.at) if first is None else first
 
     def _feed(self) -> Sequence[Record]:
-        """Show the panel what it has not seen yet."""
+        """Pass the new records to the Raft checkers, and return them."""
         records = self._trace.since(self._seen)
         self._seen = self._trace.next
         self._panel.feed_all(records)
         return records
 
-    def accusation(self, error: AssertionError) -> Verdict:
-        """Turn a machine's failed assertion into a broken promise."""
+    def assertion_verdict(self, error: AssertionError) -> Verdict:
+        """Convert a failed assertion in a state machine to a verdict."""
         where = next((each for each in reversed(list(self._trace)) if each.kind == "error"), None)
-        said = str(error) or traceback.extract_tb(error.__traceback__)[-1].line or "an assertion failed"
+        message = str(error) or traceback.extract_tb(error.__traceback__)[-1].line or "an assertion failed"
         if where is not None:
-            said = f"{where.node}: {said}"
-        return violated("a machine's own invariants", said, where)
+            message = f"{where.node}: {message}"
+        return violated("a machine's own invariants", message, where)
 
-    def whole(
+    def check_all(
         self,
         steps: int = STEPS,
         within: float | None = None,
         decisions: Sequence[str] = tuple(DECISIONS),
         own: Sequence[Verdict] = (),
     ) -> Verdict:
-        """Judge the whole run so far; see `Simulation.check`. `own` are the verdicts on properties of one's own."""
+        """Check the whole run so far; see `Simulation.check`. `own` has the verdicts on the user's properties."""
         world = self._world
-        told = without_messages(self._trace)
+        events = without_messages(self._trace)
         verdicts = [
-            judge_running(told, self._trace.at),
-            judge_addresses(told, world.nodes),
+            judge_running(events, self._trace.at),
+            judge_addresses(events, world.nodes),
             *own,
-            *judge_decisions(told, world.nodes, self._trace.at, decisions),
+            *judge_decisions(events, world.nodes, self._trace.at, decisions),
         ]
         if world.spec.topology != "complete":
-            verdicts.append(judge_links(told, world.peers))
+            verdicts.append(judge_links(events, world.peers))
         if self._deployment.master_ids:
-            verdicts.append(self._judge_raft(within, told))
-            verdicts.append(check_linearizable(History.from_records(told), "kv", steps=steps))
-            verdicts += judge_tables(told, self._held())
+            verdicts.append(self._judge_raft(within, events))
+            verdicts.append(check_linearizable(History.from_records(events), "kv", steps=steps))
+            verdicts += judge_tables(events, self._held())
         verdicts += [load.judge() for load in world.loads if isinstance(load, DataLoad)]
         if world.bus is not None:
             verdicts.append(judge_messaging(mail_facts(self._trace)))
         return Verdict.combine([located(each, self._trace) for each in verdicts], "simulation")
 
-    def _judge_raft(self, within: float | None, told: list[Record]) -> Verdict:
-        healed, lives = self._healed(told), list[Verdict]()
+    def _judge_raft(self, within: float | None, events: list[Record]) -> Verdict:
+        healed, lives = self._healed(events), list[Verdict]()
         if within is None:
             within = max(5.0, 6 * self._deployment.raft.election_timeout_ms / 1000)
         if healed is not None and self._world.driver.now >= healed + within:
@@ -115,19 +115,21 @@ class WorldJudge:
         self._feed()
         return Verdict.combine([self._panel.finish(self._world.driver.now), *lives], "raft")
 
-    def _healed(self, told: list[Record]) -> float | None:
-        """Return since when nothing is broken, if a nemesis has ended and nobody broke anything since."""
+    def _healed(self, events: list[Record]) -> float | None:
+        """Return the time at which the last nemesis ended, or None if there was none or a fault has followed it."""
         if not self._world.healed:
             return None
         last = self._world.healed[-1]
         acts = self._world.journal.acts
-        if any(act.name in BREAKING and act.now > last for act in acts) or self._world.injector.active:
+        if any(act.name in FAULT_ACTIONS and act.now > last for act in acts) or self._world.injector.active:
             return None
-        begun = [record.time for record in told if record.kind == "nemesis" and record.payload[1] == "begin"]
+        begun = [
+            record.time for record in events if record.kind == "nemesis" and record.payload[1] == "begin"
+        ]
         return None if begun and begun[-1] > last else last
 
     def _held(self) -> dict[NodeId, Held]:
-        """What the masters hold that are up."""
+        """Return the tables of the masters that are up."""
         deployment, found = self._deployment, dict[NodeId, Held]()
         for node_id in deployment.voters:
             master = deployment.master(node_id)

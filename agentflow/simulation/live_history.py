@@ -1,7 +1,7 @@
-"""What people did to a live cluster, so that it can be done again in virtual time.
+"""Extracts the actions taken on a live cluster from its trace, so that they can be repeated in virtual time.
 
-Law: only what came from outside is taken over: faults, tasks, keys, members. The nodes decide anew, so the story is the
-same, and not each message of it.
+Only external input is repeated: faults, runs, key operations and membership changes. The nodes make their
+own decisions again, so the scenario is the same but the individual messages are not.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.local_backend import LocalBackend
@@ -31,34 +31,32 @@ from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.network import network_from
 
-if TYPE_CHECKING:
-    from agentflow.simulation.simulation import Simulation
+__all__ = ["ClusterHistory", "history_of"]
 
-__all__ = ["Story", "story_of"]
+_S = TypeVar("_S")
 
-_S = TypeVar("_S", bound="Simulation")
+INSTANT_LATENCY_MS: Final = (0.01, 0.02)
+"""The latency for a cluster that had none: shorter than handling a message, so that later actions stay in order."""
 
-AT_ONCE_MS: Final = (0.01, 0.02)
-"""How long a message takes that took no time: less than its handling, so that what people did next still comes next."""
-
-Do: TypeAlias = "Callable[[Simulation], object]"
+Do: TypeAlias = Callable[[Any], object]
+"""Applies an action to a `Simulation`, which this module cannot name because that class imports it."""
 
 SEEDS: Final = 64
-"""So many seeds are tried for one whose elections have the same winners."""
+"""Maximum number of seeds to try in the search for one with the same election winners."""
 
-TRIED_SECS: Final = 600.0
-"""So long is lived through for that, in virtual time."""
-
-
-LATER: Final = frozenset({"deliver", "timer", "ask", "crash", "pause", "fault"})
-"""What does not happen yet while a cluster begins."""
-
-PATIENCE_SECS: Final = 60.0
-"""How long an answer is waited for that there was in the cluster."""
+SEED_SEARCH_SECS: Final = 600.0
+"""Maximum total virtual time to spend on that search."""
 
 
-class Deed(NamedTuple):
-    """Something that was done, when, and when its answer was there."""
+AFTER_STARTUP: Final = frozenset({"deliver", "timer", "ask", "crash", "pause", "fault"})
+"""The kinds of record that mark the end of a cluster's startup."""
+
+ANSWER_TIMEOUT_SECS: Final = 60.0
+"""How long to wait for an answer that the live cluster gave."""
+
+
+class Action(NamedTuple):
+    """An action, its time, and the time of its answer."""
 
     at: float
     do: Do
@@ -66,29 +64,29 @@ class Deed(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Story:
-    """What a simulation needs to live through what a cluster did.
+class ClusterHistory:
+    """The settings of a live cluster and the actions taken on it.
 
     Attributes
     ----------
     masters : int
-        How many it began with.
+        The initial number of masters.
     workers : dict
-        The same, by group.
+        The initial number of workers, by group.
     max_tasks : int
-        How many tasks each of these workers ran at once.
+        The number of tasks that each of these workers ran at once.
     nodes, topology
-        The nodes of the user's own that it began with.
+        The initial custom nodes, and their links.
     latency_ms : (float, float)
-        How long a message takes.
+        The bounds of the message latency.
     raft, health
-        Its other settings.
-    deeds : list of Deed
-        What was done to it, in order.
+        The other settings.
+    actions : list of Action
+        The actions, in order.
     winners : list of str
-        Who won its elections.
+        The winners of the elections, in order.
     now : float
-        When it was looked at.
+        The cluster's time when it was read.
     """
 
     masters: int
@@ -99,27 +97,28 @@ class Story:
     latency_ms: tuple[float, float]
     raft: RaftConfig
     health: HealthCheckConfig
-    deeds: list[Deed]
+    actions: list[Action]
     winners: list[NodeId]
     now: float
 
     def best(self, make: Callable[[int], _S]) -> tuple[_S, list[str]]:
-        """Live through it with the first seed whose elections have the same winners, or with the one that comes nearest."""
+        """Replay with the first seed that gives the same election winners, or else with the closest match."""
         nearest, most, lived = 0, -1, 0.0
         for seed in range(SEEDS if self.winners else 0):
             sim, _, same = self.play(make(seed), strictly=True)
             if same > most:
                 nearest, most = seed, same
             lived += sim.now
-            if same == len(self.winners) or lived > TRIED_SECS:
+            if same == len(self.winners) or lived > SEED_SEARCH_SECS:
                 break
         sim, left_out, _ = self.play(make(nearest))
         return sim, left_out
 
-    def play(self, sim: _S, *, strictly: bool = False) -> tuple[_S, list[str], int]:
-        """Do all of it to a new simulation; give what did not fit, and how many elections had the same winner.
+    def play(self, sim: Any, *, strictly: bool = False) -> tuple[Any, list[str], int]:
+        """Apply the actions to a new simulation.
 
-        `strictly` ends it at the first that has another one.
+        Return the simulation, the actions that failed, and the number of elections with the same winner.
+        With `strictly`, stop at the first election that has a different one.
         """
         left_out: list[str] = []
         winners: list[NodeId] = []
@@ -129,12 +128,12 @@ class Story:
             sim.run_to(max(sim.now, at + late))
             try:
                 if is_answer:
-                    sim.run_until(partial(_is_answered, asked.get(number)), PATIENCE_SECS)
-                elif number < len(self.deeds):
-                    asked[number] = self.deeds[number].do(sim)
+                    sim.run_until(partial(_is_answered, asked.get(number)), ANSWER_TIMEOUT_SECS)
+                elif number < len(self.actions):
+                    asked[number] = self.actions[number].do(sim)
             except AgentflowError as error:
                 left_out.append(f"at {at:.3g} s: {error}")
-            late = max(late, sim.now - at)  # what people did after an answer comes after it
+            late = max(late, sim.now - at)  # an action that followed an answer must still follow it
             winners += winners_of(sim.trace.since(seen))
             seen = sim.trace.next
             while same < min(len(winners), len(self.winners)) and winners[same] == self.winners[same]:
@@ -144,22 +143,22 @@ class Story:
         return sim, left_out, same
 
     def _moments(self) -> list[tuple[float, int, bool]]:
-        """List when something is done or answered, as (time, number of the deed, whether it is the answer)."""
-        found = [(self.now, len(self.deeds), False)]
-        for number, deed in enumerate(self.deeds):
-            found.append((deed.at, number, False))
-            if deed.answered <= self.now:
-                found.append((deed.answered, number, True))
+        """Return the actions and answers in order, as (time, index of the action, whether it is the answer)."""
+        found = [(self.now, len(self.actions), False)]
+        for number, action in enumerate(self.actions):
+            found.append((action.at, number, False))
+            if action.answered <= self.now:
+                found.append((action.answered, number, True))
         return sorted(found)
 
 
 def _is_answered(what: Any, sim: Any) -> bool:
-    """Whether a request or a run is done; so is what could not be asked."""
+    """Return whether a request or a run is done; an action that failed counts as done."""
     return what is None or bool(what.done)
 
 
 def winners_of(records: Iterable[Record]) -> Iterator[NodeId]:
-    """Say who won elections, in order."""
+    """Yield the winners of the elections, in order."""
     for record in records:
         if (
             record.kind == "role"
@@ -169,76 +168,76 @@ def winners_of(records: Iterable[Record]) -> Iterator[NodeId]:
             yield record.node
 
 
-def story_of(cluster: Any) -> Story:
-    """Read the story of a live cluster from its trace.
+def history_of(cluster: Any) -> ClusterHistory:
+    """Read the scenario of a live cluster from its trace.
 
     Raises
     ------
     InvalidConfig
-        If it is no live cluster.
+        If the argument is not a live cluster.
     Refused
-        If its trace does not tell everything.
+        If its trace is incomplete.
     """
     if not isinstance(cluster, ClusterAPI) or not isinstance(backend_of(cluster), RealtimeBackend):
-        raise InvalidConfig(f"give a live cluster, made with af.Cluster(), not {cluster!r}", field="cluster")
+        raise InvalidConfig(f"pass a live cluster, made with af.Cluster(), not {cluster!r}", field="cluster")
     backend = backend_of(cluster)
     if not isinstance(backend, LocalBackend):
         raise Refused(
-            "the nodes of this cluster are other processes, whose faults nobody writes down; a cluster without a home "
+            "the nodes of this cluster are other processes, whose faults are not recorded; a cluster without a home "
             "can be replayed"
         )
     return backend.read(lambda: _read(backend))
 
 
-def _read(backend: LocalBackend) -> Story:
+def _read(backend: LocalBackend) -> ClusterHistory:
     deployment = backend.deployment
     if deployment.trace.dropped:
         raise Refused(
             "the cluster's trace no longer has its beginning; af.Cluster(trace_limit=None) keeps all of it"
         )
     records = list(deployment.trace)
-    first = next((record.seq for record in records if record.kind in LATER), len(records))
-    founders = {record.node for record in records[:first] if record.kind == "start"}
+    first = next((record.seq for record in records if record.kind in AFTER_STARTUP), len(records))
+    initial_nodes = {record.node for record in records[:first] if record.kind == "start"}
     specs, makers = deployment.worker_specs, deployment.custom.factories
-    wires = deployment.host.initial_network
+    network = deployment.host.initial_network
     workers: dict[str, int] = {}
-    for node in sorted(founders):
+    for node in sorted(initial_nodes):
         if node.startswith("worker-"):
             group = specs[node].group if node in specs else "default"
             workers[group] = workers.get(group, 0) + 1
     answers = {
         (record.node, record.type): record.time for record in reversed(records) if record.kind == "answer"
     }
-    deeds = [
-        Deed(record.time, do, answers.get((record.node, record.type), math.inf))
+    actions = [
+        Action(record.time, do, answers.get((record.node, record.type), math.inf))
         for record in records[first:]
-        if (do := _deed(record, backend)) is not None
+        if (do := _action_of(record, backend)) is not None
     ]
-    deeds += [
-        Deed(run.submitted_at, _submit(run), run.finished_at if run.done else math.inf)
+    actions += [
+        Action(run.submitted_at, _submit(run), run.finished_at if run.done else math.inf)
         for run in backend.plane().runs.values()
     ]
-    # The trace notes the wires at the next message, if there was one.
-    told = [record.payload for record in records if record.kind == "fault" and record.type == "network"]
-    if (last := backend.network.describe()) != (told[-1] if told else wires):
-        deeds.append(Deed(backend.now, lambda sim: _rewire(sim, last)))
-    return Story(
-        masters=sum(node.startswith("master-") for node in founders),
+    # A change of the network is traced only with the next message, so the last one may be missing.
+    traced = [record.payload for record in records if record.kind == "fault" and record.type == "network"]
+    if (last := backend.network.describe()) != (traced[-1] if traced else network):
+        actions.append(Action(backend.now, lambda sim: _restore_network(sim, last)))
+    return ClusterHistory(
+        masters=sum(node.startswith("master-") for node in initial_nodes),
         workers=workers,
         max_tasks=backend.max_tasks,
-        nodes={node: make for node, make in makers.items() if node in founders},
+        nodes={node: make for node, make in makers.items() if node in initial_nodes},
         topology=deployment.custom.topology,
-        latency_ms=wires.get("latency_ms", AT_ONCE_MS),
+        latency_ms=network.get("latency_ms", INSTANT_LATENCY_MS),
         raft=deployment.raft,
         health=deployment.health,
-        deeds=sorted(deeds, key=lambda deed: deed.at),
+        actions=sorted(actions, key=lambda action: action.at),
         winners=list(winners_of(records)),
         now=backend.now,
     )
 
 
-def _deed(record: Record, backend: LocalBackend) -> Do | None:
-    """Say what somebody did, if the record tells of such a thing."""
+def _action_of(record: Record, backend: LocalBackend) -> Do | None:
+    """Return the external action that a record shows, or None."""
     node, payload = record.node, record.payload
     own, specs = backend.deployment.custom.factories, backend.deployment.worker_specs
     match record.kind:
@@ -251,7 +250,7 @@ def _deed(record: Record, backend: LocalBackend) -> Do | None:
         case "resume":
             return lambda sim: sim.resume(node)
         case "fault" if record.type == "network":
-            return lambda sim: _rewire(sim, payload)
+            return lambda sim: _restore_network(sim, payload)
         case "start" if node in own:
             return lambda sim: sim.add_node(node, own[node])
         case "start" if node.startswith("worker-"):
@@ -275,7 +274,7 @@ def _deed(record: Record, backend: LocalBackend) -> Do | None:
 
 
 def _asked(node: NodeId, request: Any, *, is_own: bool) -> Do | None:
-    """Say what a node was asked by its user."""
+    """Return the action for a local request to a node, or None."""
     if is_own:
         return lambda sim: sim.tell(node, request)
     if isinstance(request, Transfer):
@@ -291,16 +290,16 @@ def _asked(node: NodeId, request: Any, *, is_own: bool) -> Do | None:
     return None
 
 
-def _rewire(sim: Simulation, facts: Mapping[str, Any]) -> None:
-    """Slow and cut the wires as they were; how long a message takes otherwise is the simulation's."""
-    wires = network_from(facts)
+def _restore_network(sim: Any, facts: Mapping[str, Any]) -> None:
+    """Restore the network's faults; keep the simulation's latency unless the cluster had one."""
+    network = network_from(facts)
     if "latency_ms" not in facts:
-        wires.latency_ms = sim.network.latency_ms
-    sim.network.restore(wires)
+        network.latency_ms = sim.network.latency_ms
+    sim.network.restore(network)
 
 
 def _submit(run: RunState) -> Do:
-    """Submit tasks that take as long as those of a run did, and give nothing."""
+    """Return an action that submits placeholder tasks with the same graph and durations as a run."""
     times = {row.task: row.finished - row.started for row in run.history}  # of the last attempt at each
     tasks = [
         TaskNode(
