@@ -44,11 +44,11 @@ class ClusterScene(Scene):
     @property
     def title(self) -> str:
         """The cluster's name, or its type if it has none."""
-        return short(getattr(self.home, "name", None) or type(self.home).__name__)
+        return short(getattr(self.cluster, "name", None) or type(self.cluster).__name__)
 
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current state of the cluster."""
-        cluster, facts, tail = reading.home, reading.facts, reading.tail
+        cluster, facts, tail = reading.cluster, reading.facts, reading.tail
         now = facts["now"]
         masters: Sequence[MasterStatus] = facts["masters"]
         workers = [each for each in facts["workers"] if each.reason != "removed"]
@@ -116,12 +116,12 @@ class ClusterScene(Scene):
         make = _ACTIONS.get(name)
         if make is None:
             raise InvalidConfig(f"the panel of a cluster has no action {name!r}", field="do")
-        line, call = make(self.home, given)
+        line, call = make(self.cluster, given)
         return Action(f"{self.variable_name}.{line}", call)
 
     def _checked(self) -> dict[str, Any]:
         """Check the trace so far and return the verdicts."""
-        return {"verdicts": verdict_rows(self.home.check().promises())}
+        return {"verdicts": verdict_rows(self.cluster.check().promises())}
 
 
 Made = tuple[str, Callable[[], Any]]
@@ -230,7 +230,7 @@ def run_row(run: RunSummary) -> dict[str, Any]:
 def flights_of(reading: ClusterReading) -> list[list[Any]]:
     """Encode the messages that are in flight or held, and those that arrived since the last snapshot."""
     arrives = {
-        sent.message: at for at, sent in backend_of(reading.home).deployment.host.driver.pending()[:400]
+        sent.message: at for at, sent in backend_of(reading.cluster).deployment.host.driver.pending()[:400]
     }
     rows = []
     for flight in reading.tail.flights:

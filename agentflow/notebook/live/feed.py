@@ -106,8 +106,8 @@ class ViewState:
 class Feed:
     """Updates all views of one cluster."""
 
-    def __init__(self, home: ClusterAPI) -> None:
-        self._home = weakref.ref(home)
+    def __init__(self, cluster: ClusterAPI) -> None:
+        self._cluster = weakref.ref(cluster)
         self._views: dict[int, ViewState] = {}
         self._lock = threading.Lock()
         self._wake = threading.Event()
@@ -118,7 +118,7 @@ class Feed:
         self._logged: set[tuple[type, str, int | None]] = set()
         self.ticks = 0
         """How many times it has read the cluster."""
-        views.at_end(home, self._on_cluster_closed)
+        views.at_end(cluster, self._on_cluster_closed)
 
     # --- views --------------------------------------------------------------------------------------------
 
@@ -137,9 +137,9 @@ class Feed:
         """Capture the final state of the cluster before its `close` returns."""
         for shown in list(self._views.values()):
             self._finish(shown)
-        home = self._home()
-        if home is not None:
-            session.freeze(home)
+        cluster = self._cluster()
+        if cluster is not None:
+            session.freeze(cluster)
         self.wake()
 
     # --- messages from the browser ------------------------------------------------------------------------------
@@ -292,20 +292,20 @@ class Feed:
         shown.picture_due = now + max(PICTURE_SECS, cost, len(shown.view.picture) / BYTES_PER_SECOND)
 
     def _tick(self, due: list[ViewState], *, final: bool = False) -> None:
-        home = self._home()
-        if home is None or not due:
+        cluster = self._cluster()
+        if cluster is None or not due:
             return
         with self._update_lock:
-            self._update(home, due, final=final)
+            self._update(cluster, due, final=final)
 
-    def _update(self, home: ClusterAPI, due: list[ViewState], *, final: bool) -> None:
+    def _update(self, cluster: ClusterAPI, due: list[ViewState], *, final: bool) -> None:
         # Measure CPU time: by the wall clock, views would slow down whenever tasks keep the cores busy.
         began = time.thread_time()
         self.ticks += 1
-        reading = ClusterReading(home, self.tail)
+        reading = ClusterReading(cluster, self.tail)
         unread: Exception | None = None
         try:
-            self.tail.look(backend_of(home).deployment.trace)
+            self.tail.look(backend_of(cluster).deployment.trace)
         except Exception as error:
             unread = error
         failed = [each for each in due if not self._try_send(each, reading, unread, final=final)]
@@ -372,12 +372,12 @@ _feeds_lock = free_in_children(threading.Lock())
 in_children(_feeds.clear)
 
 
-def feed_of(home: ClusterAPI) -> Feed:
+def feed_of(cluster: ClusterAPI) -> Feed:
     """Return the feed of a cluster, creating it on first use."""
     with _feeds_lock:
-        feed = _feeds.get(home)
+        feed = _feeds.get(cluster)
         if feed is None:
-            feed = _feeds[home] = Feed(home)
+            feed = _feeds[cluster] = Feed(cluster)
         return feed
 
 

@@ -50,4 +50,4 @@ def displayed(kind: str, subject: Any) -> bool:
         return False
     view = live(kind, subject) if session.is_interactive() else None
     scene = scene_of(kind, subject)(subject) if view is None else view.scene
-    return session.show(subject, view, scene.still, pin=scene.subject is scene.home)
+    return session.show(subject, view, scene.still, pin=scene.subject is scene.cluster)

@@ -31,7 +31,7 @@ class LineScene(ClusterScene):
 
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the line. It contains no timestamp, so an unchanged line is not sent again."""
-        summary = cluster_line(ClusterStatus(self.title, closed=reading.home.closed, **reading.facts))
+        summary = cluster_line(ClusterStatus(self.title, closed=reading.cluster.closed, **reading.facts))
         data = {"title": self.title, "line": msgspec.to_builtins(summary)}
         return {**super().snapshot(reading), **data} if self._is_unfolded else data
 
@@ -44,7 +44,7 @@ class LineScene(ClusterScene):
 
     def still(self) -> dict[str, Any]:
         """Return the line as a static MIME bundle."""
-        if (cluster := self.home) is None:
+        if (cluster := self.cluster) is None:
             return {"text/plain": "gone"}
         summary = cluster_line(published(backend_of(cluster)))
         return {"text/plain": line_text(summary), "text/html": line_html(summary)}

@@ -79,7 +79,7 @@ class RunScene(Scene):
         self._seen: RunReading | None = None
 
     @property
-    def home(self) -> Any:
+    def cluster(self) -> Any:
         """The cluster it runs on."""
         run = self.subject
         return None if run is None else cluster_of(run)
@@ -147,11 +147,11 @@ class RunScene(Scene):
     # --- snapshots --------------------------------------------------------------------------------------------
 
     def _look(self, run: Any) -> RunReading:
-        home = cluster_of(run)
+        cluster = cluster_of(run)
         seen_so_far = self._rows_sent
 
         def look() -> RunReading | None:
-            plane = home.plane()
+            plane = cluster.plane()
             tables = plane.runs.get(run.id)
             if tables is None:
                 return None
@@ -162,7 +162,7 @@ class RunScene(Scene):
             ]
             finished = tables.finished_at if tables.finished_at >= 0 else None
             return RunReading(
-                home.now,
+                cluster.now,
                 bytes(tables.state),
                 tables.history[seen_so_far : ROWS_AT_END if tables.done else seen_so_far + ROWS],
                 running[:RUNNING],
@@ -172,13 +172,13 @@ class RunScene(Scene):
                 len(tables.history),
             )
 
-        found: RunReading | None = home.read(look)
+        found: RunReading | None = cluster.read(look)
         if found is None:
             # The masters have released the run. The times that this view saw earlier remain valid.
             seen = self._seen
             begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
             return RunReading(
-                home.now,
+                cluster.now,
                 bytes(progress_of(run).states),
                 [],
                 [],
@@ -229,7 +229,7 @@ class RunScene(Scene):
             "done": run.done,
             "known": seen.known,
             "timed": self._seen is not None,
-            "leader": reading.home.leader is not None,
+            "leader": reading.cluster.leader is not None,
         }
 
     def _take(self, row: Any, begun: float, seen_so_far: Sequence[Milestone]) -> None:

@@ -45,8 +45,8 @@ class Action(msgspec.Struct, frozen=True):
 class ClusterReading:
     """One reading of a cluster, shared by all its scenes during an update."""
 
-    def __init__(self, home: ClusterAPI, tail: Tail) -> None:
-        self.home = home
+    def __init__(self, cluster: ClusterAPI, tail: Tail) -> None:
+        self.cluster = cluster
         self.tail = tail
         self._facts: dict[str, Any] | None = None
 
@@ -54,7 +54,7 @@ class ClusterReading:
     def facts(self) -> dict[str, Any]:
         """The masters, workers, runs and queue, read in one iteration of the loop so that they are consistent."""
         if self._facts is None:
-            self._facts = self.home.read(lambda: parts_of(backend_of(self.home)))
+            self._facts = self.cluster.read(lambda: parts_of(backend_of(self.cluster)))
         return self._facts
 
 
@@ -94,7 +94,7 @@ class Scene:
         return self._subject()
 
     @property
-    def home(self) -> Any:
+    def cluster(self) -> Any:
         """The cluster that the subject belongs to."""
         return self.subject
 

@@ -57,15 +57,15 @@ class TableScene(Scene):
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current caption and rows."""
         text, rows = self.rows(reading)
-        return {"now": round(reading.home.now, 2), "text": text, "rows": [list(row) for row in rows]}
+        return {"now": round(reading.cluster.now, 2), "text": text, "rows": [list(row) for row in rows]}
 
     def still(self) -> dict[str, Any]:
         """Return the same table as text and as HTML."""
-        if (home := self.home) is None:
+        if (cluster := self.cluster) is None:
             return super().still()
         tail = Tail()
-        tail.look(backend_of(home).deployment.trace)
-        text, rows = self.rows(ClusterReading(home, tail))
+        tail.look(backend_of(cluster).deployment.trace)
+        text, rows = self.rows(ClusterReading(cluster, tail))
         title = f"{self.title}: {text}"
         lines = (f"  {line}" for line in text_table(self.columns, rows, LINES))
         return {
@@ -82,7 +82,7 @@ class QueueScene(TableScene):
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each priority, the most urgent first."""
-        found = waiting_in_cluster(reading.home).tasks
+        found = waiting_in_cluster(reading.cluster).tasks
         rows = []
         for priority in sorted(TaskPriority, reverse=True):
             mine = [task for task in found if task[0] == priority]
@@ -154,7 +154,7 @@ class LocksScene(TableScene):
         now = time.monotonic()
         if now - self._asked_at >= LOCK_QUERY_SECS:
             self._asked_at = now
-            self._known = self._ask(reading.home)
+            self._known = self._ask(reading.cluster)
         return self._known
 
     def _ask(self, cluster: Any) -> tuple[str, Sequence[Sequence[Any]]]:
@@ -186,7 +186,7 @@ class AgentsScene(TableScene):
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each agent."""
-        found = mailboxes(backend_of(reading.home))
+        found = mailboxes(backend_of(reading.cluster))
         return f"{len(found)} open", [
             (
                 *(short(each.id), each.state, each.waiting, each.capacity, each.sent, each.received),
@@ -225,7 +225,7 @@ class RefusedScene(TableScene):
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each node and reason, the latest first."""
-        found = [(each, node) for node, tallies in reading.home.refusals().items() for each in tallies]
+        found = [(each, node) for node, tallies in reading.cluster.refusals().items() for each in tallies]
         found.sort(key=lambda pair: -pair[0].time)
         now = time.time()
         return f"{sum(each.count for each, _ in found):,} connections", [

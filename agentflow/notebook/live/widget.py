@@ -166,8 +166,8 @@ def widget_of(kind: type[Scene], subject: Any) -> LiveView:
     view = _widgets.get(key)
     if view is None or view.is_closed or view.scene.subject is not subject:
         scene = kind(subject)
-        view = _widgets[key] = LiveView(scene, feed_of(scene.home))
-    feed_of(view.scene.home).add(view)
+        view = _widgets[key] = LiveView(scene, feed_of(scene.cluster))
+    feed_of(view.scene.cluster).add(view)
     return view
 
 

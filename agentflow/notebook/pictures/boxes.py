@@ -104,18 +104,18 @@ def coarser(
 ) -> tuple[list[Box], list[tuple[int, int]]]:
     """Merge adjacent levels of boxes until at most `at_most` remain."""
     joined = _bands(boxes, edges, at_most)
-    home = {task: i for i, box in enumerate(joined) for task in box.tasks}
-    now = [home[box.tasks[0]] for box in boxes]
+    box_of = {task: i for i, box in enumerate(joined) for task in box.tasks}
+    now = [box_of[box.tasks[0]] for box in boxes]
     return joined, list(dict.fromkeys((now[a], now[b]) for a, b in edges if now[a] != now[b]))
 
 
 def _edges(boxes: Sequence[Box], needs: Sequence[Sequence[int]]) -> list[tuple[int, int]]:
-    home = {task: i for i, box in enumerate(boxes) for task in box.tasks}
+    box_of = {task: i for i, box in enumerate(boxes) for task in box.tasks}
     found: dict[tuple[int, int], None] = {}
     for task, before in enumerate(needs):
         for need in before:
-            if home[need] != home[task]:
-                found[home[need], home[task]] = None
+            if box_of[need] != box_of[task]:
+                found[box_of[need], box_of[task]] = None
     return list(found)
 
 

@@ -63,9 +63,9 @@ def graph_part(
         factor = min(1.0, width / max(1.0, placed.width), tallest / max(1.0, placed.height))
         if factor >= MIN_SCALE:
             break
-    home = {task: i for i, box in enumerate(boxes) for task in box.tasks}
-    heavy = {(home[a], home[b]) for a, b in itertools.pairwise(critical)}
-    on_path = {home[task] for task in critical} if edges else set()
+    box_of = {task: i for i, box in enumerate(boxes) for task in box.tasks}
+    heavy = {(box_of[a], box_of[b]) for a, b in itertools.pairwise(critical)}
+    on_path = {box_of[task] for task in critical} if edges else set()
     parts = [_edge(curve, heavy) for curve in sorted(placed.curves, key=lambda c: (c[0], c[1]) in heavy)]
     for i, box in enumerate(boxes):
         parts.append(

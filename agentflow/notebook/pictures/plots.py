@@ -213,7 +213,7 @@ def workflow_picture(flow: Workflow) -> Picture:
 
 
 def diagram(
-    home: Any,
+    source: Any,
     *,
     start: float | None = None,
     end: float | None = None,
@@ -228,14 +228,14 @@ def diagram(
     """Return the space-time diagram of any object with a trace: a cluster, a simulation or an agent bus."""
     _check(width)
     if conversation is not None:
-        home = Conversation(home, conversation)
-        start, label = home.began if start is None else start, label or conversation_label
-    chart = build_chart(home, by, label, state, start=start, end=end, nodes=nodes, kinds=kinds)
+        source = Conversation(source, conversation)
+        start, label = source.began if start is None else start, label or conversation_label
+    chart = build_chart(source, by, label, state, start=start, end=end, nodes=nodes, kinds=kinds)
     return sized(partial(diagrams.spacetime_svg, chart), diagrams.describe(chart), width)
 
 
 def build_chart(
-    home: Any,
+    source: Any,
     by: str | None = None,
     label: str | Callable[[Any], Any] | None = None,
     state: str | bool | Callable[[Any], Any] | Recorded | None = None,
@@ -248,26 +248,26 @@ def build_chart(
     if isinstance(state, Recorded):
         options["changes"] = state.changes
     elif state is not None:
-        past = home.past if isinstance(home, ViolationView) else home
+        past = source.past if isinstance(source, ViolationView) else source
         if not isinstance(past, Simulation):
             raise InvalidConfig(
                 "state= needs the nodes' past states, which only a simulation can replay; record them with ctx.log(...)",
                 field="state",
             )
         options["changes"] = changes(
-            past, state, [each for each in home.records() if each.kind != "violation"]
+            past, state, [each for each in source.records() if each.kind != "violation"]
         )
     most = MAX_ORDERED_HOPS if by == "events" else MAX_HOPS
-    chart = chart_of(home, by=by or "time", label=words, most=most, **options)
+    chart = chart_of(source, by=by or "time", label=words, most=most, **options)
     if by is None and chart.is_instantaneous:
-        chart = chart_of(home, by="events", label=words, most=MAX_ORDERED_HOPS, **options)
+        chart = chart_of(source, by="events", label=words, most=MAX_ORDERED_HOPS, **options)
     if words is not None:
         words.check()
     return chart
 
 
 def film(
-    home: Any,
+    source: Any,
     *,
     start: float | None = None,
     end: float | None = None,
@@ -277,19 +277,19 @@ def film(
 ) -> Film:
     """Return a film of a cluster or a simulation."""
     _check(width)
-    whole = chart_of(home, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
+    whole = chart_of(source, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
     chart = whole
     if len(whole.hops) > MAX_FILM_HOPS:
         # By default, show the most recent messages. Leave room for those already in flight at the start.
         late = whole.hops[-MAX_FILM_HOPS * 5 // 6].sent
-        chart = chart_of(home, start=late, end=end, nodes=nodes, kinds=kinds, most=MAX_FILM_HOPS)
+        chart = chart_of(source, start=late, end=end, nodes=nodes, kinds=kinds, most=MAX_FILM_HOPS)
         if start is not None:
             raise InvalidConfig(
                 f"between {whole.start:g} s and {whole.end:g} s there are {len(whole.hops):,} messages, but a film can "
                 f"show only {MAX_FILM_HOPS}; choose a shorter interval, such as film(start={late:.3f}, end={whole.end:.3f})",
                 field="start",
             )
-    followed = course(home.records(), chart)
+    followed = course(source.records(), chart)
 
     def draw(theme: str, moving: bool, wide: float = width) -> str:
         return films.film_svg(chart, followed, wide, theme, moving=moving)
@@ -302,13 +302,17 @@ def _check(width: float) -> None:
         raise InvalidConfig(f"width must be {PIXELS[0]} to {PIXELS[1]} pixels, not {width!r}", field="width")
 
 
-def chart_of(home: Any, *, broken: Iterable[Verdict] = (), **options: Any) -> SpaceTime:
+def chart_of(source: Any, *, broken: Iterable[Verdict] = (), **options: Any) -> SpaceTime:
     """Build a diagram's data from an object's trace, marking the violations in `broken`."""
-    seed = getattr(home, "seed", None)
-    title = getattr(home, "name", None) or (f"seed {seed}" if seed is not None else "")
-    host = backend_of(home).deployment.host if isinstance(home, ClusterAPI) else getattr(home, "host", None)
+    seed = getattr(source, "seed", None)
+    title = getattr(source, "name", None) or (f"seed {seed}" if seed is not None else "")
+    host = (
+        backend_of(source).deployment.host
+        if isinstance(source, ClusterAPI)
+        else getattr(source, "host", None)
+    )
     wires = getattr(host, "initial_network", None)
-    return spacetime(with_violations(home.records(), broken), home.now, title, wires=wires, **options)
+    return spacetime(with_violations(source.records(), broken), source.now, title, wires=wires, **options)
 
 
 def locks_picture(found: Sequence[LeaseStatus], title: str, width: float = details.WIDE) -> Picture:
@@ -356,14 +360,14 @@ class Conversation:
 
     Parameters
     ----------
-    home : ClusterAPI
+    source : ClusterAPI
         The cluster or simulation.
     name : str
         The conversation's `correlation_id`, or the id of any message in it.
     """
 
-    def __init__(self, home: Any, name: str) -> None:
-        self._records = list(_said_in(home.read(lambda: list(home.records())), name))
+    def __init__(self, source: Any, name: str) -> None:
+        self._records = list(_records_of(source.read(lambda: list(source.records())), name))
         if not self._records:
             raise InvalidConfig(
                 f"there is no conversation {name!r}; frames.mail() has their names in the column correlation_id",
@@ -377,7 +381,7 @@ class Conversation:
         return self._records
 
 
-def _said_in(records: Iterable[Record], name: str) -> Iterator[Record]:
+def _records_of(records: Iterable[Record], name: str) -> Iterator[Record]:
     text = [
         (each, each.payload)
         for each in records

@@ -27,12 +27,12 @@ SLOWEST: Final = 15
 def run_report(run: Run, path: str | os.PathLike[str]) -> Path:
     """Write the report of a run: graph, Gantt, elections, workers, slowest tasks, errors, seed and versions."""
     status = published_run(progress_of(run))
-    home: Any = cluster_of(run)
-    around = published(backend_of(home)) if isinstance(home, ClusterAPI) else None
+    cluster: Any = cluster_of(run)
+    around = published(backend_of(cluster)) if isinstance(cluster, ClusterAPI) else None
     return _write(
         path,
         f"{status.id}: {status.name}",
-        [*run_parts(status), *(_around(around) if around else []), provenance(home)],
+        [*run_parts(status), *(_around(around) if around else []), provenance(cluster)],
     )
 
 
@@ -117,9 +117,9 @@ def _around(status: ClusterStatus) -> list[str]:
     ]
 
 
-def provenance(home: Any) -> str:
+def provenance(cluster: Any) -> str:
     """Return a table of the seed and the software versions."""
-    seed = backend_of(home).deployment.seed
+    seed = backend_of(cluster).deployment.seed
     rows = [
         ("seed", seed),
         ("agentflow", agentflow.__version__),
