@@ -101,8 +101,11 @@ class Trial:
     def chapter(self, notes):
         """Begin a load, strike until the chapter is over, and audit it; return the evidence."""
         self.nodes.begin_load(notes)
-        events, ends = Events(self, notes), time.monotonic() + CHAPTER_S
+        events = Events(self, notes)
         events.await_work()  # Before that there is nothing to be lost.
+        ends = (
+            time.monotonic() + CHAPTER_S
+        )  # Only from here: on a busy machine the wait can outlast a chapter.
         if not self.storms:
             self.began = time.monotonic()
         while (time.monotonic() < ends or self.left_s() <= 0) and not self.is_stuck():
