@@ -71,7 +71,7 @@ def test_a_table_is_in_part_if_rows_are_left_out_and_not_if_its_texts_have_dots(
 
     sim = af.Simulation(masters=1, workers=1)
     sim.map(made, [True]).wait(600).frames.export(tmp_path, format="csv")  # a warning would fail the test
-    with pytest.warns(ShortenedResults, match=r"'made\[0\]'; write"):
+    with pytest.warns(ShortenedResults, match=r"'made\[0\]'; to keep"):
         sim.map(made, [False]).wait(600).frames.export(tmp_path, format="csv")
 
 
