@@ -10,13 +10,12 @@ master or of three, by majority. An engine that is not installed is left out, an
 from __future__ import annotations
 
 import argparse
-import contextlib
 import os
-import shutil
 import statistics
 import sys
 import tempfile
 import time
+from pathlib import Path
 
 import psutil
 from bench_cluster import layered, noop, on_cluster, on_pool
@@ -45,31 +44,16 @@ def on_dask(processes):
         return timed(run)
 
 
-@contextlib.contextmanager
-def ray_here():
-    """Ray in this process and its children, for as long as the `with`."""
-    # Ray waits so long for its server, and 30 s for its raylet whatever one says: too little on a busy machine,
-    # so it may need a second try.
-    os.environ.update(RAY_gcs_server_port_wait_time_s="100", RAY_USAGE_STATS_ENABLED="0")
-    import ray
+def ray_here(**settings):
+    """Return a context manager that runs Ray on this machine."""
+    sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+    from local_ray import local_ray
 
-    folder = tempfile.mkdtemp(prefix="r")
-    settings = {"num_cpus": 2, "include_dashboard": False, "log_to_driver": False, "logging_level": "error"}
-    settings |= {"_node_ip_address": "127.0.0.1", "_temp_dir": folder, "object_store_memory": 80_000_000}
-    try:
-        try:
-            ray.init(**settings)
-        except Exception:
-            ray.shutdown()
-            ray.init(**settings)
-        yield ray
-    finally:
-        ray.shutdown()
-        shutil.rmtree(folder, ignore_errors=True)
+    return local_ray(**{"num_cpus": 2, "log_to_driver": False, "logging_level": "error", **settings})
 
 
 def on_ray():
-    with ray_here() as ray:
+    with ray_here(object_store_memory=80_000_000) as ray:
         remote = ray.remote(noop)
 
         def run(tasks):

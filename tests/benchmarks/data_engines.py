@@ -87,19 +87,11 @@ def dask_cluster(**limits: Any) -> Iterator[Prepare]:
 
 @contextlib.contextmanager
 def ray_cluster() -> Iterator[Prepare]:
-    import ray
+    from bench_peers import ray_here
 
-    remote = functools.cache(ray.remote)
-    # Its sockets lie in this folder, and their paths must be short.
-    with tempfile.TemporaryDirectory(dir="/tmp", prefix="ray-") as folder:
-        os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
-        ray.init(
-            num_cpus=SLOTS, include_dashboard=False, log_to_driver=False, logging_level=40, _temp_dir=folder
-        )
-        try:
-            yield lambda job: lambda: ray.get(job.build(lambda fn, *args: remote(fn).remote(*args)))
-        finally:
-            ray.shutdown()
+    with ray_here(num_cpus=SLOTS) as ray:
+        remote = functools.cache(ray.remote)
+        yield lambda job: lambda: ray.get(job.build(lambda fn, *args: remote(fn).remote(*args)))
 
 
 @contextlib.contextmanager

@@ -118,7 +118,7 @@ def ray() -> Iterator[Measures]:
     needs("ray")
     with contextlib.ExitStack() as stack:
         try:
-            engine = stack.enter_context(ray_here())
+            engine = stack.enter_context(ray_here(object_store_memory=80_000_000))
         except Exception as error:
             raise LeftOut(f"Ray did not start: {error}") from error
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import builtins
 import logging
 import os
 import shutil
@@ -21,6 +20,7 @@ from unittest.mock import patch
 import cloudpickle
 import psutil
 import pytest
+from local_ray import local_ray
 
 import agentflow as af
 from agentflow.errors import InvalidConfig, MissingExtra, PeerDown, Refused, TaskCancelled, Unpicklable
@@ -78,33 +78,8 @@ def dask():
 
 @contextmanager
 def ray():
-    # Ray gives its server and then its raylet so many seconds to start, which takes ten on a quiet machine.
-    # The first limit can be set and the second is fixed at 30; so on a busy machine it is started again.
-    os.environ.update(RAY_gcs_server_port_wait_time_s="100", RAY_USAGE_STATS_ENABLED="0")
-    import ray
-
-    plain, folder = builtins.print, tempfile.mkdtemp(prefix="r")
-    try:
-        for left in (2, 1, 0):
-            try:
-                ray.init(
-                    num_cpus=PLACES,
-                    resources={"gpu": 1},
-                    include_dashboard=False,
-                    object_store_memory=80_000_000,
-                    _node_ip_address="127.0.0.1",
-                    _temp_dir=folder,
-                )
-                break
-            except Exception:
-                ray.shutdown()
-                if not left:
-                    raise
+    with local_ray(num_cpus=PLACES, resources={"gpu": 1}, object_store_memory=80_000_000):
         yield RayExecutor()
-    finally:
-        ray.shutdown()
-        builtins.print = plain  # Ray puts one of its own there
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextmanager

@@ -1,0 +1,44 @@
+"""Starts Ray on this machine, for tests and benchmarks."""
+
+import builtins
+import os
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from unittest import mock
+
+
+@contextmanager
+def local_ray(**settings):
+    """Run Ray on loopback for the duration of the block, and yield the module. `settings` go to `ray.init`."""
+    os.environ.update(RAY_gcs_server_port_wait_time_s="100", RAY_USAGE_STATS_ENABLED="0")
+    # Otherwise Ray looks up the route to a public DNS server, and listens on that interface instead of loopback.
+    os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
+    import ray
+
+    original_print = builtins.print
+    # Ray's sockets are in this folder, and their paths must be short.
+    with tempfile.TemporaryDirectory(dir="/tmp", prefix="r", ignore_cleanup_errors=True) as folder:
+        # Without this file in its home, Ray queries the metadata addresses of cloud providers, even with usage stats off.
+        Path(folder, "ray_bootstrap_config.yaml").write_text("{}")
+        try:
+            with mock.patch.dict(os.environ, HOME=folder):
+                _start(
+                    ray, _temp_dir=folder, _node_ip_address="127.0.0.1", include_dashboard=False, **settings
+                )
+            yield ray
+        finally:
+            ray.shutdown()
+            builtins.print = original_print  # Ray replaces it
+
+
+def _start(ray, **settings):
+    # Ray gives its raylet a fixed 30 s to start. That takes 10 s on a quiet machine, and can take longer on a busy one.
+    for attempts_left in (2, 1, 0):
+        try:
+            ray.init(**settings)
+            return
+        except Exception:
+            ray.shutdown()
+            if not attempts_left:
+                raise
