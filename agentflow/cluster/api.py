@@ -601,7 +601,7 @@ class ClusterAPI(Watchable, Advising):
 
         It is a copy because the node itself keeps running on another thread.
         """
-        checked = self._membership.custom_node_id(node_id, "so there is no object of yours to look at")
+        checked = self._membership.custom_node_id(node_id, "so it has no object to inspect")
         return self._backend.read(lambda: _copy_of_node(self._backend.deployment.host.machine(checked)))
 
     # --- Faults ---------------------------------------------------------------------------------------------

@@ -379,7 +379,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """
         if properties:
             raise Refused(
-                "a live cluster cannot go through its states again to ask properties of your own; "
+                "a live cluster cannot revisit its past states to check your own properties; "
                 "af.Simulation.replay(cluster).check(...) can"
             )
         return check_cluster(self._backend, checked_decisions(decisions), steps, type(self))
@@ -672,7 +672,7 @@ def _check_unused(local_only: Mapping[str, Any]) -> None:
             why = (
                 ONLY_IN_THIS_PROCESS
                 if name == "nodes"
-                else "its nodes are processes that keep their values in the home, talk over TCP and go by the machine's clock"
+                else "its nodes are processes that keep their values in the home, talk over TCP and use the machine's clock"
             )
             raise InvalidConfig(f"{name}= cannot be combined with home=: {why}", field=name)
 

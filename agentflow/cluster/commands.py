@@ -6,11 +6,11 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from agentflow._util import validate
 from agentflow.core.control.commands import ClientCommand, SubmitRun
 from agentflow.core.nodes.client import Command
 from agentflow.deploy.backend import Backend, Callback
-from agentflow.deploy.checks import checked_timeout
-from agentflow.errors import InvalidConfig, TimedOut, Unknown
+from agentflow.errors import TimedOut, Unknown
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate
 
@@ -91,11 +91,9 @@ class Commands:
         raise error
 
     def checked_timeout(self, timeout: float | None) -> float:
-        """Validate a command timeout; None stands for the backend's default."""
-        limit = checked_timeout(self._backend.default_timeout() if timeout is None else timeout)
-        if not limit:
-            raise InvalidConfig(f"timeout must be a number of seconds > 0, not {timeout!r}", field="timeout")
-        return limit
+        """Validate a command timeout; None means the backend's default."""
+        limit = self._backend.default_timeout() if timeout is None else timeout
+        return validate.seconds("timeout", limit, positive=True, allow_infinity=True)
 
     def _check(self, commands: Sequence[ClientCommand], timeout: float | None) -> float:
         """Raise if the commands cannot be sent; return the timeout of each."""

@@ -129,9 +129,7 @@ class LocalBackend(RealtimeBackend):
             cluster_locks,
             notify=lambda worker, wait: self.ask(worker, wait, ignore_reply),
         )
-        birthplace = Birthplace(
-            display_name(name), "make a cluster of this process's own with af.Cluster(...)"
-        )
+        birthplace = Birthplace(display_name(name), "create a new cluster there with af.Cluster(...)")
         super().__init__(
             name=name,
             began=time.time(),
@@ -258,8 +256,8 @@ class LocalBackend(RealtimeBackend):
             "queued": launcher.queued,
             "waits": launcher.waits,
             "unchecked": (
-                *(["the store of values"] if isinstance(self.calls.objects, DividedStore) else []),
-                *(["the database of locks"] if self.locks.is_external else []),
+                *(["the object store"] if isinstance(self.calls.objects, DividedStore) else []),
+                *(["the lock database"] if self.locks.is_external else []),
             ),
         }
 

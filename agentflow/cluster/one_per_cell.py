@@ -108,7 +108,7 @@ def _get_or_create(
             return existing
         if busy := [run.id for run in existing.runs.values() if not run.done]:
             raise Refused(
-                f"{existing!r} exists already and still works on {', '.join(busy)}; "
+                f"{existing!r} exists already and is still working on {', '.join(busy)}; "
                 "wait for it, close it, or pass replace=True",
             )
     # The new cluster is created first, so that invalid arguments do not cost the old one.
@@ -130,7 +130,7 @@ def _announce_reuse(cluster: Any, identity: Identity) -> None:
     runs = len(cluster.runs)
     kept = f" with its {runs} runs" if runs > 1 else " with its run" if runs else ""
     advice = "name another home" if hasattr(cluster, "home") else "add replace=True"
-    print(f"{subject} goes on{kept}. For a new one, {advice}.")
+    print(f"{subject} is still running{kept}. For a new one, {advice}.")
 
 
 def _bound_arguments(cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

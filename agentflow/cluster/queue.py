@@ -18,10 +18,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from agentflow._util.clock import Clock
 from agentflow._util.forks import free_in_children
-from agentflow._util.numeric import seconds
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.core.scheduling.tasks import TaskNode
-from agentflow.errors import InvalidConfig, TimedOut
+from agentflow.deploy.checks import checked_timeout
+from agentflow.errors import TimedOut
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -95,9 +95,7 @@ class PriorityTaskQueue(TaskQueue):  # noqa: D101
         TimedOut
             If no task arrives in time.
         """
-        span = seconds(timeout)
-        if timeout is not None and (span is None or not span >= 0):
-            raise InvalidConfig(f"timeout={timeout!r}: must be a number of seconds ≥ 0", field="timeout")
+        span = checked_timeout(timeout)
         loop = asyncio.get_running_loop()
         limit = math.inf if span is None else loop.time() + span
         waiter: QueueWaiter | None = None

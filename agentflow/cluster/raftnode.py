@@ -86,7 +86,7 @@ class _SharedHost:
     def __init__(self, network: Network) -> None:
         self.host = Host(trace=Trace(100_000), network=network)
         self.driver = RealtimeDriver(
-            self.host, birthplace=Birthplace("the node", "make and start nodes of this process's own")
+            self.host, birthplace=Birthplace("the node", "create and start new nodes there")
         )
         self.users = 0
 

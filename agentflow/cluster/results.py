@@ -67,7 +67,7 @@ def wait_for(
     try:
         is_done = _wait(run, done, timeout, watcher)
     except KeyboardInterrupt as interrupt:
-        interrupt.add_note(f"{run.id} goes on; you can wait for it again, and run.cancel() ends it")
+        interrupt.add_note(f"{run.id} is still running; you can wait for it again, and run.cancel() ends it")
         raise
     finally:
         with run.changed:
@@ -79,7 +79,9 @@ def wait_for(
     if timeout is None:
         fact = f"{run.id} will not finish {what}: {left}, and no event is left that could change that."
     else:
-        fact = f"{run.id} did not finish {what} within {round(timeout, 3):g} s: {left}, and the run goes on."
+        fact = (
+            f"{run.id} did not finish {what} within {round(timeout, 3):g} s: {left}, and the run continues."
+        )
     raise TimedOut(f"{fact} {diagnose_run(run.backend, run.id)}", run=run.id)
 
 
@@ -267,7 +269,7 @@ class ResultReader:
                 f"the value of {name!r} of {run.id} is lost, and {self._refusal}", key=name
             ) from None
         if self._refusal is not None and self._waits:
-            self._refusal.add_note(f"the value of {name!r} is lost; reading it again has it computed again")
+            self._refusal.add_note(f"the value of {name!r} is lost; reading it again recomputes it")
             raise self._refusal
         return name in self._recomputing
 

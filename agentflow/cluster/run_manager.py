@@ -186,8 +186,8 @@ class RunManager:
         if level := level_here():
             if level > MAX_NESTING:
                 raise Refused(
-                    f"{command.name!r} would be the {level}th run in a row that a task of the one before submitted, and "
-                    f"{MAX_NESTING} is the most. If you intend that, let the tasks return a Workflow: then none has to wait"
+                    f"{command.name!r} would be nested {level} levels deep in runs that tasks submitted, and "
+                    f"{MAX_NESTING} is the most. If you intend that, let the tasks return a Workflow, so that none has to wait"
                 )
             command = msgspec.structs.replace(command, level=level)
         if tick is not None:
@@ -297,7 +297,7 @@ class RunManager:
         except InputsLost as error:
             lost = [run.ids[task] for task in error.tasks]
             raise ObjectLost(
-                f"{order.id!r} takes values that are gone; run.retry(tasks={lost!r}) computes them again",
+                f"{order.id!r} needs values that are gone; run.retry(tasks={lost!r}) computes them again",
                 key=order.id,
             ) from None
         if order.locks and backend.locks is not None:
@@ -312,8 +312,8 @@ class RunManager:
             raise NoSuchTask(f"{run.id} was released; submit the work again", task=run.id)
         if self.retention.has_freed(run.id) and not self._has_calls(run.key):
             raise ObjectLost(
-                f"{run.id} cannot run again: no variable held it when it had ended, and its functions and arguments "
-                "went with its values; submit the work again",
+                f"{run.id} cannot run again: no variable held it after it finished, so its functions and arguments "
+                "were freed with its values; submit the work again",
                 key=run.id,
             )
         if run.flow.tasks and not run.flow.calls and not self._has_calls(run.key):
@@ -383,8 +383,8 @@ class RunManager:
         if not self._has_calls(run.key) or self.why_no_retry(run_id):
             retry = "submit the work again"
         return (
-            f"no variable held the run when it had ended, and of such runs the newest {self.retention.max_bytes:,} "
-            f"bytes stay. {retry}, and a run that is held keeps its values; Cluster(keep_bytes=...) keeps more"
+            f"no variable held the run after it finished, and only the newest {self.retention.max_bytes:,} bytes of such "
+            f"runs are kept. {retry}. A run that you hold keeps its values, and Cluster(keep_bytes=...) raises the limit"
         )
 
     def why_no_retry(self, run: RunId) -> str:

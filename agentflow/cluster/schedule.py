@@ -224,7 +224,7 @@ class Schedule:
                 reason = str(error)
             else:
                 return self.last
-        _log.warning("schedule %r leaves out %s: %s", self.name, moment, reason)
+        _log.warning("schedule %r skips %s: %s", self.name, moment, reason)
         return None
 
     def __repr__(self) -> str:

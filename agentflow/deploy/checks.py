@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from agentflow._util.numeric import number, seconds, whole
+from agentflow._util import validate
+from agentflow._util.numeric import number, whole
 from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
 from agentflow.core.nodes.messages import sendable
@@ -67,10 +68,7 @@ def check_led(masters: int, workers: list[WorkerSpec]) -> None:
 
 def checked_seed(seed: Any) -> int:
     """Validate a seed."""
-    found = whole(seed)
-    if found is None:
-        raise InvalidConfig(f"seed must be a whole number, not {seed!r}", field="seed")
-    return found
+    return validate.integer("seed", seed)
 
 
 def checked_bytes(field: str, value: Any) -> int | None:
@@ -95,12 +93,7 @@ def checked_speed(speed: Any) -> float:
 
 def checked_timeout(timeout: Any) -> float | None:
     """Validate a timeout in seconds; None means no limit."""
-    if timeout is None:
-        return None
-    limit = seconds(timeout)
-    if limit is None or not limit >= 0:
-        raise InvalidConfig(f"timeout must be a number of seconds ≥ 0, not {timeout!r}", field="timeout")
-    return float(limit)
+    return None if timeout is None else validate.seconds("timeout", timeout, allow_infinity=True)
 
 
 def check_readable(command: LoggedCommand | RegisterWorker) -> None:

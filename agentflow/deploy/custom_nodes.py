@@ -145,11 +145,11 @@ def check_factory(make: Any, where: str, field: str) -> None:
         kind = type(make).__name__
         if isinstance(make, tuple | list):
             raise InvalidConfig(
-                f"{where}{make!r} makes no nodes; names with classes go into a dict, as in {{'a': Echo, 'b': Echo}}",
+                f"{where}{make!r} cannot create nodes; names with classes go into a dict, as in {{'a': Echo, 'b': Echo}}",
                 field=field,
             )
         raise InvalidConfig(
-            f"{where}{make!r} makes no nodes; give the class itself, {kind}, or a function without arguments that "
+            f"{where}{make!r} cannot create nodes; give the class itself, {kind}, or a function without arguments that "
             f"makes one: each start of a node creates a new {kind}",
             field=field,
         )

@@ -6,7 +6,8 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any, Final
 
-from agentflow._util.numeric import number, whole
+from agentflow._util import validate
+from agentflow._util.numeric import number
 from agentflow.core.control.commands import RegisterWorker
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
@@ -58,19 +59,12 @@ class WorkerSpec:
             raise InvalidConfig(
                 f"a worker's group must be a non-empty string, not {self.group!r}", field="group"
             )
-        slots, cores, gpus = whole(self.max_tasks), number(self.cpu_cores), whole(self.gpu_count)
-        if slots is None or slots < 1:
-            raise InvalidConfig(
-                f"max_tasks must be a whole number ≥ 1, not {self.max_tasks!r}", field="max_tasks"
-            )
+        slots, cores = validate.integer("max_tasks", self.max_tasks, minimum=1), number(self.cpu_cores)
         if cores is None or not cores > 0:
             raise InvalidConfig(
                 f"cpu_cores must be a positive number, not {self.cpu_cores!r}", field="cpu_cores"
             )
-        if gpus is None or gpus < 0:
-            raise InvalidConfig(
-                f"gpu_count must be a whole number ≥ 0, not {self.gpu_count!r}", field="gpu_count"
-            )
+        gpus = validate.integer("gpu_count", self.gpu_count, minimum=0)
         for field, value in (("max_tasks", slots), ("cpu_cores", cores), ("gpu_count", gpus)):
             object.__setattr__(self, field, value)
         for name, amount in self.resources.items():

@@ -330,12 +330,12 @@ class RemoteBackend(RealtimeBackend):
             ),
             "machines": self._machines(),
             "checked": (
-                "the answers of the nodes",
+                "the nodes' replies",
                 "their certificates",
                 "their open files",
                 "the masters' disk space",
             ),
-            "unchecked": ("the store of values", "the database of locks"),
+            "unchecked": ("the object store", "the lock database"),
         }
         if why := self.site.why_gone() or self.why_superseded():
             common["closed"] = f"{why}."

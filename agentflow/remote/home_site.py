@@ -176,8 +176,8 @@ class HomeSite(Site):
         machines = self._machines(common["machines"])
         if self._nodes.is_gone:
             return {"machines": machines}
-        checked = (*common["checked"], "writing in the home")
-        return {"machines": machines, "checked": checked, "unchecked": ("the database of locks",)}
+        checked = (*common["checked"], "write access to the home")
+        return {"machines": machines, "checked": checked, "unchecked": ("the lock database",)}
 
     def _machines(self, reported: Machines) -> Machines:
         """Add what the folder shows: which processes exist, why others exited, and whether it is writable."""
@@ -262,6 +262,6 @@ class HomeSite(Site):
             facts = "; ".join(f"{name} {text}" for name, text in sorted(lost.items()))
             raise Refused(
                 f"{folder} cannot elect a leader: {facts}. Nothing was changed. End its processes with "
-                f"`agentflow stop {folder}`. Then put the masters' own disks back, go on from the newest one with "
+                f"`agentflow stop {folder}`. Then put the masters' own disks back, continue from the newest one with "
                 "`agentflow recover`, or restore a backup"
             )

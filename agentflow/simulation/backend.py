@@ -284,4 +284,4 @@ class VirtualRunManager(RunManager):
                     True,
                 )
                 # A later run will get the same id, and this handle must not show that run.
-                run.id = f"{run.id} (gone back on)"
+                run.id = f"{run.id} (undone by rewind)"

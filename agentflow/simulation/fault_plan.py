@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agentflow._util import validate
 from agentflow._util.numeric import number
 from agentflow.cluster.membership import Membership
 from agentflow.errors import InvalidConfig
@@ -39,9 +40,7 @@ class FaultPlan:
 
     def slow_disk(self, node: Any, ms: float) -> None:
         """Add latency to a node's writes."""
-        delay = number(ms)
-        if delay is None or not 0 <= delay < math.inf:
-            raise InvalidConfig(f"ms must be a number of milliseconds ≥ 0, not {ms!r}", field="ms")
+        delay = validate.number("ms", ms, minimum=0, unit="milliseconds")
         self._backend.world.driver.slow_disk(self._node_id(node), delay)
 
     def fail_disk(self, node: Any, how: DiskFault | str) -> None:

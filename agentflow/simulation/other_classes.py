@@ -33,7 +33,7 @@ def warn_of_left_out(skipped: Sequence[str]) -> None:
     if skipped:
         more = len(skipped) - SHOWN
         shown = "; ".join(skipped[:SHOWN]) + (f"; and {more} more" if more > 0 else "")
-        warnings.warn(f"what no longer fits was left out: {shown}", stacklevel=level_of_caller())
+        warnings.warn(f"actions that no longer apply were left out: {shown}", stacklevel=level_of_caller())
 
 
 class ClassChoice:
@@ -74,7 +74,7 @@ class ClassChoice:
 
     def script_line(self) -> str:
         """Return the call of `again` that makes this choice."""
-        note = f"  # {', '.join(self.redefined)} was defined again before this" if self.redefined else ""
+        note = f"  # {', '.join(self.redefined)} was redefined before this" if self.redefined else ""
         line = call_of("again", *([self.nodes] if self.nodes else []), **self.classes)
         return f"sim = {line}{note}"
 

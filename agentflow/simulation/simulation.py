@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
-from agentflow._util import numeric
+from agentflow._util import numeric, validate
 from agentflow._util.other_names import advising_arguments
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.text import plural
@@ -447,9 +447,7 @@ class Simulation(ClusterAPI):
                 f"run_until() takes a function of the simulation, such as lambda s: s.leader, not {predicate!r}",
                 field="predicate",
             )
-        span = numeric.seconds(limit)
-        if span is None or not span >= 0:
-            raise InvalidConfig(f"limit must be a number of seconds ≥ 0, not {limit!r}", field="limit")
+        span = validate.seconds("limit", limit, allow_infinity=True)
         return self._backend.run_until(lambda: predicate(self), span)
 
     @_recorded
@@ -775,7 +773,7 @@ class Simulation(ClusterAPI):
         if not callable(getattr(load, "begin", None)):
             raise InvalidConfig(f"{load!r} is not a workload; give for example a KeyValueLoad", field="load")
         if not self._backend.deployment.master_ids:
-            raise InvalidConfig("there are no masters to put work on; give masters=", field="load")
+            raise InvalidConfig("a workload needs masters; pass masters=", field="load")
         self._backend.world.load(load)
 
     # --- The past -------------------------------------------------------------------------------------------

@@ -144,7 +144,9 @@ def test_a_function_that_will_not_end_is_reported_by_name_and_only_waited_for_a_
     for _ in range(6):
         assert entered.acquire(timeout=SOON)
     began = time.monotonic()
-    with pytest.warns(af.LeftRunning, match=r"while 6 functions went on.*'stubborn\[0\]' of run-1") as caught:
+    with pytest.warns(
+        af.LeftRunning, match=r"with 6 functions still running.*'stubborn\[0\]' of run-1"
+    ) as caught:
         cluster.close()
     assert time.monotonic() - began < 14, "all of them together are waited for once"
     assert caught[0].filename == __file__
@@ -256,13 +258,16 @@ def test_a_cluster_that_is_given_back_says_so_once_and_how_to_have_a_new_one(cel
     one = cell.run(small)
     assert capsys.readouterr().out == "", "a new one says nothing"
     cell.run(small)
-    assert capsys.readouterr().out == "The cluster of this cell goes on. For a new one, add replace=True.\n"
+    assert (
+        capsys.readouterr().out
+        == "The cluster of this cell is still running. For a new one, add replace=True.\n"
+    )
     one.submit(pow, 2, 3).wait(SOON)
     cell.run(lambda: small(name="mine"), "cell-2").submit(pow, 2, 3).wait(SOON)
     cell.run(lambda: small(name="mine"), "cell-3")
     cell.again(lambda: small(name="mine"))
     assert capsys.readouterr().out == (
-        "Cluster 'mine' goes on with its run. For a new one, add replace=True.\n"
+        "Cluster 'mine' is still running with its run. For a new one, add replace=True.\n"
     )
     assert cell.run(lambda: small(replace=True)) is not one
     monkeypatch.delitem(sys.modules, "IPython")
@@ -295,7 +300,7 @@ def test_a_busy_cluster_is_kept_and_the_way_out_is_named(cell):
     gate = threading.Event()
     one = cell.run(small)
     run = one.submit(lambda: gate.wait(SOON))
-    with pytest.raises(af.Refused, match=r"still works on run-1.*replace=True"):
+    with pytest.raises(af.Refused, match=r"is still working on run-1.*replace=True"):
         cell.run(lambda: small(seed=5))
     assert not one.closed
     assert cell.run(small) is one, "with the same arguments it is handed back, busy or not"

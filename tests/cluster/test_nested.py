@@ -111,7 +111,7 @@ def test_a_recursion_without_end_is_refused(one):
     def deeper(n):
         return one.submit(deeper, n + 1).result()
 
-    with pytest.raises(af.TaskFailed, match="would be the 65th run in a row") as failed:
+    with pytest.raises(af.TaskFailed, match="would be nested 65 levels deep") as failed:
         one.submit(deeper, 0).result(timeout=SOON)
     assert "let the tasks return a Workflow" in str(failed.value)
 

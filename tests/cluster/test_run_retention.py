@@ -76,7 +76,7 @@ def test_large_arguments_go_with_the_values_and_that_is_said(small):
     run = small.attach("run-1")
     with pytest.raises(af.ObjectLost, match="submit the work again"):
         run.result()
-    with pytest.raises(af.ObjectLost, match="its functions and arguments went with its values"):
+    with pytest.raises(af.ObjectLost, match="its functions and arguments were freed with its values"):
         run.retry(failed_only=False)
     assert not run.flow.calls
     assert small.attach("run-8").result() == 7 * MB // 8

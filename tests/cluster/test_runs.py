@@ -149,7 +149,7 @@ def test_waiting_for_less_than_it_takes_times_out_and_the_run_goes_on(sim):
     run = sim.submit(int, duration=10)
     began = sim.now
     for ask in (run.wait, lambda t: run.result(timeout=t), lambda t: run.results(timeout=t)):
-        with pytest.raises(af.TimedOut, match="the run goes on"):
+        with pytest.raises(af.TimedOut, match="the run continues"):
             ask(1)
     with pytest.raises(TimeoutError):
         list(run.as_completed(timeout=1))

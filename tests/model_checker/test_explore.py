@@ -534,7 +534,7 @@ def test_every_state_that_the_simulator_can_reach_is_asked_about():
     ("arguments", "said"),
     [
         ({"nodes": {}}, "nodes must be names with classes"),
-        ({"nodes": {"a": Lock()}}, "makes no nodes"),
+        ({"nodes": {"a": Lock()}}, "cannot create nodes"),
         ({"do": ["a"]}, "do takes pairs"),
         ({"do": [("z", 1)]}, "no node is called 'z'; there are: a"),
         ({"crash": -1}, "crash must be a whole number"),

@@ -130,7 +130,7 @@ def test_tasks_are_judged_and_of_the_masters_it_says_why_not(cluster):
     cluster.map(pow, range(5), range(5)).wait(SOON)
     verdict = cluster.check()
     assert {part.promise: part.outcome.value for part in verdict.parts} == {"tasks": "ok", "raft": "unknown"}
-    assert "a cluster without a home is judged whole" in verdict.explanation
+    assert "a cluster without a home is checked completely" in verdict.explanation
 
 
 # --- where tasks run ---------------------------------------------------------------------------------------------------

@@ -527,9 +527,9 @@ def test_what_is_scripted_sees_the_simulation():
         ({"health": 5}, "must be a HealthCheckConfig"),
         ({"disk_ms": "slow"}, "disk_ms must be a number of milliseconds"),
         ({"disk_ms": (1, 2, 3)}, "disk_ms must be a number of milliseconds"),
-        ({"nodes": {"a": 3}}, "'a': 3 makes no nodes"),
+        ({"nodes": {"a": 3}}, "'a': 3 cannot create nodes"),
         ({"nodes": "a"}, "must be names with classes"),
-        ({"nodes": ["a"]}, "'n1': 'a' makes no nodes"),
+        ({"nodes": ["a"]}, "'n1': 'a' cannot create nodes"),
         ({"nodes": [("a", dict)]}, "names with classes go into a dict"),
     ],
 )

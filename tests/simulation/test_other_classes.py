@@ -65,7 +65,7 @@ def test_without_other_classes_it_is_the_same_run(sim):
     assert not af.diff(sim, again)
 
 
-@pytest.mark.filterwarnings("ignore:what no longer fits")
+@pytest.mark.filterwarnings("ignore:actions that no longer apply")
 def test_the_first_step_that_differs_is_what_the_classes_do_otherwise(sim):
     again = sim.again(Adder=Shy)
     found = af.diff(sim, again)
@@ -117,14 +117,14 @@ def test_a_class_that_was_defined_again_is_taken_as_it_is_now(monkeypatch):
     again = sim.again()
     assert (asked.result, again.requests[0].result) == (1, 2)
     assert again.ask("b", 1) == 2
-    assert "sim = sim.again()  # Node was defined again before this" in again.script()
+    assert "sim = sim.again()  # Node was redefined before this" in again.script()
     assert sim.ask("b", 1) == 1
     sim.restart("b")
     assert sim.ask("b", 1) == 2, "a new life takes the class as it is now"
     assert sim.prove_deterministic(process=False)
 
 
-@pytest.mark.filterwarnings("ignore:what no longer fits")
+@pytest.mark.filterwarnings("ignore:actions that no longer apply")
 def test_the_script_says_how_the_run_was_made(sim):
     again = sim.again({"c": Shy}, Adder=Shy)
     again.tell("a", 5)

@@ -172,7 +172,7 @@ def test_a_run_submitted_later_is_lost():
     with pytest.raises(af.NoSuchTask, match="was rewound to before"):
         run.wait()
     other = sim.submit(sum, [3, 4])
-    assert "(gone back on)" in repr(run)
+    assert "(undone by rewind)" in repr(run)
     for act in (run.cancel, run.retry):
         with pytest.raises(af.NoSuchTask, match="was rewound to before run-1 was submitted"):
             act()

@@ -1405,8 +1405,8 @@ def test_a_cluster_in_the_kernel_does_not_vouch_for_a_store_or_a_database_outsid
         masters=1, workers=1, objects=tmp_path, locks=f"sqlite:///{tmp_path}/locks.db"
     ) as cluster:
         assert cluster.read(lambda: snapshot_of(cluster._backend)).unchecked == (
-            "the store of values",
-            "the database of locks",
+            "the object store",
+            "the lock database",
         )
 
 

@@ -45,8 +45,8 @@ def well(cluster):
 
 def test_all_is_well_says_what_was_checked_and_what_was_not(cluster):
     said = well(cluster)
-    assert "writing in the home" in said.checked
-    assert said.endswith("Not checked: the database of locks.")
+    assert "write access to the home" in said.checked
+    assert said.endswith("Not checked: the lock database.")
 
 
 @pytest.mark.parametrize("node", ["master-1", "worker-1"])

@@ -81,7 +81,7 @@ def test_nothing_is_written_in_ci(environment):
 
 def test_an_interrupt_ends_the_waiting_at_once_and_leaves_no_line(environment):
     said = seen(INTERRUPTED, environment, interrupt=True)
-    assert said.split("\r\x1b[2K")[-1].startswith("run-2 goes on; you can wait for it again")
+    assert said.split("\r\x1b[2K")[-1].startswith("run-2 is still running; you can wait for it again")
 
 
 def test_a_long_name_and_a_long_reason_keep_to_one_line_of_the_terminal():
