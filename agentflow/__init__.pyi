@@ -11,8 +11,6 @@ from .check.properties import never as never
 from .cluster.cluster import Cluster as Cluster
 from .cluster.cluster import LeftRunning as LeftRunning
 from .cluster.cluster import connect as connect
-from .cluster.loops import allow_nested_loops as allow_nested_loops
-from .cluster.loops import run_sync as run_sync
 from .cluster.queue import PriorityTaskQueue as PriorityTaskQueue
 from .cluster.raftnode import Committed as Committed
 from .cluster.raftnode import RaftNode as RaftNode
@@ -92,6 +90,8 @@ from .model_checker.explore import explore as explore
 from .monitoring.logs import configure_logging as configure_logging
 from .notebook.live.dashboard import dashboard as dashboard
 from .observe.explaining import Explanation as Explanation
+from .runtime.loops import allow_nested_loops as allow_nested_loops
+from .runtime.loops import run_sync as run_sync
 from .runtime.nemesis import Fault as Fault
 from .runtime.nemesis import Nemesis as Nemesis
 from .simulation.determinism import diff as diff

@@ -22,10 +22,10 @@ from agentflow._util.views import ended
 from agentflow.check import Verdict
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.cluster.api import ClusterAPI
-from agentflow.cluster.autoscale import Adaptive
 from agentflow.cluster.checking import STEPS, check_cluster
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.local_backend import LocalBackend
+from agentflow.cluster.membership import Adaptive
 from agentflow.cluster.one_per_cell import OnePerCell
 from agentflow.cluster.retention import KEPT_BYTES, KEPT_BYTES_ON_DISK, KEPT_RUNS, Retention, checked_limit
 from agentflow.cluster.run_manager import RunManager

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.errors import Refused
 
-__all__ = ["LoopThread", "LoopWaker", "run_sync"]
+__all__ = ["LoopThread", "LoopWaker", "allow_nested_loops", "run_sync"]
 
 T = TypeVar("T")
 
@@ -270,3 +270,18 @@ def run_sync(awaitable: Awaitable[T]) -> T:
         return loops.run(awaitable)
     finally:
         loops.release()
+
+
+def allow_nested_loops() -> None:
+    """Allow your own code to call `asyncio.run` in a notebook cell, where a loop is already running.
+
+    agentflow does not need this and never does it implicitly, because it cannot be undone and replaces
+    asyncio's fast tasks by slower ones in the whole process.
+
+    Examples
+    --------
+    Call `af.allow_nested_loops()`, and then `asyncio.run(main())` in a cell.
+    """
+    import nest_asyncio2
+
+    nest_asyncio2.apply()

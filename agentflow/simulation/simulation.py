@@ -144,6 +144,7 @@ class Simulation(ClusterAPI):
 
     _backend: VirtualBackend
     _runs: VirtualRunManager
+    _timeline: Timeline[Self]
 
     origin: str = ""
     """A line of Python that reproduces this run, if that is shorter than its script."""
@@ -226,7 +227,7 @@ class Simulation(ClusterAPI):
         self.seed = world.spec.seed
         self.judged = judged
         self.properties = properties
-        self._timeline: Timeline[Self] = Timeline(
+        self._timeline = Timeline(
             self,
             backend,
             self._runs,

@@ -19,8 +19,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import agentflow as af
 from tests.external.nats_server import NatsServer
+
+import agentflow as af
 
 CONTENT = {"action": "get_status", "n": 7}
 SHORT = "ping"

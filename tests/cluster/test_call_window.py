@@ -4,7 +4,7 @@ import heapq
 
 import pytest
 
-from agentflow.cluster.call_window import AHEAD_SECS, CallWindow
+from agentflow.cluster.as_executor import AHEAD_SECS, CallWindow
 
 
 def play(calls, slots, round_trip=0.005):

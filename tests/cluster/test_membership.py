@@ -128,7 +128,7 @@ def test_limits_that_cannot_be_are_refused(live, limits):
 
 
 def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh):
-    from agentflow.cluster.autoscale import demand_of
+    from agentflow.cluster.membership import demand_of
 
     until(lambda: "worker-1" in fresh.plane().workers)
 
@@ -141,7 +141,7 @@ def test_no_worker_comes_for_a_task_that_it_could_not_run(fresh):
 
 
 def test_a_worker_comes_for_cores_and_none_for_a_lock_that_is_taken(fresh):
-    from agentflow.cluster.autoscale import demand_of
+    from agentflow.cluster.membership import demand_of
 
     with af.Cluster(masters=1, workers=0) as cluster:
         run = cluster.submit(abs, -1, resources={"cpu": 1})

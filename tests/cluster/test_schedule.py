@@ -12,8 +12,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster import schedule
-from agentflow.cluster.schedule import next_time
-from agentflow.cluster.schedule_names import work_digest
+from agentflow.cluster.schedule import next_time, work_digest
 from agentflow.core.control.commands import Tick
 from agentflow.core.scheduling.cron import Cron
 
