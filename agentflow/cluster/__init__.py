@@ -30,7 +30,7 @@ The other modules:
 
 - `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its cell is rerun.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
-- `as_executor`, `schedule`: submitting work through an `Executor`, or periodically.
+- `as_executor`, `schedule`: submitting work through a `ClusterExecutor`, or periodically.
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.
 - `checking`: `Cluster.check`, and the diagram of a violation.
 - `raftnode`, `queue`: a Raft node and a priority queue that are used without a cluster.

@@ -148,6 +148,10 @@ class Run(HasOutput, Watchable, Advising):
         """The fingerprints of the workflow's code, which `reuse=` compares."""
         return self._progress.marks
 
+    @marks.setter
+    def marks(self, marks: CodeMarks | None) -> None:
+        self._progress.marks = marks
+
     @property
     def tasks(self) -> tuple[TaskId, ...]:
         """The task ids in order of submission, followed by those that tasks have added."""

@@ -163,7 +163,7 @@ class RunManager:
                 self._check_same_work(known, table)
                 return known
             run = Run(run_id, flow, command.ids, key, self, tuple(table.ends))
-            progress_of(run).marks = marks
+            run.marks = marks
             self.register(run, None if updates.is_unused else updates)
         if self.retention is not None and (flow.sources or reuse is not None):
             self.retention.keep_sources(progress_of(run), None if reuse is None else reuse.id)

@@ -219,7 +219,7 @@ def read_run(objects: ObjectStore, state: RunState, manager: RunManager) -> Run:
     except (ObjectLost, Unpicklable):
         return _run_without_calls(state, manager)
     run = Run(state.id, flow, tuple(table.position), state.key, manager, tuple(table.ends))
-    progress_of(run).marks = marks
+    run.marks = marks
     return run
 
 

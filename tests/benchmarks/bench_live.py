@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 
 import agentflow as af
-from agentflow.monitoring.metrics_samples import Reading
 from agentflow.notebook.graph_layout import warm
 from agentflow.notebook.live.feed import feed_of
 from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
 SIZES = (100, 2_000, 10_000)
@@ -48,7 +48,7 @@ def update_cost():
         for turn in range(60):
             sim.run_for(0.1)
             tail.look(sim.trace)
-            reading = Reading(sim, tail)
+            reading = ClusterReading(sim, tail)
             began = time.perf_counter()
             scene.fixed(reading)
             data = json.dumps(scene.snapshot(reading))

@@ -110,16 +110,16 @@ def test_large_values_are_not_all_under_way_at_once(sim, monkeypatch):
 
 def test_after_an_interrupt_no_more_keys_are_written(live, monkeypatch):
     monkeypatch.setattr(commands, "MAX_IN_FLIGHT", 1)
-    wait = live.wait
+    wait = live._backend.wait
 
     def interrupted(signal, done, timeout):
         raise KeyboardInterrupt
 
     client = live.client("interrupted")
-    monkeypatch.setattr(live, "wait", interrupted)
+    monkeypatch.setattr(live._backend, "wait", interrupted)
     with pytest.raises(KeyboardInterrupt):
         client.set_many({f"late{number}": number for number in range(5000)})
-    monkeypatch.setattr(live, "wait", wait)
+    monkeypatch.setattr(live._backend, "wait", wait)
     assert client.get("late4999") is None
     last = next(number for number in range(5000) if client.get(f"late{number}") is None)
     assert client.get(f"late{last + 1}") is None

@@ -85,7 +85,7 @@ def test_lost_inputs_are_computed_again_at_once_and_in_other_runs_too(cluster):
 
 
 def test_a_future_gets_a_result_that_was_lost_before_it_was_read(cluster, monkeypatch):
-    value_of, harmed = cluster.value_of, []
+    value_of, harmed = cluster._runs.value_of, []
 
     def lose_the_first(attempt):
         if not harmed:
@@ -93,7 +93,7 @@ def test_a_future_gets_a_result_that_was_lost_before_it_was_read(cluster, monkey
             harm(file_of(cluster, "value", attempt), "emptied")
         return value_of(attempt)
 
-    monkeypatch.setattr(cluster, "value_of", lose_the_first)
+    monkeypatch.setattr(cluster._runs, "value_of", lose_the_first)
     with cluster.as_executor() as pool:
         assert pool.submit(bytes, 10_000).result(SOON) == bytes(10_000)
     assert harmed

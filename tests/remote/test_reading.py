@@ -4,8 +4,8 @@ import msgspec
 import pytest
 from polling import SOON
 
-from agentflow.monitoring.metrics_samples import Reading
 from agentflow.notebook.live.cluster import ClusterScene
+from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.remote import mirrors
 
@@ -42,7 +42,7 @@ def test_many_keys_share_messages_unless_a_master_is_of_an_older_release(at_home
 
 
 def test_a_view_offers_no_time_to_stop_where_time_is_the_machines(at_home, live):
-    offered = [ClusterScene(each).snapshot(Reading(each, Tail()))["paced"] for each in (at_home, live)]
+    offered = [ClusterScene(each).snapshot(ClusterReading(each, Tail()))["paced"] for each in (at_home, live)]
     assert offered == [False, True]
 
 

@@ -86,7 +86,7 @@ def test_a_run_without_a_majority_is_given_up(calm):
 def test_a_timeout_that_passes_says_why(sim):
     run = sim.submit(int, duration=50)
     with pytest.raises(
-        af.TimedOut, match=r"within 10 s: 1 of 1 tasks is left, and the run continues\. 'int' runs on"
+        af.TimedOut, match=r"within 10 s: 1 of 1 tasks is left, and the run continues\. 'int' is running on"
     ):
         run.wait(10)
     assert run.wait().ok

@@ -69,7 +69,7 @@ def test_a_client_that_comes_while_a_worker_is_silent_does_not_say_that_it_is_st
     process.suspend()
     try:
         with af.Cluster(home=cluster.home) as late:
-            said = diagnosis(late, lambda said: "worker-1 does not answer" in said)
+            said = diagnosis(late, lambda said: "worker-1 is not responding" in said)
     finally:
         process.resume()
     assert "starting" not in said
