@@ -338,7 +338,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         backend = self._backend
         backend.check_open()
         backend.deployment.check_starts_workers()
-        backend.deployment.check_led("workers would get no tasks")
+        backend.deployment.check_has_masters("workers would get no tasks")
         if (earlier := self._autoscalers.pop(group, None)) is not None:
             earlier.stop()
         scaler = self._autoscalers[group] = Adaptive(backend, self._membership, least, most, group, idle_secs)

@@ -99,7 +99,7 @@ class Commands:
         """Raise if the commands cannot be sent; return the timeout of each."""
         backend = self._backend
         backend.check_open()
-        backend.deployment.check_led("this command cannot be carried out")
+        backend.deployment.check_has_masters("this command cannot be carried out")
         backend.check_can_wait()
         backend.check_sizes(commands)
         return self.checked_timeout(timeout)

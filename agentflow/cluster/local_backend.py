@@ -20,8 +20,8 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import (
-    check_led,
-    check_parts,
+    check_has_masters,
+    check_setting_types,
     checked_bytes,
     checked_masters,
     checked_seed,
@@ -109,8 +109,8 @@ class LocalBackend(RealtimeBackend):
         masters = checked_masters(masters, may_be_none=nodes is not None)
         seed, speed = checked_seed(seed), checked_speed(speed)
         specs = worker_specs(workers, max_tasks=max_tasks, executor=executor, engines=True)
-        check_led(masters, specs)
-        check_parts(config=config, health=health, network=network, name=name)
+        check_has_masters(masters, specs)
+        check_setting_types(config=config, health=health, network=network, name=name)
         self.max_tasks = specs[0].max_tasks if specs and executor == "processes" else int(max_tasks)
         self._bus: Bus | None = None
         network = Network() if network is None else network

@@ -60,7 +60,7 @@ def checked_masters(masters: Any, *, may_be_none: bool = False) -> int:
     return count
 
 
-def check_led(masters: int, workers: list[WorkerSpec]) -> None:
+def check_has_masters(masters: int, workers: list[WorkerSpec]) -> None:
     """Raise if there are workers but no masters."""
     if workers and not masters:
         raise InvalidConfig("workers need masters to assign tasks to them; give masters=", field="masters")
@@ -117,7 +117,7 @@ def checked_type(field: str, value: Any, kind: type, example: str) -> None:
         )
 
 
-def check_parts(*, config: Any, health: Any, network: Any, name: Any) -> None:
+def check_setting_types(*, config: Any, health: Any, network: Any, name: Any) -> None:
     """Check the types of a cluster's `config`, `health`, `network` and `name`."""
     checked_type("config", config, RaftConfig, "RaftConfig.fast()")
     checked_type("health", health, HealthCheckConfig, "HealthCheckConfig()")

@@ -111,7 +111,7 @@ class Deployment(MasterNodes):
     def add_worker(self, spec: WorkerSpec) -> NodeId:
         """Start a worker and return its id."""
         self.check_starts_workers()
-        self.check_led("a worker would get no tasks")
+        self.check_has_masters("a worker would get no tasks")
         self._workers_made += 1
         while (worker_id := f"worker-{self._workers_made}") in self.host.nodes:
             self._workers_made += 1  # a client has that name
@@ -147,7 +147,7 @@ class Deployment(MasterNodes):
         """Start a client, unless one of that name exists."""
         if client_id in self._clients:
             return
-        self.check_led("a client could send no commands")
+        self.check_has_masters("a client could send no commands")
         if client_id in self.host.nodes:
             raise InvalidConfig(
                 f"{client_id!r} is already the name of a node; give the client another one", field="name"
@@ -165,7 +165,7 @@ class Deployment(MasterNodes):
         """Replace the factory of a custom node, from its next start on."""
         self.custom.factories[node_id] = make
 
-    def check_led(self, consequence: str) -> None:
+    def check_has_masters(self, consequence: str) -> None:
         """Raise `Refused`, naming a consequence, if the cluster has no masters."""
         if not self.master_ids:
             raise Refused(f"there are no masters, so {consequence}; make the cluster with masters=3")

@@ -97,16 +97,16 @@ class MasterNodes:
         while (node_id := f"master-{self._masters_made}") in self.host.nodes:
             self._masters_made += 1
         # Announced before it votes, because from then on it may become the leader.
-        self._know((*self.master_ids, node_id))
+        self._announce_masters((*self.master_ids, node_id))
         self.host.add(node_id, self._make_master, self._disk(node_id))
         return node_id
 
     def stop_master(self, node_id: NodeId) -> None:
         """Remove a master that has left the configuration from the host."""
-        self._know(tuple(each for each in self.master_ids if each != node_id))
+        self._announce_masters(tuple(each for each in self.master_ids if each != node_id))
         self.host.remove(node_id)
 
-    def _know(self, masters: tuple[NodeId, ...]) -> None:
+    def _announce_masters(self, masters: tuple[NodeId, ...]) -> None:
         """Set the list of masters, here and in all workers and clients."""
         self.master_ids = masters
         for node_id in self.host.nodes:

@@ -248,7 +248,7 @@ class ConnectedDeployment(ProcessDeployment):
 
     def stop_master(self, node_id: NodeId) -> None:
         """Stop the process of a master that has left the cluster."""
-        self._know(tuple(each for each in self.master_ids if each != node_id))
+        self._announce_masters(tuple(each for each in self.master_ids if each != node_id))
         self.host.remove(node_id)
 
     # --- workers --------------------------------------------------------------------------------------------

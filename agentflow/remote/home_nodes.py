@@ -349,14 +349,14 @@ class HomeDeployment(ProcessDeployment):
             )
 
         self._nodes.change(add)
-        self._know(self._nodes.settings.masters)
+        self._announce_masters(self._nodes.settings.masters)
         self._nodes.start(made[0])
         return made[0]
 
     def stop_master(self, node_id: NodeId) -> None:
         """Stop the process of a master that has left the cluster."""
         self.host.remove(node_id)
-        self._know(self._nodes.settings.masters)
+        self._announce_masters(self._nodes.settings.masters)
 
     # --- workers --------------------------------------------------------------------------------------------
 

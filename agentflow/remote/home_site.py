@@ -14,7 +14,7 @@ import msgspec
 from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.checks import check_parts, checked_masters
+from agentflow.deploy.checks import check_setting_types, checked_masters
 from agentflow.deploy.masters import master_config
 from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
@@ -82,7 +82,7 @@ def open_home(
     if requested["executor"] is not None:
         check_executor(requested["executor"])
     requested["masters"] = checked_masters(requested["masters"])
-    check_parts(config=requested["config"], health=requested["health"], network=network, name=name)
+    check_setting_types(config=requested["config"], health=requested["health"], network=network, name=name)
     given = {field: value for field, value in requested.items() if value != NOT_GIVEN.get(field)}
     wanted = new_settings(**{**requested, **NEW_HOME, **given})
     home, observe_only = Home(folder), isinstance(folder, ObservedFolder)

@@ -327,7 +327,7 @@ class ProcessDeployment(Deployment):
         is_reachable = any(self.master(node_id) is not None for node_id in self.master_ids)
         return self.host.processes.plane if is_reachable else Plane()
 
-    def _know(self, masters: tuple[NodeId, ...]) -> None:
+    def _announce_masters(self, masters: tuple[NodeId, ...]) -> None:
         self.set_local_masters(masters)
         self.host.processes.broadcast(SetMasters(masters))
 

@@ -84,7 +84,7 @@ class VirtualBus(Bus):
             finally:
                 self.world.driver.settle()
                 journal.quiet -= 1
-                journal.seen()
+                journal.accept_network()
 
     def hand_over(self, heir: VirtualBus | None) -> None:
         """Point the user's handles at the agents of another world, after a rewind has switched to it."""

@@ -57,52 +57,52 @@ class Journal:
     def __init__(self, acts: list[Act] | None = None) -> None:
         self.acts: list[Act] = acts or []
         self.quiet = 1
-        self.on_wires: Callable[[list[str]], None] | None = None
+        self.on_network_change: Callable[[list[str]], None] | None = None
         self._driver: VirtualDriver | None = None
         self._version = -1
-        self._wires: Network | None = None
+        self._network: Network | None = None
 
     def begin(self, driver: VirtualDriver) -> None:
         """Start recording the actions on the world of this driver."""
         self._driver = driver
         self._version = -1
         self.quiet = 0
-        self.seen()
+        self.accept_network()
 
     def note(self, target: str, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Record an action that is about to be applied."""
         driver = self._driver
         assert driver is not None, "begin() comes first"
-        self.look()
+        self.record_network()
         # Callbacks belong to the original caller, so a replay must not call them.
         plain = {key: value for key, value in kwargs.items() if key != "callback"}
         self.acts.append(Act(driver.steps, driver.now, target, name, args, plain))
 
-    def look(self, *, told: bool = True) -> None:
-        """Record direct changes to the network object. With `told`, also add them to the script."""
+    def record_network(self, *, in_script: bool = True) -> None:
+        """Record direct changes to the network object. With `in_script`, also add them to the script."""
         driver = self._driver
         if driver is None or driver.host.network.version == self._version:
             return
-        before = self._wires
-        self.seen()
-        after = self._wires
+        before = self._network
+        self.accept_network()
+        after = self._network
         assert before is not None, "known since this world's beginning"
         assert after is not None
         lines = network_change_lines(before, after)
         if not lines:  # the settings were assigned their current values
             return
         self.acts.append(Act(driver.steps, driver.now, "network", "restore", (after,), {}))
-        if told and self.on_wires is not None:
-            self.on_wires(lines)
+        if in_script and self.on_network_change is not None:
+            self.on_network_change(lines)
 
-    def seen(self) -> None:
+    def accept_network(self) -> None:
         """Accept the network's current state without recording it."""
         if self._driver is None:
             return
         network = self._driver.host.network
         assert isinstance(network, Network), "a simulation has a simulated network"
         if network.version != self._version:
-            self._version, self._wires = network.version, network.copy()
+            self._version, self._network = network.version, network.copy()
 
     def withdraw(self, count: int) -> None:
         """Keep only the first `count` actions, because the others were refused."""
@@ -139,7 +139,7 @@ def noted(
                 raise
             finally:
                 journal.quiet -= 1
-                journal.seen()
+                journal.accept_network()
 
         return call
 

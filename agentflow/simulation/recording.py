@@ -50,7 +50,7 @@ class Recorder:
     def begin(self) -> None:
         """Start recording."""
         self.journal.begin(self.driver)
-        self.journal.on_wires = self._wires_changed
+        self.journal.on_network_change = self._wires_changed
 
     @property
     def here(self) -> Position:
@@ -63,7 +63,7 @@ class Recorder:
         if self._depth or self.journal.quiet:
             yield
             return
-        self.journal.look()
+        self.journal.record_network()
         begin = self.here
         self._depth += 1
         try:
@@ -78,7 +78,7 @@ class Recorder:
             self._depth -= 1
 
     def _add(self, begin: Position, text: str) -> None:
-        self.journal.look(told=False)
+        self.journal.record_network(in_script=False)
         self.script.add(begin, self.here, text)
 
     def _wires_changed(self, lines: list[str]) -> None:
@@ -88,7 +88,7 @@ class Recorder:
 
     def text(self, spec: Spec) -> str:
         """Return the script of a run with the settings `spec`."""
-        self.journal.look()
+        self.journal.record_network()
         return self.script.text(self.head or first_lines(spec), self.here)
 
     def came_from(self, script: str, call: str) -> None:

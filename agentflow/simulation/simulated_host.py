@@ -80,7 +80,7 @@ class SimulatedDriver(VirtualDriver):
     def _run(self, end: float, limit: int = 1 << 62) -> bool:
         journal = self.journal
         if not journal.quiet:
-            journal.look()
+            journal.record_network()
         if self.world.unstarted and self.steps < limit:
             self.world.start_nodes()
         acts = max(len(journal.acts), self.world.acted)
@@ -116,7 +116,7 @@ class SimulatedDriver(VirtualDriver):
         finally:
             running.reset(outside)
             journal.quiet -= 1
-            journal.seen()
+            journal.accept_network()
 
     def go(self, end: float, limit: int) -> bool:
         """Process events until time `end`, or until the step count reaches `limit`."""

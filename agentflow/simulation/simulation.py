@@ -29,7 +29,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.topology import checked_topology
-from agentflow.deploy.checks import check_led, checked_masters, checked_seed, worker_specs
+from agentflow.deploy.checks import check_has_masters, checked_masters, checked_seed, worker_specs
 from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
 from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.errors import InvalidConfig
@@ -180,7 +180,7 @@ class Simulation(ClusterAPI):
             masters = 0 if custom else 5
         masters = checked_masters(masters, may_be_none=True)
         specs = worker_specs(workers, max_tasks=max_tasks)
-        check_led(masters, specs)
+        check_has_masters(masters, specs)
         entries = numeric.whole(compact_after)
         if compact_after is not None and (entries is None or entries < 1):
             raise InvalidConfig(
@@ -928,7 +928,7 @@ class Simulation(ClusterAPI):
     def recipe(self) -> Recipe:
         """Return the run as a picklable value that can be replayed, also in another process."""
         world, journal = self._backend.world, self._backend.recorder.journal
-        journal.look()
+        journal.record_network()
         payloads = payloads_of(journal.acts, self._backend.calls.objects)
         return Recipe(
             type(self), world.spec, tuple(journal.acts), payloads, world.driver.steps, world.driver.now
@@ -1030,7 +1030,7 @@ class Simulation(ClusterAPI):
         with self.turn:
             names = checked_decisions(decisions)
             wanted = (*self.properties, *checked_properties(properties))
-            self._backend.recorder.journal.look()
+            self._backend.recorder.journal.record_network()
             warn_of_sharing(self._backend.deployment.custom.common.values())
             verdict = self._checker.check_all(steps, within, names, self._timeline.check_properties(wanted))
             if not verdict.is_violated:

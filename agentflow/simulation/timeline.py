@@ -114,7 +114,7 @@ class Timeline(Generic[S]):
             raise Refused(
                 "a function planned with at() can neither rewind nor branch, because time is moving; do it after run_for()"
             )
-        journal.look()
+        journal.record_network()
         return Mark(driver.now, driver.steps, len(journal.acts))
 
     def locate(self, to: float | Record | Operation | Mark) -> Mark:
