@@ -73,8 +73,9 @@ class Clients:
     For the cluster they are two processes. The tests reach the agents of both.
     """
 
-    def __init__(self, *clusters):
+    def __init__(self, *clusters, opener=af.Cluster):
         self.clusters = clusters
+        self.opener = opener
         self.names = []
 
     def agent(self, name, **settings):
@@ -119,7 +120,7 @@ def remotes(tmp_path_factory):
     first = open_relayed(masters=3, workers=0, home=home)
     try:
         with open_relayed(home=home) as second:
-            yield Clients(first, second)
+            yield Clients(first, second, opener=open_relayed)
     finally:
         first.shutdown()
 

@@ -1,4 +1,4 @@
-"""Nobody speaks as the agent of another process, whatever a process tells of itself."""
+"""A process cannot send as another process's agent, whatever it announces about itself."""
 
 import pytest
 
@@ -8,9 +8,15 @@ from agentflow.core.record import Record
 
 
 @pytest.fixture(params=["clients", "remotes"])
-def pair(request, clients, remotes):
+def group(request, clients, remotes):
+    """The clients of a cluster, connected directly or through the masters."""
+    return {"clients": clients, "remotes": remotes}[request.param]
+
+
+@pytest.fixture
+def pair(group):
     """Two clients of a cluster, each with an agent."""
-    first, second = {"clients": clients, "remotes": remotes}[request.param].clusters
+    first, second = group.clusters
     with first.agent("a") as a, second.agent("b") as b:
         yield first, second, a, b
 
@@ -22,7 +28,7 @@ def say(cluster, other, source, payload):
         to = f"{other._backend.process}/a"
         sent = Record(-1, 0.0, source, "send", message=1, source=source, destination=to, payload=payload)
         assert cluster._backend.bus()._links.send(sent)
-        await cluster._backend.bus()._settle()
+        await cluster._backend.bus()._flush()
 
     cluster._backend.loops.run(send())
 
@@ -38,10 +44,10 @@ def test_a_message_in_the_name_of_another_processes_agent_is_a_dead_letter(pair)
         assert [message.content for message in heard] == ["true"]
 
 
-def test_a_process_cannot_take_over_a_name(pair):
+def test_a_process_cannot_take_over_a_name(group, pair):
     first, second, a, b = pair
     b.on("task_request")(lambda message: "b")
-    with type(second)(home=second.home) as third:
+    with group.opener(home=second.home) as third:
         third.agent("x").close()
         say(third, first, "x", Presence("b", ("news",)))
         assert a.publish("news").result() == ()
